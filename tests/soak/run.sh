@@ -19,6 +19,9 @@ kv) # run a real cluster with random faults for SOAK_MINUTES (60) and check ever
 stress) # run a node under guard pages with a faulty origin, TLS, HTTP/2 and HTTP/3 for SOAK_MINUTES (60), and verify every byte
     $python -m tests.soak.stress --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
+differential) # send 200,000 requests to real origins with and without a node, in all pairs of features, and compare the results; needs nginx
+    $python -m tests.applications.differential ${SOAK_ARGS:-}
+    ;;
 disk) # run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root
     $python -m tests.soak.disk --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;

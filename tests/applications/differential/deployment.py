@@ -1,0 +1,70 @@
+"""The nodes under test, and the shield that some sites use."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+
+import tomli_w
+
+from tests.applications.differential.sites import Table
+from tests.support.node_process import ServedNode, wait_until
+from tests.support.purge_client import TOKEN
+from tests.support.sharing_cluster import bootstrap_args, purge_everywhere
+
+
+class Cluster:
+    """One or more nodes that read the same configuration file."""
+
+    def __init__(self, file: Path, sites: list[Table], **edge_settings: object) -> None:
+        self._file = file
+        self._document: Table = {
+            "edge": {"threads": 2, **edge_settings},
+            "https": {"certificates": ["tls.pem"]},
+            "admin": {"purge_token_file": "purge.token"},
+            "site": sites,
+        }
+        self.nodes: dict[int, ServedNode] = {}
+        file.with_name("purge.token").write_text(TOKEN)
+        file.write_text(tomli_w.dumps(self._document))
+
+    def start(
+        self, stack: contextlib.ExitStack, program: Sequence[str], ports: Sequence[int]
+    ) -> None:
+        """Start a node on each port. `stack` stops them."""
+        peers = bootstrap_args(*range(1, len(ports) + 1))
+        for number, port in enumerate(ports, 1):
+            directory = self._file.with_name(f"{self._file.stem}-{number}")
+            directory.mkdir()
+            args = ("--id", str(number), "--config", str(self._file), "--edge", f"127.0.0.1:{port}")
+            node = ServedNode(directory, *args, *peers, memory="256MiB", program=program)
+            stack.callback(node.process.wait)
+            stack.callback(node.process.kill)
+            self.nodes[number] = node
+        for node in self.nodes.values():
+            node.wait_until_ready()
+
+    def purge(self, *, is_soft: bool) -> None:
+        purge_everywhere(self.nodes[1], list(self.nodes), all=True, soft=is_soft)
+
+    def reload(self) -> None:
+        """Change a timeout of every site, which replaces its origins and keeps its cache."""
+        for site in self._document["site"]:
+            site.setdefault("timeouts", {})["connect"] = "59s"
+        self._file.write_text(tomli_w.dumps(self._document))
+        for node in self.nodes.values():
+            node.signal(signal.SIGHUP)
+            wait_until(functools.partial(node.find, "configuration reloaded"), "the reload")
+
+    def restart(self) -> None:
+        for node in self.nodes.values():
+            node.replace_worker()
+            node.wait_until_ready()
+
+    def list_errors(self) -> list[str]:
+        """Return the errors in the nodes' logs."""
+        lines = (line for node in self.nodes.values() for line in node.log())
+        return [str(line) for line in lines if line["level"] == "error"]

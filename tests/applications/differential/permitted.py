@@ -1,0 +1,194 @@
+"""The permitted differences: one function for each section of "What NeuroCache changes".
+
+A function is named after its section in docs/reference/what-neurocache-changes.md, and returns
+whether that section describes a difference. Any other difference fails the test.
+"""
+
+from __future__ import annotations
+
+import re
+
+from tests.applications.differential.comparison import Difference, Exchange
+
+_CONNECTION_HEADERS = ("connection", "expect", "keep-alive", "transfer-encoding")
+_FORWARDING_HEADERS = (
+    "cdn-loop",
+    "surrogate-capability",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+)
+_CACHE_CONDITIONS = ("if-modified-since", "if-none-match", "if-range", "range")
+_FEATURE_HEADERS = {
+    "names": "x-cache",
+    "origin_host": "host",
+    "no_pass_host": "host",
+    "key_headers": "x-device-class",
+    "purge_tags": "x-tags",
+    "strip_cookies": "set-cookie",
+    "images": "accept|neurocache-image",
+    "hints": "speculation-rules",
+    "cors": "access-control-.*",
+}
+"""A pattern for the headers that a feature exists to change."""
+_FEATURE_VARY = {
+    "x-tenant": "key_headers",
+    "user-agent": "key_headers",
+    "origin": "cors",
+    "accept": "images",
+}
+
+
+def connection_headers(difference: Difference, exchange: Exchange) -> bool:
+    if difference[:2] == ("response header", "content-length"):
+        # libcurl has checked the length of a body. That of a HEAD response must be the origin's.
+        is_encoded = exchange.complete.coding or exchange.proxied.response.coding
+        return exchange.proxied.request.method != "HEAD" or bool(is_encoded)
+    return difference.name in _CONNECTION_HEADERS
+
+
+def proxy_headers(difference: Difference, exchange: Exchange) -> bool:
+    if difference.kind == "request header":
+        is_removed_claim = difference.name == "x-real-ip" and difference.proxied is None
+        return is_removed_claim or difference.name in _FORWARDING_HEADERS
+    return difference.name in ("age", "alt-svc", "cache-status", "date", "surrogate-key", "via")
+
+
+def cached_responses(difference: Difference, exchange: Exchange) -> bool:
+    if not exchange.proxied.request.is_read:
+        return False
+    match difference:
+        case ("request count", *_) | ("background request", _, _, "GET"):
+            return True
+        case ("method", _, "HEAD", "GET"):
+            return True
+        case ("request header", name, *_):
+            return name in _CACHE_CONDITIONS
+        case ("interim responses", _, _, []):
+            return bool(re.search("hit|collapsed|peer", _get_cache_status(exchange)))
+        case ("response header", "etag", None, _):
+            return exchange.proxied.request.method == "HEAD"  # Django has an ETag only for GET.
+    return False
+
+
+def compression(difference: Difference, exchange: Exchange) -> bool:
+    expected, response = exchange.complete, exchange.proxied.response
+    match difference:
+        case ("request header", "accept-encoding", *_) | ("vary", "accept-encoding", False, True):
+            return True
+        case ("response header", "content-encoding", *_):
+            return not response.coding or exchange.proxied.request.accepts(response.coding)
+        case ("response header" | "request header", "etag" | "if-match", str(direct), str(proxied)):
+            return _strip_coding(direct) == _strip_coding(proxied)
+        case ("response header", "accept-ranges", *_):
+            return expected.coding != response.coding
+    return False
+
+
+def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
+    request, response = exchange.proxied.request, exchange.proxied.response
+    match difference:
+        case ("status", _, _, 304):
+            conditions = request.headers.keys() & {"if-none-match", "if-modified-since"}
+            return bool(conditions) and exchange.has_current_copy
+        case ("status", _, 304, 200 | 206 | 416):
+            if "if-none-match" not in request.headers:
+                return "hit" not in _get_cache_status(exchange)
+            return exchange.proxied.copy.coding != response.coding
+        case ("status", _, 412, 200 | 206 | 416):
+            # A weak tag never satisfies If-Match, but the node's client may hold a strong one.
+            is_weak = exchange.direct.request.headers.get("if-match", "").startswith("W/")
+            return is_weak and exchange.has_current_copy
+        case ("response header", "last-modified", _, None) | ("response header", _, None, _):
+            return response.status == 304
+    return False
+
+
+def ranges(difference: Difference, exchange: Exchange) -> bool:
+    request, response = exchange.proxied.request, exchange.proxied.response
+    if "range" not in request.headers:
+        return False
+    match difference, response.status:
+        case ("status", _, 206 | 416, _), 200:
+            has_encoded_tag = "if-range" in request.headers and exchange.proxied.copy.coding
+            return bool(has_encoded_tag) or request.method == "HEAD"
+        case ("status", _, 200, _) | ("body", *_) | (_, "content-range", *_), 206 | 416:
+            return _is_correct_range(exchange)
+        case (_, "content-type", _, str(value)), 206:
+            return value.startswith("multipart/byteranges")
+        case ("transferred bytes", *_), _:
+            return not response.coding
+        case (_, "accept-ranges", *_), 206:
+            return True
+        case ("response header", name, _, None), 416:
+            return not name.startswith("access-control-")
+    return False
+
+
+def site_settings(difference: Difference, exchange: Exchange) -> bool:
+    site, request = exchange.site, exchange.proxied.request
+    if site.uses_bucket(request) and _is_hidden_by_bucket(difference, exchange):
+        return True
+    match difference:
+        case ("target", _, str(direct), proxied):
+            return proxied == site.reduce_to_key(direct)
+        case ("request count", _, _, 2 | 3):
+            is_idempotent = request.method not in ("POST", "PATCH")
+            return "retries" in site.names and exchange.complete.status == 500 and is_idempotent
+        case ("response header", "cache-control", direct, str(proxied)):
+            rules = site.select("response_headers", request)
+            is_set = any(rule["set"].get("Cache-Control") == proxied for rule in rules)
+            return is_set and not re.search("private|no-store", str(direct))
+        case ("status", _, 304, 200 | 206 | 416):
+            is_image = "images" in site.names and ".png" in request.target
+            return is_image and "text/html" in request.headers["accept"]
+        case ("vary", "cookie", False, True):
+            return bool(site.get("key", "cookies"))
+        case ("vary", name, False, True):
+            return _FEATURE_VARY.get(name) in site.names
+    patterns = (_FEATURE_HEADERS[name] for name in site.names if name in _FEATURE_HEADERS)
+    return any(re.fullmatch(pattern, difference.name) for pattern in patterns)
+
+
+PERMITTED = (
+    connection_headers,
+    proxy_headers,
+    cached_responses,
+    compression,
+    conditional_requests,
+    ranges,
+    site_settings,
+)
+
+
+def _get_cache_status(exchange: Exchange) -> str:
+    return exchange.proxied.response.headers.get("cache-status", "")
+
+
+def _strip_coding(entity_tag: str) -> str:
+    return re.sub(r'^W/|(-br|-deflate|-gzip|\+nc)(?="$)', "", entity_tag)
+
+
+def _is_hidden_by_bucket(difference: Difference, exchange: Exchange) -> bool:
+    if difference.kind == "status":
+        return difference[2:] == (416, 200) and "if-range" in exchange.proxied.request.headers
+    return exchange.complete.status >= 400 or difference.name == "server"
+
+
+def _is_correct_range(exchange: Exchange) -> bool:
+    """Whether the node sent the requested bytes of the origin's content (RFC 9110 section 14)."""
+    headers, response = exchange.proxied.request.headers, exchange.proxied.response
+    if exchange.complete.status == response.status:
+        return response.status == 416 or response.list_ranges() == exchange.complete.list_ranges()
+    if "if-range" in headers and not exchange.has_current_copy:
+        return False
+    content = exchange.complete.body
+    offsets = range(len(content))
+    spans = [
+        offsets[int(first) : int(last) + 1 if last else None] if first else offsets[-int(last) :]
+        for first, last in re.findall(r"(\d*)-(\d*)", headers["range"])
+    ]
+    parts = [
+        (f"bytes {s[0]}-{s[-1]}/{len(content)}", content[s.start : s.stop]) for s in spans if s
+    ]
+    return response.list_ranges() == parts if parts else response.status == 416

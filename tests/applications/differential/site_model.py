@@ -1,0 +1,130 @@
+"""The changes that a site's settings ask for, applied to the direct exchange.
+
+For example, a direct request goes to the path that a rewrite rule produces. The model shares no
+code with the engine, and supports only the conditions that the features and recipes use for them.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from fnmatch import fnmatchcase
+
+from neuro.sites.signed_urls import sign
+from tests.applications.differential.messages import Request, Response
+from tests.applications.differential.origins import Origins
+from tests.applications.differential.sites import (
+    PASSWORD,
+    SIGNING_KEY,
+    Combination,
+    Table,
+    build_table,
+)
+
+_SIGNATURE_EXPIRES_S = 4_000_000_000
+
+
+class Site:
+    """One site. `table` is its `[[site]]`, and `origin_url` is where direct requests go."""
+
+    def __init__(self, number: int, names: Combination, origins: Origins, shield: str) -> None:
+        self.names, self.origin, self.host = names, names[0], f"s{number}.site.test"
+        self.table = table = build_table(names[1:]) | {"hosts": [self.host]}
+        ports = origins.ports[self.origin]
+        self.origin_url = f"http://127.0.0.1:{ports[0]}"
+        for owner in (table, *table.get("route", ())):
+            urls = owner["origins"]
+            owner["origins"] = [re.sub(r"\d+$", str(ports["https:" in url]), url) for url in urls]
+        replaced = {"name": f"site-{number}", "shield": [shield]}
+        table |= {key: value for key, value in replaced.items() if key in table}
+
+    def get(self, section: str, key: str) -> object:
+        """Return a setting, or None if it has its default."""
+        return self.table.get(section, {}).get(key)
+
+    def list_directories(self) -> list[str]:
+        """Return a path prefix for each directory that a rule names."""
+        found = re.findall(r"'\*?(/[\w/-]+)/\*'", str(self.table))
+        return sorted(set(found) - {"/unused"})
+
+    def authorize(self, request: Request) -> Request:
+        """Add the password and the signature that the node requires."""
+        if "password" in self.names:
+            credentials = base64.b64encode(PASSWORD.encode()).decode()
+            request = request.adding({"authorization": f"Basic {credentials}"})
+        if request.target.startswith("/signed/") and request.is_read:
+            key, host, target = SIGNING_KEY.encode(), self.host.encode(), request.target.encode()
+            signed = sign(key, "k1", host, target, _SIGNATURE_EXPIRES_S)
+            request = replace(request, target=signed.decode())
+        return request
+
+    def edit_request(self, request: Request) -> Request:
+        """Return the request that the rules are meant to send to the origin."""
+        edited = request.without("authorization") if "password" in self.names else request
+        for rule in self.select("request_headers", request):
+            edited = edited.without(*map(str.lower, rule.get("remove", ())))
+            for name, value in rule.get("set", {}).items():
+                edited = edited.adding({name.lower(): value.replace("$remote_addr", "127.0.0.1")})
+            cookies = edited.headers.get("cookie", "").split("; ")
+            kept = "; ".join(c for c in cookies if not _is_named(c, rule.get("remove_cookies", ())))
+            edited = edited.adding({"cookie": kept}) if kept else edited.without("cookie")
+        if self.uses_bucket(request):
+            edited = edited.without("accept-encoding")  # An S3 server does not compress.
+        if self.buffers(request):
+            edited = replace(edited, has_length=True)
+        target = request.target
+        for rule in self.select("rewrite", request):
+            target = rule["to"].replace("$1", target.removeprefix(rule["path"].rstrip("*")))
+        for rule in self.select("route", request):
+            target = rule.get("base_path", "") + target
+        return replace(edited, target=target)
+
+    def edit_response(self, request: Request, response: Response) -> Response:
+        """Apply the response header rules in place, and return the response."""
+        for rule in self.select("response_headers", request):
+            for name in rule.get("remove", ()):
+                response.headers.pop(name.lower(), None)
+            # The node applies a new Cache-Control only if that is safe; `permitted` checks it.
+            added = rule.get("set", {}).items()
+            response.headers |= {n.lower(): value for n, value in added if n != "Cache-Control"}
+        return response
+
+    def reduce_to_key(self, target: str) -> str:
+        """Return `target` with the query that is in the cache key."""
+        key = self.table.get("key", {})
+        path, _, query = target.partition("?")
+        denied = key.get("query_deny", []) + ["utm_*"] * ("ignore_tracking_parameters" in key)
+        allowed = [] if key.get("query") == "none" else key.get("query_allow", ["*"])
+        kept = [p for p in query.split("&") if _is_named(p, allowed) and not _is_named(p, denied)]
+        if key.get("query_sort"):
+            kept.sort(key=lambda parameter: parameter.partition("=")[0])
+        return f"{path}?{'&'.join(kept)}".removesuffix("?")
+
+    def select(self, kind: str, request: Request) -> list[Table]:
+        """Return the rules of one kind whose paths and methods match."""
+        path = request.target.partition("?")[0]
+        method = "GET" if request.is_read else request.method
+        return [
+            rule
+            for rule in self.table.get(kind, ())
+            if _matches(path, rule.get("path", "*")) and _matches(method, rule.get("methods", "*"))
+        ]
+
+    def buffers(self, request: Request) -> bool:
+        rules = self.select("request_buffering", request)
+        return not rules or rules[0]["mode"] != "off"
+
+    def uses_bucket(self, request: Request) -> bool:
+        return "bucket" in self.table and not self.select("route", request)
+
+
+def _matches(text: str, patterns: str | Iterable[str]) -> bool:
+    return any(
+        fnmatchcase(text, p) for p in ([patterns] if isinstance(patterns, str) else patterns)
+    )
+
+
+def _is_named(pair: str, patterns: Iterable[str]) -> bool:
+    return _matches(pair.partition("=")[0], patterns)
