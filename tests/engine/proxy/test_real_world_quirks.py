@@ -63,6 +63,17 @@ async def test_a_416_from_the_cache_keeps_the_cors_headers(
         assert not reply.get(b"cache-control")
 
 
+@pytest.mark.parametrize("method", [b"DELETE", b"MKCOL", b"OPTIONS", b"PROPFIND"])
+async def test_a_length_of_zero_reaches_the_origin(
+    edge: Edge, origin: ScriptedOrigin, method: bytes
+) -> None:
+    @origin.on(b"/a")
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(request.get(b"content-length") or b"absent")
+
+    assert (await edge.request(method, b"/a", b"Content-Length: 0")).body == b"0"
+
+
 @pytest.mark.parametrize("told", [b"bytes 0-199/200", b"items 0-24/319"])
 async def test_a_content_range_of_a_200_is_in_no_part_of_it(
     edge: Edge, origin: ScriptedOrigin, told: bytes

@@ -13,6 +13,7 @@
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
+const classification = @import("../http/classification.zig");
 const http_headers = @import("../http/headers.zig");
 const proxy_exchange = @import("../proxy/exchange.zig");
 const failure = @import("failure.zig");
@@ -97,7 +98,9 @@ pub fn addFraming(
     headers: http_headers.Headers,
 ) Scratch.Error!http_headers.Headers {
     const request = &input.snapshot.request;
-    if (!request.hasBody() and !hasContent(method)) return headers;
+    // An origin may require a length of 0, or a signature may cover it.
+    const keeps_length = request.has(.content_length) and !classification.isCacheable(method);
+    if (!request.hasBody() and !hasContent(method) and !keeps_length) return headers;
     const length = input.buffered_body_bytes orelse request.content_length;
     var all = try headers.extend(scratch, &.{if (isSentChunked(input))
         .{ .name = "Transfer-Encoding", .value = "chunked" }
@@ -107,7 +110,7 @@ pub fn addFraming(
             .value = try scratch.print("{d}", .{length}),
         }});
     // An origin that ignores this body would parse it as the next request.
-    if (!hasContent(method)) {
+    if (request.hasBody() and !hasContent(method)) {
         all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
     }
     if (forwardsExpect(input)) {
