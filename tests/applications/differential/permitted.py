@@ -44,6 +44,8 @@ def connection_headers(difference: Difference, exchange: Exchange) -> bool:
         # libcurl has checked the length of a body. That of a HEAD response must be the origin's.
         is_encoded = exchange.complete.coding or exchange.proxied.response.coding
         return exchange.proxied.request.method != "HEAD" or bool(is_encoded)
+    if difference.name == "content-length" and not exchange.proxied.request.has_length:
+        return exchange.proxied.request.body == b"" or difference.direct is None
     return difference.name in _CONNECTION_HEADERS
 
 
@@ -64,8 +66,10 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
             return True
         case ("request header", name, *_):
             return name in _CACHE_CONDITIONS
-        case ("interim responses", _, _, []):
-            return bool(re.search("hit|collapsed|peer", _get_cache_status(exchange)))
+        case ("interim responses", _, list(direct), proxied):
+            count = len(exchange.proxied.received)
+            is_shared = not count or re.search("hit|peer|slice", _get_cache_status(exchange))
+            return any(proxied == direct * n for n in range(0 if is_shared else 1, count + 1))
         case ("response header", "etag", None, _):
             return exchange.proxied.request.method == "HEAD"  # Django has an ETag only for GET.
     return False
@@ -93,7 +97,7 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
             return bool(conditions) and exchange.has_current_copy
         case ("status", _, 304, 200 | 206 | 416):
             if "if-none-match" not in request.headers:
-                return "hit" not in _get_cache_status(exchange)
+                return "fwd=" in _get_cache_status(exchange)
             return exchange.proxied.copy.coding != response.coding
         case ("status", _, 412, 200 | 206 | 416):
             # A weak tag never satisfies If-Match, but the node's client may hold a strong one.
@@ -106,6 +110,8 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
 
 def ranges(difference: Difference, exchange: Exchange) -> bool:
     request, response = exchange.proxied.request, exchange.proxied.response
+    if difference == ("response header", "accept-ranges", None, "bytes"):
+        return not response.coding
     if "range" not in request.headers:
         return False
     match difference, response.status:
@@ -118,8 +124,6 @@ def ranges(difference: Difference, exchange: Exchange) -> bool:
             return value.startswith("multipart/byteranges")
         case ("transferred bytes", *_), _:
             return not response.coding
-        case (_, "accept-ranges", *_), 206:
-            return True
         case ("response header", name, _, None), 416:
             return not name.startswith("access-control-")
     return False
@@ -171,6 +175,8 @@ def _strip_coding(entity_tag: str) -> str:
 
 def _is_hidden_by_bucket(difference: Difference, exchange: Exchange) -> bool:
     if difference.kind == "status":
+        if "//" in exchange.proxied.request.target:
+            return difference.proxied == 404
         return difference[2:] == (416, 200) and "if-range" in exchange.proxied.request.headers
     return exchange.complete.status >= 400 or difference.name == "server"
 

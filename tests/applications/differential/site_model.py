@@ -46,8 +46,8 @@ class Site:
 
     def list_directories(self) -> list[str]:
         """Return a path prefix for each directory that a rule names."""
-        found = re.findall(r"'\*?(/[\w/-]+)/\*'", str(self.table))
-        return sorted(set(found) - {"/unused"})
+        found = re.findall(r"'\*?(/\w[\w/*:-]*?)/?\*'", str(self.table))
+        return sorted({pattern.replace("*", "any") for pattern in found} - {"/unused"})
 
     def authorize(self, request: Request) -> Request:
         """Add the password and the signature that the node requires."""

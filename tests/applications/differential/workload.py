@@ -12,7 +12,19 @@ from tests.applications.differential.resources import POLICIES, Resource
 from tests.applications.differential.site_model import Site
 
 LONG_VALUE = "v" * 3_000
-_NAMES = ("page", "page", "caf%C3%A9", "a%20b", "a+b", "v1.2", "~a,b=c@d", "100%25")
+_NAMES = (
+    "page",
+    "page",
+    "caf%C3%A9",
+    "a%20b",
+    "a+b",
+    "v1.2",
+    "~a,b=c@d",
+    "100%25",
+    "a;v=1",
+    "a%2Fb",
+    "a//b",
+)
 _QUERIES = ("", "", "", "?page=2", "?q=a+b%26c&page=1", "?utm_source=mail&q=", "?debug&b=2&a=1&b=1")
 _ENCODINGS = (
     *["gzip, deflate, br, zstd"] * 4,
