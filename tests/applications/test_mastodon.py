@@ -7,7 +7,6 @@ import http.client
 import re
 import socket
 import threading
-import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -126,10 +125,7 @@ def test_events_arrive_before_the_stream_ends(instance: Instance) -> None:
     client = http.client.HTTPConnection(edge.host, edge.port, timeout=DEADLINE_S)
     try:
         client.request("GET", "/api/v1/streaming/public", headers={"Accept-Encoding": "gzip"})
-        response, decoder, text = client.getresponse(), zlib.decompressobj(wbits=31), b""
-        while not text and (data := response.read1()):
-            text = decoder.decompress(data)
-        assert text == b"data: 1\n\n"
+        assert client.getresponse().read(9) == b"data: 1\n\n"
     finally:
         has_arrived.set()
         client.close()

@@ -113,6 +113,7 @@ def test_detectable_errors_do_not_consume_a_join_token(
     assert "join token redeemed" not in (first.place / "data/node.log").read_text()
     assert not second.file.exists()
     assert "ctl config push" in first.up("http://127.0.0.1:2", code=1)
+    assert "[site.compression]" in (first.place / "initial.toml").read_text()
     assert (first.place / "initial.toml").stat().st_mode & 0o777 == 0o600
     assert (second.place / "data").stat().st_mode & 0o777 == 0o700
     assert (second.place / "data/tls/node.key").stat().st_mode & 0o777 == 0o600

@@ -136,8 +136,6 @@ class Exchange:
     def _check_body(self, expected: bytes, is_complete: bool) -> None:
         headers, body = self.response_headers, bytes(self.body)
         if coding := headers.get("content-encoding"):
-            if self.status == 206:
-                return  # The compressed bytes are not predictable.
             body = _DECODERS[coding](body)
         self.run.counts["bytes checked"] += len(body)
         if "boundary=" in headers.get("content-type", ""):
