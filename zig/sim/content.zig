@@ -10,6 +10,8 @@ const pick = world.pick;
 pub const host = "site.test";
 /// The engine stores this header, and sends it with 200 and 206.
 pub const name_header = "content-disposition";
+/// With any other disposition, images would not be converted.
+pub const name_prefix = "inline; name=";
 pub const languages = [_][]const u8{ "en", "de", "fr" };
 
 /// Every body is a part of these random bytes.

@@ -72,7 +72,7 @@ pub const Exchange = struct {
         const request = &self.request;
         const name = head.get(content.name_header) orelse
             return self.require(request.method == .HEAD, "a header is missing");
-        const received = content.Representation.parse(name);
+        const received = content.Representation.parse(name[content.name_prefix.len..]);
         var wanted = request.resource.select(request.language, request.id);
         wanted.version = @min(wanted.version, received.version);
         self.require(std.meta.eql(received, wanted), "the response is for another request");

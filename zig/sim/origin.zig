@@ -252,7 +252,7 @@ const Connection = struct {
         // Without a validator, a HEAD may update any stored version (RFC 9111 section 4.3.5).
         const is_head = std.mem.startsWith(u8, request.start_line, "HEAD");
         if (!is_unchanged and !(is_head and properties.validator == .none)) {
-            out.print(content.name_header ++ ": {f}\r\n", .{selected});
+            out.print(content.name_header ++ ": {s}{f}\r\n", .{ content.name_prefix, selected });
         }
         out.add("\r\n");
         world.trace("origin fd {d} responds:\n{s}", .{ self.socket.fd, out.unsent() });
