@@ -74,11 +74,11 @@ def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_p
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("a-secret-of-more-than-thirty-two-characters\n")
     file = tmp_path / "neurocache.toml"
-    file.write_text(SITE.format(port=origin_port, in_flight_max=2))
+    file.write_text(SITE.format(port=origin_port, in_flight_max=1))
     args = ("--config", str(file), "--no-cluster", "--set", "node.shutdown_timeout=100ms")
     with served(tmp_path, *args) as node, enter(node) as first:
-        with enter(node):
-            assert rejection_status(node, "/chat") == 429
+        with enter(node) as second:  # Open WebSockets do not count toward the limit.
+            assert_echoes(second)
         wait_until(lambda: node.get_json("/api/v1/status")[1]["edge"]["tunnels_open"] == 1, "one")
         assert rejection_status(node, "/clip/chat") == 403
         file.write_text(SITE.format(port=origin_port, in_flight_max=9))
