@@ -22,6 +22,9 @@ comparison) # compare the recipes and hits on each protocol with nginx, Varnish 
 regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
     $python -m bench.regions.run --check ${BENCH_ARGS:-}
     ;;
+uploads) # compare a 20 MB upload at 100 ms RTT with nginx (1 minute); needs root
+    $python -m bench.uploads ${BENCH_ARGS:-}
+    ;;
 disk) # compare a disk cache larger than memory with nginx, Varnish and Traffic Server (4 minutes); needs root
     $python -m bench.disk --require-all --check ${BENCH_ARGS:-}
     ;;
