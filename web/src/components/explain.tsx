@@ -141,7 +141,7 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
           key: `${event.at_ms}-${index}`,
           cells: [
             clock(event.at_ms / 1000), <CacheStatus status={event.cache_status} />,
-            <Prose text={event.explanation + (event.causes.length ? `: ${formatCauses(event.causes)}` : "")} />, event.source,
+            <span><Prose text={event.explanation + (event.causes.length ? `: ${formatCauses(event.causes)}` : "")} /></span>, event.source,
           ],
         }))}
       />
