@@ -117,11 +117,13 @@ def ranges(difference: Difference, exchange: Exchange) -> bool:
     match difference, response.status:
         case ("status", _, 206 | 416, _), 200:
             has_encoded_tag = "if-range" in request.headers and exchange.proxied.copy.coding
-            return bool(has_encoded_tag) or request.method == "HEAD"
+            return bool(has_encoded_tag) or request.method == "HEAD" or not exchange.complete.body
         case ("status", _, 200, _) | ("body", *_) | (_, "content-range", *_), 206 | 416:
             return _is_correct_range(exchange)
         case (_, "content-type", _, str(value)), 206:
             return value.startswith("multipart/byteranges")
+        case (_, "accept-ranges", _, None), 206:
+            return exchange.complete.status == 200  # nginx omits this header from its own 206.
         case ("transferred bytes", *_), _:
             return not response.coding
         case ("response header", name, _, None), 416:
