@@ -74,6 +74,15 @@ async def test_a_length_of_zero_reaches_the_origin(
     assert (await edge.request(method, b"/a", b"Content-Length: 0")).body == b"0"
 
 
+async def test_client_tag_is_compared_if_a_revalidation_is_not_stored(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
+    origin.gives(b"/a", b"old", *EXPIRED, b"Cache-Control: public", b'ETag: "1"')
+    await edge.get(b"/a")
+    origin.gives(b"/a", b"new", b"Cache-Control: private", b'ETag: "2"')
+    assert (await edge.get(b"/a", b"Authorization: Bearer x", b'If-None-Match: "2"')).status == 304
+
+
 @pytest.mark.parametrize("told", [b"bytes 0-199/200", b"items 0-24/319"])
 async def test_a_content_range_of_a_200_is_in_no_part_of_it(
     edge: Edge, origin: ScriptedOrigin, told: bytes

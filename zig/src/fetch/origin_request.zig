@@ -202,7 +202,7 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
         miss.cache.is_conditional = validators.lines.len > 0;
         headers = try withStoredCoding(scratch, headers, &meta);
     }
-    if (miss.cache.may_collapse or miss.cache.is_conditional) {
+    if (miss.cache.replacesPreconditions()) {
         headers = try headers.without(scratch, .{client_conditionals});
     }
     return slices.addRange(

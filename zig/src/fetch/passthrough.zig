@@ -36,8 +36,8 @@ pub fn begin(
     }
     const request = miss.input.request.message.headers;
     const response = try transformed.unshared(scratch, request);
-    // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.
-    const is_not_modified = miss.cache.may_collapse and
+    // If the origin has not seen the client's entity tags, they are compared here.
+    const is_not_modified = miss.cache.replacesPreconditions() and
         origin_head.status == 200 and
         request.has("if-none-match") and
         validation.isNotModified(request, .of(response.headers, 0), 0);

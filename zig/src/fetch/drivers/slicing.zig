@@ -34,7 +34,7 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     const is_suitable =
         slices.abandon(&miss.slices, &miss.input, &miss.cache, miss.fetch.?, response);
     if (is_suitable) return false;
-    if (!miss.cache.may_collapse and !miss.cache.is_conditional) {
+    if (!miss.cache.replacesPreconditions()) {
         try failure.respond(miss, scratch, .invalid);
         return true;
     }

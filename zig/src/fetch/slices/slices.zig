@@ -370,7 +370,7 @@ fn suitsClient(
     if (head.status != 200 and head.status != 206 and head.status != 416) return true;
     const request = input.request.message.headers;
     const own = if (input.snapshot.request.method == .get) request.first("range") else null;
-    const is_forwarded = !cache.may_collapse and !cache.is_conditional;
+    const is_forwarded = !cache.replacesPreconditions();
     const sent = self.range orelse if (is_forwarded) own else null;
     if (head.status == 200) return own == null or sent != null;
     if (own == null or sent == null) return head.status == 416 and own == null and sent == null;

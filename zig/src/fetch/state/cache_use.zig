@@ -40,6 +40,11 @@ pub const CacheUse = struct {
     /// The pinned response that is being revalidated or replaced.
     stale: ?*Object = null,
 
+    /// Whether the origin request omits the client's range and preconditions.
+    pub fn replacesPreconditions(self: *const CacheUse) bool {
+        return self.may_collapse or self.is_conditional;
+    }
+
     pub fn setKey(self: *CacheUse, key: cache_lock.Key) void {
         assert(!self.is_used);
         self.key = key;
