@@ -30,7 +30,7 @@ class Exchange:
 
     Attributes:
         complete: The origin's response to the request as a GET without range and conditions. It is
-            fetched only if the sides differ in status. Otherwise it is the direct response.
+            fetched for a 304 and if the statuses differ. Otherwise it is the direct response.
     """
 
     site: Site
@@ -81,9 +81,8 @@ def _list_response_aspects(exchange: Exchange) -> Iterator[Difference]:
     expected, response = exchange.direct.response, exchange.proxied.response
     yield Difference("interim responses", "", _list_interims(expected), _list_interims(response))
     yield Difference("status", "", expected.status, response.status)
-    if response.status != expected.status:
-        expected = exchange.complete
-    if response.status in (expected.status, 206):
+    expected = exchange.complete
+    if response.status in (expected.status, 206, 304):
         yield from _pair_headers("response header", expected.headers, response.headers)
         for name in sorted(expected.vary | response.vary):
             yield Difference("vary", name, name in expected.vary, name in response.vary)

@@ -11,13 +11,7 @@ import re
 from tests.applications.differential.comparison import Difference, Exchange
 
 _CONNECTION_HEADERS = ("connection", "expect", "keep-alive", "transfer-encoding")
-_FORWARDING_HEADERS = (
-    "cdn-loop",
-    "surrogate-capability",
-    "x-forwarded-for",
-    "x-forwarded-host",
-    "x-forwarded-proto",
-)
+_BODY_HEADERS = ("accept-ranges", "content-encoding", "content-length", "content-type")
 _CACHE_CONDITIONS = ("if-modified-since", "if-none-match", "if-range", "range")
 _FEATURE_HEADERS = {
     "names": "x-cache",
@@ -25,10 +19,8 @@ _FEATURE_HEADERS = {
     "no_pass_host": "host",
     "key_headers": "x-device-class",
     "purge_tags": "x-tags",
-    "strip_cookies": "set-cookie",
     "images": "accept|neurocache-image",
     "hints": "speculation-rules",
-    "cors": "access-control-.*",
 }
 """A pattern for the headers that a feature exists to change."""
 _FEATURE_VARY = {
@@ -51,8 +43,8 @@ def connection_headers(difference: Difference, exchange: Exchange) -> bool:
 
 def proxy_headers(difference: Difference, exchange: Exchange) -> bool:
     if difference.kind == "request header":
-        is_removed_claim = difference.name == "x-real-ip" and difference.proxied is None
-        return is_removed_claim or difference.name in _FORWARDING_HEADERS
+        is_removed = difference.name in ("via", "x-real-ip") and difference.proxied is None
+        return is_removed or difference.name in ("cdn-loop", "surrogate-capability")
     return difference.name in ("age", "alt-svc", "cache-status", "date", "surrogate-key", "via")
 
 
@@ -78,14 +70,21 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
 def compression(difference: Difference, exchange: Exchange) -> bool:
     expected, response = exchange.complete, exchange.proxied.response
     match difference:
-        case ("request header", "accept-encoding", *_) | ("vary", "accept-encoding", False, True):
+        case ("request header", "accept-encoding", _, offer):
+            offered = (item for item in str(offer or "").split(",") if not item.endswith("q=0"))
+            codings = {item.partition(";")[0].strip() for item in offered} - {"", "identity"}
+            return all(map(exchange.proxied.request.accepts, codings))
+        case ("vary", "accept-encoding", False, True):
             return True
         case ("response header", "content-encoding", *_):
             return not response.coding or exchange.proxied.request.accepts(response.coding)
-        case ("response header" | "request header", "etag" | "if-match", str(direct), str(proxied)):
-            return _strip_coding(direct) == _strip_coding(proxied)
-        case ("response header", "accept-ranges", *_):
-            return expected.coding != response.coding
+        case ("request header", "if-match", str(direct), str(proxied)):
+            return _strip_coding(direct) == _strip_coding(proxied) and "+nc" not in proxied
+        case ("response header", "etag", str(direct), str(proxied)):
+            may_be_encoded = expected.coding or response.coding or response.status == 304
+            return bool(may_be_encoded) and _strip_coding(direct) == _strip_coding(proxied)
+        case ("response header", "accept-ranges", _, None):
+            return bool(response.coding)
     return False
 
 
@@ -103,8 +102,16 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
             # A weak tag never satisfies If-Match, but the node's client may hold a strong one.
             is_weak = exchange.direct.request.headers.get("if-match", "").startswith("W/")
             return is_weak and exchange.has_current_copy
-        case ("response header", "last-modified", _, None) | ("response header", _, None, _):
-            return response.status == 304
+        case ("status", _, _, 412):
+            # The reverse: the origin compressed for the node only, and weakened its own tag.
+            tag = request.headers.get("if-match", "")
+            is_origin_tag = tag == exchange.complete.headers.get("etag") or "via" in request.headers
+            return tag.startswith("W/") and is_origin_tag
+        case ("response header", name, _, None) if response.status == 304:
+            is_omitted_by_origin = name not in exchange.direct.response.headers
+            return is_omitted_by_origin or name in ("last-modified", *_BODY_HEADERS)
+        case ("vary", name, True, False) if response.status == 304:
+            return name not in exchange.direct.response.vary
     return False
 
 
@@ -148,6 +155,11 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
         case ("status", _, 304, 200 | 206 | 416):
             is_image = "images" in site.names and ".png" in request.target
             return is_image and "text/html" in request.headers["accept"]
+        case ("response header", "set-cookie", _, None):
+            is_shared = re.search(
+                "hit|stored|collapsed|peer|fwd=stale", _get_cache_status(exchange)
+            )
+            return "strip_cookies" in site.names and bool(is_shared)
         case ("vary", "cookie", False, True):
             return bool(site.get("key", "cookies"))
         case ("vary", name, False, True):
@@ -180,7 +192,10 @@ def _is_hidden_by_bucket(difference: Difference, exchange: Exchange) -> bool:
         if "//" in exchange.proxied.request.target:
             return difference.proxied == 404
         return difference[2:] == (416, 200) and "if-range" in exchange.proxied.request.headers
-    return exchange.complete.status >= 400 or difference.name == "server"
+    is_removed = difference.kind == "response header" and difference.proxied is None
+    if exchange.complete.status >= 400:
+        return is_removed or difference.kind == "body" or difference.name == "content-length"
+    return is_removed and difference.name == "server"
 
 
 def _is_correct_range(exchange: Exchange) -> bool:

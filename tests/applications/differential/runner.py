@@ -32,6 +32,7 @@ _SHIELD_KEYS = (
     "tls_server_name",
     "bucket",
     "key",
+    "bypass",
 )
 
 
@@ -174,11 +175,11 @@ class _Run:
         origin = self._connect(step, site.origin_url, "HTTP/1.1")
         node = self._connect(step, step.node_url, step.protocol)
         direct_copy, proxied_copy = browser.copies
-        edited = site.edit_request(request)
+        edited = site.edit_request(request, step.node_url.partition(":")[0])
         direct = self._send(origin, edited, direct_copy)
         proxied = self._send(node, site.authorize(request), proxied_copy)
         complete = site.edit_response(request, direct.response)
-        if direct.response.status != proxied.response.status:
+        if direct.response.status != proxied.response.status or complete.status == 304:
             plain = replace(edited.without("range", *CONDITIONS), method="GET", body=None)
             complete = site.edit_response(request, origin.send(plain))
         elif (request.method, complete.status) == ("GET", 200) and not request.acknowledge_at:
@@ -215,7 +216,7 @@ class _Run:
 
 
 def _configure_shield(table: Table) -> Table:
-    """Return a site with the same origins and cache key, and no rules, which would apply twice."""
+    """Return a site with the same origins, key and bypass rules. Others would apply twice."""
     return {key: table[key] for key in _SHIELD_KEYS if key in table}
 
 

@@ -60,9 +60,11 @@ class Site:
             request = replace(request, target=signed.decode())
         return request
 
-    def edit_request(self, request: Request) -> Request:
+    def edit_request(self, request: Request, scheme: str) -> Request:
         """Return the request that the rules are meant to send to the origin."""
         edited = request.without("authorization") if "password" in self.names else request
+        forwarded = {"for": "127.0.0.1", "host": self.host, "proto": scheme}
+        edited = edited.adding({f"x-forwarded-{name}": value for name, value in forwarded.items()})
         for rule in self.select("request_headers", request):
             edited = edited.without(*map(str.lower, rule.get("remove", ())))
             for name, value in rule.get("set", {}).items():
@@ -82,13 +84,19 @@ class Site:
         return replace(edited, target=target)
 
     def edit_response(self, request: Request, response: Response) -> Response:
-        """Apply the response header rules in place, and return the response."""
+        """Apply the header rules and CORS in place, and return the response."""
         for rule in self.select("response_headers", request):
             for name in rule.get("remove", ()):
                 response.headers.pop(name.lower(), None)
             # The node applies a new Cache-Control only if that is safe; `permitted` checks it.
             added = rule.get("set", {}).items()
             response.headers |= {n.lower(): value for n, value in added if n != "Cache-Control"}
+        if cors := self.table.get("cors"):
+            response.headers.pop("access-control-allow-origin", None)
+            if request.headers.get("origin") in cors["origins"]:
+                response.headers["access-control-allow-origin"] = request.headers["origin"]
+                response.headers["access-control-allow-credentials"] = "true"
+                response.headers["access-control-expose-headers"] = ", ".join(cors["expose"])
         return response
 
     def reduce_to_key(self, target: str) -> str:
