@@ -8,10 +8,12 @@ neither purging nor access control.
 from __future__ import annotations
 
 import asyncio
+import functools
 import hashlib
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.abi_constants import Control, encode
+from neuro.images.conversion_queue import JOBS_MAX, QUEUE_TIMEOUT_S, ClientQueue, ConversionQueue
 from neuro.images.converter import IMAGE_BYTES_MAX, ImageConverter, Result
 from neuro.images.worker import detect_format
 
@@ -21,8 +23,6 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.counters import ImageStats
 
 RESULT_HEADER: Final = b"NeuroCache-Image"
-JOBS_MAX: Final = 256
-"""Limit on queued conversions, which is one to two minutes of work for photos."""
 RECENT_COUNT_MAX: Final = 1024
 RECENT_BYTES_MAX: Final = IMAGE_BYTES_MAX
 """Any single result fits, or several hundred resized photos."""
@@ -63,6 +63,7 @@ class ImageQueries:
     def __init__(self, engine: Engine, queries: Queries) -> None:
         self._engine = engine
         self._converter = ImageConverter()
+        self._queue = ConversionQueue()
         self._tasks: set[asyncio.Task[None]] = set()
         self._jobs: dict[bytes, asyncio.Task[bytes | Result]] = {}
         self._recent = RecentResults()
@@ -97,34 +98,51 @@ class ImageQueries:
         self._results[Result(query.payload.decode("ascii"))] += 1
 
     async def _respond(self, query: Query) -> None:
-        accept, wait_ms, timeout_ms, original = query.payload.split(b" ", 3)
-        digest = hashlib.sha256(b"%b %b\n" % (accept, query.request.key))
+        accept, wait_ms, timeout_ms, capacity_bytes, site, original = query.payload.split(b" ", 5)
+        wait_s, timeout_s = int(wait_ms) / 1_000, int(timeout_ms) / 1_000
+        queue = self._queue.select(site, query.request.client_networks[1])
+        # The query is left out, because clients can vary it freely.
+        digest = hashlib.sha256(b"%b %b\n" % (accept, query.request.key.partition(b"?")[0]))
         del query.payload, query.request  # Each has another copy of the image.
         await asyncio.to_thread(digest.update, original)
         key, original_bytes = digest.digest(), len(original)
         result = self._recent.get(key)
         if result is None and key not in self._jobs and len(self._jobs) < JOBS_MAX:
-            conversion = self._convert(key, original, accept, int(timeout_ms) / 1_000)
-            self._jobs[key] = asyncio.create_task(conversion)
+            self._jobs[key] = asyncio.create_task(
+                self._convert(key, original, accept, queue, int(capacity_bytes), wait_s, timeout_s)
+            )
         else:
             self._engine.control(Control.RELEASE_IMAGE_BYTES, number=original_bytes)
         del original
         if job := self._jobs.get(key):
-            await asyncio.wait([job], timeout=int(wait_ms) / 1_000)
+            await asyncio.wait([job], timeout=wait_s)
             result = job.result() if job.done() else Result.PENDING
         if result is Result.FAILED:
             self._recent.discard(key)  # The engine decides when to try again.
         self._reply(query, result or Result.BUSY, original_bytes)
 
     async def _convert(
-        self, key: bytes, original: bytes, accept: bytes, timeout_s: float
+        self,
+        key: bytes,
+        original: bytes,
+        accept: bytes,
+        queue: ClientQueue,
+        capacity_bytes: int,
+        wait_s: float,
+        timeout_s: float,
     ) -> bytes | Result:
+        convert = functools.partial(
+            self._converter.convert, original, *parse_variant(accept), timeout_s
+        )
         try:
-            result = await self._converter.convert(original, *parse_variant(accept), timeout_s)
+            result = await queue.run(
+                convert, len(original), capacity_bytes, max(wait_s, QUEUE_TIMEOUT_S)
+            )
         finally:
             del self._jobs[key]
             self._engine.control(Control.RELEASE_IMAGE_BYTES, number=len(original))
-        self._recent.add(key, result)
+        if result is not Result.BUSY:
+            self._recent.add(key, result)
         return result
 
     def _reply(self, query: Query, result: bytes | Result, original_bytes: int) -> None:

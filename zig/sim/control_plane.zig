@@ -297,9 +297,9 @@ pub const ControlPlane = struct {
     }
 
     fn convertImage(self: *ControlPlane, query: u64, payload: []const u8) void {
-        // The variant and two time limits precede the original.
+        // The variant, three limits and the site precede the original.
         var parts = std.mem.splitScalar(u8, payload, ' ');
-        for (0..3) |_| _ = parts.next();
+        for (0..5) |_| _ = parts.next();
         const original = parts.rest();
         self.control(.release_image_bytes, original.len, "");
         if (world.oneIn(4)) {

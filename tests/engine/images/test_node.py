@@ -7,6 +7,8 @@ import signal
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -272,3 +274,22 @@ def test_reload_applies_to_images_that_are_already_cached(site: ImageSite) -> No
     config.write_text(text)
     site.node.signal(signal.SIGHUP)
     wait_until(lambda: site.get("/later/a.jpg")[1] == PHOTO, "the original")
+
+
+def test_query_does_not_cause_another_conversion_of_the_same_bytes(site: ImageSite) -> None:
+    converted = site.get("/uploads/same.jpg?x=1")[1]
+    os.kill(worker := site.worker_pid, signal.SIGSTOP)
+    try:
+        assert site.get("/uploads/same.jpg?x=2")[1] == converted
+    finally:
+        os.kill(worker, signal.SIGCONT)
+
+
+def test_stream_of_another_type_is_not_buffered_for_a_width(site: ImageSite) -> None:
+    site.origin.responses[b"/uploads/camera.jpg"] = (
+        b"HTTP/1.1 200 OK\r\nContent-Type: video/x-motion-jpeg\r\nCache-Control: no-store\r\n"
+        b"Transfer-Encoding: chunked\r\n\r\n5\r\nframe\r\n"
+    )
+    with closing(HTTPConnection(str(site.node.edge), timeout=30)) as connection:
+        connection.request("GET", "/uploads/camera.jpg?width=100")
+        assert connection.getresponse().read(5) == b"frame"

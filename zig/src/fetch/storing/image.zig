@@ -158,10 +158,13 @@ pub const Image = struct {
 
     fn submit(self: *Image, input: *Input, scratch: *Scratch, original: []const u8) Error!Step {
         const settings = input.snapshot.settings;
-        const options = try scratch.print("{s} {d} {d} ", .{
+        const options = try scratch.print("{s} {d} {d} {d} {d} ", .{
             variantOf(input),
             settings.image_wait_ms,
             settings.image_timeout_ms,
+            input.loop().shared.buffer_budget.imageBytesMax(),
+            // This identifies the site. Its hosts may be a wildcard, which lets clients vary them.
+            @intFromPtr(input.snapshot.site),
         });
         const id = input.context.nextId();
         if (!control_plane.isResponsive(input) or
@@ -252,6 +255,15 @@ fn isDownload(response: Headers) bool {
     return char_scan.isToken(disposition) and !char_scan.equalsIgnoringCase(disposition, "inline");
 }
 
+/// Whether to wait for the body. Origins mislabel images, but a body of another type and of unknown
+/// length may be an endless stream.
+fn mayBeImage(fetch: *const Fetch, response: Headers) bool {
+    if (content_type.isLiveStream(response)) return false;
+    const media_type = response.first("content-type") orelse "";
+    return fetch.reading.head.content_length != null or
+        std.ascii.startsWithIgnoreCase(media_type, "image/");
+}
+
 /// Whether the request selects a width, or another format of a response that could be reused.
 fn needsConversion(
     input: *const Input,
@@ -268,7 +280,7 @@ fn needsConversion(
     }
     const headers = response.headers;
     if (response.body != .unchanged or headers.has("content-encoding")) return false;
-    if (isDownload(headers) or content_type.isLiveStream(headers)) return false;
+    if (isDownload(headers) or !mayBeImage(fetch, headers)) return false;
     if ((try cache_control.ofResponse(scratch, headers, &.{})).has(.no_transform)) return false;
     if (hasWidth(variantOf(input))) return true;
     const entry = stored orelse return false;
