@@ -39,8 +39,8 @@ async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: 
         compression=CompressionConfig(encodings=("br", "gzip")),
     )
     encodings = (
-        b"Accept-Encoding: gzip, deflate",
         b"Accept-Encoding: gzip;q=0.8, br",
+        b"Accept-Encoding: gzip, deflate",
         b"Accept: */*",
     )
     async with start_edge(origin.url, rules=rules) as edge:

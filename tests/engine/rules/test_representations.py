@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import gzip
 import itertools
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -18,6 +19,8 @@ BODY = b"".join(b"line %d\n" % (number % 97) for number in range(2500))
 FRESH, HTML = b"Cache-Control: max-age=600", b"Content-Type: text/html"
 TILE = b"Content-Type: application/vnd.mapbox-vector-tile"
 BROWSER, RANGE = b"Accept-Encoding: gzip, deflate, br, zstd", b"Range: bytes=9000-9099"
+MODIFIED = b"Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT"
+IF_DATE = MODIFIED.replace(b"Last-Modified", b"If-Range")
 REQUESTS = (
     (BROWSER,),
     (BROWSER, b"Via: 1.1 proxy"),
@@ -44,7 +47,7 @@ def serve(origin: Any, *lines: bytes, compresses: bool = False, tag: bytes = b'"
         elif request.get(b"if-none-match") == tag:
             await request.respond(b"", etag, status=b"304 Not Modified")
         elif compresses and b"gzip" in offer and not request.get(b"via"):
-            coded = (b"Content-Encoding: gzip", b"ETag: W/" + tag)
+            coded = (b"Content-Encoding: gzip", b"ETag: W/" + tag, b"Accept-Ranges: bytes")
             await request.respond(gzip.compress(BODY), *coded, *lines)
         elif wanted := request.get(b"range"):
             first, last = (int(bound or len(BODY)) for bound in wanted[6:].split(b"-"))
@@ -151,3 +154,65 @@ async def test_no_transform_in_a_request_gets_the_coding_of_the_origin(
     assert [each.get(b"accept-encoding") for each in origin.requests] == [
         b"br,deflate,gzip,zstd"
     ] * 2
+
+
+@pytest.mark.parametrize("control", [b"Cache-Control: no-cache", b"Cache-Control: private"])
+async def test_page_that_is_not_compressed_for_another_site_keeps_its_cookie(
+    start_edge: Any, origin: Any, control: bytes
+) -> None:
+    serve(origin, control, HTML, b"Set-Cookie: id=1")
+    site = make_site("gzip")
+    site = replace(site, cache=replace(site.cache, set_cookie="strip"))
+    async with start_edge(origin.url, rules=site) as edge:
+        reply = await edge.get(b"/a", BROWSER, b"Cookie: _ga=1", b"Sec-Fetch-Site: cross-site")
+        assert (reply.get(b"set-cookie"), reply.body) == (b"id=1", BODY)
+
+
+@pytest.mark.parametrize("lines", [(), (b"Cache-Control: no-transform",), (b"Connection: x",)])
+async def test_unusual_offers_share_variants(
+    start_edge: Any, origin: Any, lines: tuple[bytes, ...]
+) -> None:
+    serve(origin, FRESH, HTML)
+    forms = (b"gzip, x%d", b"gzip;q=0.%d", b"gzip, gzip, br;q=x%d", b"x%d", b"identity;q=0.%d")
+    async with start_edge(origin.url, rules=make_site("br")) as edge:
+        for form, number in itertools.product(forms, range(1, 4)):
+            await edge.get(b"/a", b"Accept-Encoding: " + form % number, *lines)
+    assert [each.get(b"accept-encoding") for each in origin.requests] == [b"gzip", None]
+
+
+async def check_resumption(*edges: Any) -> None:
+    for edge in edges:
+        assert (await edge.get(b"/a", BROWSER)).get(b"accept-ranges") is None
+        for target in (b"/a", b"/a?cold") * 2:
+            reply = await edge.get(target, BROWSER, RANGE, IF_DATE)
+            assert (reply.status, reply.body) == (200, BODY)
+        for lines in ((b"Accept-Encoding: identity", IF_DATE), (BROWSER, b'If-Range: "1"')):
+            assert (await edge.get(b"/a", RANGE, *lines)).body == BODY[9000:9100]
+
+
+@pytest.mark.parametrize("slice_bytes", [0, 4096, 1 << 20])
+@pytest.mark.parametrize("control", [FRESH, b"Cache-Control: no-cache", b"Cache-Control: private"])
+@pytest.mark.parametrize("encodings", [(), ("gzip",)])
+async def test_compressed_download_is_not_resumed_with_uncompressed_bytes(
+    start_edge: Any, origin: Any, encodings: tuple[str, ...], control: bytes, slice_bytes: int
+) -> None:
+    serve(origin, control, HTML, MODIFIED, compresses=not encodings)
+    async with start_edge(origin.url, rules=make_site(*encodings), slice_bytes=slice_bytes) as edge:
+        await check_resumption(edge)
+        serve(origin, control, b"Content-Type: video/mp4", MODIFIED)
+        for _ in range(2):
+            assert (await edge.get(b"/a?video", BROWSER, RANGE, IF_DATE)).body == BODY[9000:9100]
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_compressed_download_is_not_resumed_by_a_peer(start_edge: Any, origin: Any) -> None:
+    serve(origin, FRESH, HTML, MODIFIED, compresses=True)
+    start = functools.partial(start_edge, slice_bytes=4096)
+    async with run_cluster(start, origin.url, count=2) as cluster:
+        await check_resumption(*(member.edge for member in cluster.ranked(b"/a")[::-1]))
+
+
+async def test_unquoted_tag_of_a_compressed_response_is_weak(start_edge: Any, origin: Any) -> None:
+    serve(origin, FRESH, HTML, tag=b"abc")
+    async with start_edge(origin.url, rules=make_site("gzip")) as edge:
+        assert (await edge.get(b"/a", BROWSER)).get(b"etag") == b"W/abc"

@@ -349,7 +349,7 @@ async def test_each_encoding_becomes_a_stored_variant(start_edge: Any, origin: A
                 same = await edge.get(b"/a", line, b'If-None-Match: W/"1"')
                 assert same.status == 304
         assert decode(await edge.get(b"/a")) == body
-    assert origin.counts[b"/a"] == 6
+    assert origin.counts[b"/a"] == 4
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ const admission = @import("admission.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const origin_response = @import("origin_response.zig");
+const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const slices = @import("slices/slices.zig");
@@ -128,6 +129,7 @@ pub fn conditionalHead(
     stored: caching_reply.Stored,
     parameter: []const u8,
 ) Error!*Command {
+    _ = try origin_request.dropUnsafeRange(&miss.input, scratch, stored.headers);
     const request = &miss.input.request;
     var random: [boundary_bytes]u8 = @splat(0);
     const has_ranges =

@@ -7,6 +7,7 @@ const http_headers = @import("../http/headers.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
+const content_coding = @import("../rules/origin/content_coding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
@@ -82,6 +83,18 @@ pub fn clientHeaders(input: *const Input, scratch: *Scratch) Scratch.Error!Heade
         line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
     }
     return .{ .lines = lines };
+}
+
+/// Remove Range from `input.request` if a part of `response` could corrupt the client's download.
+/// Returns whether it was removed.
+pub fn dropUnsafeRange(input: *Input, scratch: *Scratch, response: Headers) Error!bool {
+    const headers = &input.request.message.headers;
+    if (!input.snapshot.request.has(.if_range) or !headers.has("range")) return false;
+    if (!content_coding.mayMixCodings(try clientHeaders(input, scratch), response)) return false;
+    const names = http_headers.staticNames(&.{ "range", "if-range" });
+    headers.* = try headers.without(scratch, .{names});
+    try keepRequest(input);
+    return true;
 }
 
 /// Start the fetch that lookup.zig has planned.

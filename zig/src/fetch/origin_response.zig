@@ -106,6 +106,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         scratch,
         &response,
     );
+    if (miss.slices.content == null) try response.hideCompressedRanges(scratch);
     var outcome = try evaluate(miss, fetch, scratch, &response);
     // Set-Cookie stays stripped only if other clients can be served from the response.
     if (response.unstripped != null and
@@ -284,7 +285,7 @@ fn pass(
     is_hit_for_miss: bool,
 ) Error!void {
     if (miss.input.is_background) return background.reject(miss);
-    if (try slicing.tryRefetch(miss, scratch, response.headers)) return;
+    if (try slicing.tryRefetch(miss, scratch, response)) return;
     if (is_hit_for_miss) {
         miss.loop().shared.cache_locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
     }

@@ -12,6 +12,7 @@ const content_coding = @import("../rules/origin/content_coding.zig");
 const image_variant = @import("../rules/image_variant.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const char_scan = @import("../http/char_scan.zig");
+const entity_tag = @import("../http/caching/entity_tag.zig");
 const http_headers = @import("../http/headers.zig");
 const vary = @import("../http/caching/vary.zig");
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -55,11 +56,7 @@ pub fn find(
     }
     var scratch: [value_bytes_max]u8 = undefined;
     const selects = std.mem.indexOf(u8, text, encoding_name) != null;
-    if (selects and site.codings.len > 0 and mayForbidCompression(request)) return null;
-    const own = if (selects)
-        normalValue(request, encoding_name, &scratch) catch return null
-    else
-        null;
+    const own = if (selects) normalEncoding(request, site, &scratch) catch return null else null;
     var image_buffer: image_variant.Buffer = undefined;
     const image_accept = site.key.images.normalAccept(request, &image_buffer);
     const is_conditional_image = image_accept != null and request.has(.if_none_match);
@@ -72,12 +69,32 @@ pub fn find(
     return null;
 }
 
-fn mayForbidCompression(request: *const Request) bool {
-    var lines = request.values(.cache_control);
-    while (lines.next()) |line| {
-        if (std.ascii.findIgnoreCase(line, content_coding.no_transform) != null) return true;
+/// Return the normalized Accept-Encoding by which `request_rules.prepare` selects a variant.
+fn normalEncoding(request: *const Request, site: *const Site, out: []u8) !?[]const u8 {
+    var buffer: [scratch_bytes]u8 = undefined;
+    var scratch = Scratch.init(&buffer);
+    const sent = try linesNamed(&scratch, request, encoding_name);
+    // The full lookup applies `content_coding.mayMixCodings`.
+    if (request.has(.if_range) and sent.lines.len > 0 and
+        !entity_tag.isValid(request.value(.if_range)))
+    {
+        return error.Unsupported;
     }
-    return false;
+    const has_range = request.method == .get and request.has(.range);
+    if (content_coding.selectsIdentity(sent, has_range)) return null;
+    if (site.codings.len > 0 and request.has(.cache_control) and
+        content_coding.forbidsTransform(try linesNamed(&scratch, request, "cache-control")))
+    {
+        return error.Unsupported;
+    }
+    var value = try vary.normalize(&scratch, encoding_name, sent) orelse return null;
+    if (site.codings.len > 0 and !vary.isTypical(value)) {
+        const reduced = try content_coding.reduceOffer(&scratch, sent, site.codings);
+        value = try vary.normalize(&scratch, encoding_name, reduced) orelse return null;
+    }
+    var text = Text{ .out = out };
+    try text.put(value);
+    return text.written();
 }
 
 /// Whether Connection names hop-by-hop headers that the origin would not see (RFC 9110 section
@@ -165,11 +182,6 @@ fn normalValue(request: *const Request, name: []const u8, out: []u8) Unsupported
     var buffer: [scratch_bytes]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     const headers = linesNamed(&scratch, request, name) catch return error.Unsupported;
-    if (std.mem.eql(u8, name, encoding_name) and
-        content_coding.selectsIdentity(headers, request.method == .get and request.has(.range)))
-    {
-        return null;
-    }
     const value = (vary.normalize(&scratch, name, headers) catch return error.Unsupported) orelse {
         return null;
     };

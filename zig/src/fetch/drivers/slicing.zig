@@ -26,15 +26,18 @@ const Part = @import("../../http/caching/reply.zig").Part;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transfer = @import("../slices/transfer.zig").Transfer;
+const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
 /// Handle a response that is not stored. If it is not what the client has requested, repeat the
-/// request in its original form and return true.
-pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool {
+/// request in its original form, or without an unsafe range, and return true.
+pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!bool {
     const loop = miss.loop();
+    const is_unsafe = miss.fetch.?.reading.head.status == 206 and
+        try origin_request.dropUnsafeRange(&miss.input, scratch, response.evaluated);
     const is_suitable =
-        slices.abandon(&miss.slices, &miss.input, &miss.cache, miss.fetch.?, response);
+        slices.abandon(&miss.slices, &miss.input, &miss.cache, miss.fetch.?, response.headers);
     if (is_suitable) return false;
-    if (!miss.cache.replacesPreconditions()) {
+    if (!is_unsafe and !miss.cache.replacesPreconditions()) {
         try failure.respond(miss, scratch, .invalid);
         return true;
     }

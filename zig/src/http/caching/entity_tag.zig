@@ -32,10 +32,11 @@ fn withoutWeakness(tag: []const u8) []const u8 {
     return if (isWeak(tag)) tag[2..] else tag;
 }
 
-/// Return the weak tag for a compressed or converted body, given the valid tag of the original
-/// (section 8.8.1).
+/// Return the weak tag for a compressed or converted body, given the tag of the original (section
+/// 8.8.1). An invalid tag, such as one without quotes, only gains `W/`.
 pub fn derive(scratch: *Scratch, tag: []const u8) Scratch.Error![]const u8 {
     if (isWeak(tag)) return tag;
+    if (!isValid(tag)) return scratch.concat(&.{ "W/", tag });
     return scratch.concat(&.{ "W/", tag[0 .. tag.len - 1], derived_end });
 }
 

@@ -237,6 +237,8 @@ const shared_variants = [_]struct { coding: []const u8, value: []const u8 }{
     .{ .coding = "gzip", .value = "gzip" },
 };
 
+pub const common_codings = [_][]const u8{ "br", "deflate", "gzip", "zstd" };
+
 pub const EncodingBuffer = [shared_variants.len + 1]?[]const u8;
 
 /// Return the Accept-Encoding values whose variants can serve a request with the normalized value
@@ -276,7 +278,7 @@ pub fn storageEncoding(own: ?[]const u8, coding: []const u8) ?[]const u8 {
 pub fn isTypical(value: []const u8) bool {
     var members = std.mem.splitScalar(u8, value, ',');
     while (members.next()) |member| {
-        if (http_headers.indexOf(&.{ "br", "deflate", "gzip", "zstd" }, member) == null) {
+        if (http_headers.indexOf(&common_codings, member) == null) {
             return false;
         }
     }

@@ -1,8 +1,8 @@
 //! Keeps content codings, ranges and validators consistent, whichever request comes first.
 //!
 //! 1. The origin is offered the client's codings. The node never decodes, and compresses only what
-//!    the origin has left uncompressed (`choose`).
-//! 2. A range refers to the uncompressed representation (`selectsIdentity`).
+//!    the origin has left uncompressed (`choose`, `reduceOffer`).
+//! 2. A range refers to the uncompressed representation (`selectsIdentity`, `mayMixCodings`).
 //! 3. An uncompressed response serves browsers only if neither the origin nor the node would have
 //!    compressed it for them (`mayDependOnOffer`, `isCompressible`).
 //! 4. A body that the node has changed has a derived entity tag, and the origin sees only its own
@@ -34,9 +34,10 @@ pub const byte_headers = http_headers.staticNames(&.{
 
 /// Request headers with entity tags. If-Range is left out, because a derived tag must not match it.
 const preconditions = http_headers.staticNames(&.{ "if", "if-match", "if-none-match" });
+const offer_header = http_headers.staticNames(&.{vary.accept_encoding});
 /// A request's no-transform directive (RFC 9111 section 5.2.1.6) becomes a member of its
 /// Accept-Encoding, so that it selects a variant which only the origin may compress.
-pub const no_transform = "no-transform";
+const no_transform = "no-transform";
 /// Compressing a smaller body saves less than one packet.
 const offer_matters_bytes_min = 1400;
 
@@ -47,10 +48,7 @@ pub fn choose(
     request: Headers,
     codings: []const []const u8,
 ) Scratch.Error!?[]const u8 {
-    const members = try http_headers.collect(scratch, request.members(vary.accept_encoding));
-    // If a coding is repeated, its last weight counts.
-    std.mem.reverse([]const u8, members);
-    const accepted = try vary.WeightedList.parseLeniently(scratch, members, .codings);
+    const accepted = try parseAccepted(scratch, request);
     if (accepted.weightOf(no_transform) != null) return null;
     const anything = accepted.weightOf("*") orelse 0;
     var best: ?[]const u8 = null;
@@ -60,6 +58,47 @@ pub fn choose(
         if (weight > best_weight) best, best_weight = .{ coding, weight };
     }
     return if (best_weight >= accepted.weightOf("identity") orelse 0) best else null;
+}
+
+fn parseAccepted(scratch: *Scratch, request: Headers) Scratch.Error!vary.WeightedList {
+    const members = try http_headers.collect(scratch, request.members(vary.accept_encoding));
+    // If a coding is repeated, its last weight counts.
+    std.mem.reverse([]const u8, members);
+    return .parseLeniently(scratch, members, .codings);
+}
+
+/// Return the request with only common codings and no weights in Accept-Encoding, so that clients
+/// cannot create any number of variants on a site that compresses with `codings`. Codings that the
+/// client ranks below the site's choice are left out, except gzip, which most origins use.
+pub fn reduceOffer(
+    scratch: *Scratch,
+    request: Headers,
+    codings: []const []const u8,
+) Scratch.Error!Headers {
+    if (codings.len == 0 or !request.has(vary.accept_encoding)) return request;
+    const accepted = try parseAccepted(scratch, request);
+    const anything = accepted.weightOf("*") orelse 0;
+    const weight_min = @max(1, accepted.weightOf("identity") orelse 0);
+    var best = weight_min;
+    for (codings) |coding| best = @max(best, accepted.weightOf(coding) orelse anything);
+    var kept: std.ArrayList([]const u8) = .empty;
+    for (vary.common_codings) |coding| {
+        const needed = if (std.mem.eql(u8, coding, "gzip")) weight_min else best;
+        if (accepted.weightOf(coding) orelse anything >= needed) try scratch.append(&kept, coding);
+    }
+    if (kept.items.len == 0) return request.without(scratch, .{offer_header});
+    if (accepted.weightOf(no_transform) != null) try scratch.append(&kept, no_transform);
+    const offer = try scratch.join(",", kept.items);
+    return request.replace(scratch, .{ .name = "Accept-Encoding", .value = offer });
+}
+
+/// Whether a client might append a range of this uncompressed response to a compressed copy. Unlike
+/// an entity tag, a date in If-Range is the same for all codings. `client` has the headers as sent.
+pub fn mayMixCodings(client: Headers, response: Headers) bool {
+    if (entity_tag.isValid(client.first("if-range") orelse return false)) return false;
+    if (!client.has(vary.accept_encoding) or selectsIdentity(client, false)) return false;
+    return !response.has("content-encoding") and
+        (response.hasMember("vary", vary.accept_encoding) or vary.neverMatches(response));
 }
 
 /// Whether the cache treats a request as if it had no Accept-Encoding. HTTP libraries send that
@@ -72,12 +111,16 @@ pub fn selectsIdentity(request: Headers, has_range: bool) bool {
 pub fn negotiate(scratch: *Scratch, method: []const u8, request: Headers) Scratch.Error!Headers {
     const has_range = std.mem.eql(u8, method, "GET") and request.has("range");
     if (!selectsIdentity(request, has_range)) return request;
-    return request.without(scratch, .{http_headers.staticNames(&.{vary.accept_encoding})});
+    return request.without(scratch, .{offer_header});
+}
+
+pub fn forbidsTransform(request: Headers) bool {
+    return request.hasMember("cache-control", no_transform);
 }
 
 /// Return the request with `no_transform` in Accept-Encoding, if it has that directive.
 pub fn markNoTransform(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
-    if (!request.hasMember("cache-control", no_transform)) return request;
+    if (!forbidsTransform(request)) return request;
     if (!request.has(vary.accept_encoding)) return request;
     return request.extend(scratch, &.{.{ .name = "Accept-Encoding", .value = no_transform }});
 }
@@ -164,8 +207,8 @@ pub fn confirmsDerivedTag(
 pub fn updateHeaders(scratch: *Scratch, update: Headers, stored: Headers) Scratch.Error!Headers {
     if (!stored.has("content-encoding") or update.has("content-encoding")) return update;
     var adapted = try update.without(scratch, .{byte_headers});
-    if (entity_tag.of(stored)) |tag| {
-        if (entity_tag.areWeaklyEqual(tag, entity_tag.of(update) orelse "")) {
+    if (stored.first("etag")) |tag| {
+        if (entity_tag.areWeaklyEqual(tag, update.first("etag") orelse "")) {
             adapted = try adapted.replace(scratch, .{ .name = "ETag", .value = tag });
         }
     }
@@ -181,7 +224,7 @@ pub fn addVary(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
 
 /// Return the headers with the ETag for other bytes with the same meaning.
 pub fn withDerivedTag(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
-    const derived = try entity_tag.derive(scratch, entity_tag.of(response) orelse return response);
+    const derived = try entity_tag.derive(scratch, response.first("etag") orelse return response);
     return response.replace(scratch, .{ .name = "ETag", .value = derived });
 }
 

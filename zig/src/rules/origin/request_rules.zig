@@ -61,6 +61,7 @@ pub fn prepare(
     var visible = try site.key.withDerivedHeaders(scratch, forwarded);
     if (!own.is_uncached) visible = try content_coding.negotiate(scratch, method, visible);
     if (site.codings.len > 0) visible = try content_coding.markNoTransform(scratch, visible);
+    if (!own.is_uncached) visible = try content_coding.reduceOffer(scratch, visible, site.codings);
     var edits = decision.actions(.request_headers, null);
     while (edits.next()) |edit| {
         const negotiated: Names = if (site.codings.len > 0) &.{vary.accept_encoding} else &.{};
@@ -119,7 +120,8 @@ fn isForBucket(site: *const Site, decision: *const Decision) bool {
 /// Return the headers of a GET with those that the cache key derives, and the negotiated codings.
 pub fn select(scratch: *Scratch, site: *const Site, request: Headers) Scratch.Error!Headers {
     const derived = try site.key.withDerivedHeaders(scratch, request);
-    return content_coding.negotiate(scratch, "GET", derived);
+    const negotiated = try content_coding.negotiate(scratch, "GET", derived);
+    return content_coding.reduceOffer(scratch, negotiated, site.codings);
 }
 
 /// Return the request headers that neither the built-in list nor the site ignores.

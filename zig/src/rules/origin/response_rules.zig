@@ -184,14 +184,24 @@ pub const Transformed = struct {
     /// Undo the stripping of Set-Cookie, for a response that turns out not to serve other clients.
     pub fn withCookies(self: Transformed, scratch: *Scratch) Scratch.Error!Transformed {
         const lines = (self.unstripped orelse return self).lines;
-        const other_headers = try self.headers.without(scratch, .{unstripped_headers});
-        const other_evaluated = try self.evaluated.without(scratch, .{unstripped_headers});
-        return .{
-            .headers = try other_headers.extend(scratch, lines),
-            .evaluated = try other_evaluated.extend(scratch, lines),
-            .unstripped = null,
-            .body = self.body,
-        };
+        var result = self;
+        result.unstripped = null;
+        const uncompressed = if (self.body == .encoded) &result.body.encoded.original else null;
+        for ([_]?*Headers{ &result.headers, &result.evaluated, uncompressed }) |each| {
+            const headers = each orelse continue;
+            const others = try headers.without(scratch, .{unstripped_headers});
+            headers.* = try others.extend(scratch, lines);
+        }
+        return result;
+    }
+
+    /// Remove Accept-Ranges from a compressed response, because the cache would return ranges of
+    /// the uncompressed one.
+    pub fn hideCompressedRanges(self: *Transformed, scratch: *Scratch) Scratch.Error!void {
+        if (!self.headers.has("content-encoding")) return;
+        const names = http_headers.staticNames(&.{"accept-ranges"});
+        self.headers = try self.headers.without(scratch, .{names});
+        self.evaluated = try self.evaluated.without(scratch, .{names});
     }
 
     /// Return a cacheable response with the Vary that later hits have.
