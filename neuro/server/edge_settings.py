@@ -97,7 +97,7 @@ def make_edge_settings(
     """Derive the edge's effective settings from a validated configuration.
 
     Args:
-        name: The node's name, which other servers see in `Via` and `CDN-Loop`.
+        name: The node's name, which other servers see in `CDN-Loop`.
         tokens: Tokens for writes and purges. None on a reload, which keeps the active tokens.
         known: Sites to reuse. They must have been built from the same node-level sections.
         cas: The result of `digest_origin_cas`.

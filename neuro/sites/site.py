@@ -22,4 +22,4 @@ class Site:
     decisions: DecisionLog
     has_staleness_budget: bool
     cdn_id: bytes
-    """This node's name in Via and CDN-Loop."""
+    """This node's name in CDN-Loop."""

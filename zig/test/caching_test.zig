@@ -221,7 +221,7 @@ fn checkProxying(
     _ = caching.forwarding.isLoop(request.headers, hop.cdn_id);
     _ = try caching.location_rewrite.apply(
         scratch,
-        try caching.forwarding.responseHeaders(scratch, received, "a", 1),
+        try caching.forwarding.responseHeaders(scratch, received, 1),
         "http://o:81",
         "h",
         "https://h",

@@ -289,7 +289,6 @@ const Miss = struct {
             self.decision,
             .{ .lines = lines.items },
             .{
-                .cdn_id = "nc",
                 .minor_version = head.minor_version,
                 .origin_url = "http://origin:81",
                 .origin_host = null,

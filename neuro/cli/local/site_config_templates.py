@@ -139,6 +139,15 @@ except_path = ["/static/*"]
 [[site.bypass]]
 path = ["/admin/*"]
 
+# Under WSGI, Django reads a body without Content-Length as empty, so those are always buffered.
+# One that exceeds `edge.spill_body_bytes_max` (256 MiB) gets a 413.
+[[site.request_buffering]]
+headers = ["Content-Length"]
+mode = "auto"
+
+[[site.request_buffering]]
+mode = "always"
+
 [[site.ttl]]
 path = ["/static/*"]
 status = [200]

@@ -262,7 +262,8 @@ class RequestBufferingRule(RequestRule):
         choice("auto", "always", "off"),
         "`always` buffers the body, as nginx does, and `off` forwards it as it arrives. `auto` "
         "forwards resumable uploads and message streams, buffers forms, JSON and XML, and buffers "
-        "other bodies until the client pauses",
+        "other bodies until the client pauses. With `always`, a body without a length that cannot "
+        "be buffered gets a 413 or 503",
         default="auto",
         is_required=True,
     )

@@ -432,7 +432,6 @@ async def test_interim_responses_of_the_origin_pass_through_the_owner(
     @origin.on(b"/a")
     async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n")
-        await asyncio.sleep(0.8)  # The owner sends a heartbeat, which is not for the client.
         await request.respond(b"hello", FRESH)
 
     async with run_cluster(start_edge, origin.url) as cluster:

@@ -59,7 +59,9 @@ async def test_owner_repeats_its_heartbeat_until_the_origin_responds(
 
         async with await asyncio.start_server(relay, "127.0.0.1", 0) as server:
             cluster.addresses[owner.node] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-            assert (await other.edge.get(b"/a")).body == b"late"
+            reply = await other.edge.get(b"/a")
+        assert reply.body == b"late"
+        assert not reply.informed, "heartbeats are not for the client"
         assert origin.counts[b"/a"] == 1
 
 

@@ -66,8 +66,8 @@ def origin_request_fields(request: Headers, hop: Hop) -> Headers:
     return cast("Headers", call_caching_rule("forward_request", request, hop))
 
 
-def client_response_fields(response: Headers, cdn_id: bytes) -> Headers:
-    return cast("Headers", call_caching_rule("forward_response", response, cdn_id, 1))
+def client_response_fields(response: Headers) -> Headers:
+    return cast("Headers", call_caching_rule("forward_response", response, 1))
 
 
 def rewrite_locations(response: Headers, origin: str, host: str, public_url: bytes) -> Headers:

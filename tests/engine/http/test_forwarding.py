@@ -72,12 +72,10 @@ def test_chains_of_via_and_cdn_loop_grow_at_the_end() -> None:
         (b"CDN-Loop", b'a; b="x", NC-1 ; c', True),
         (b"CDN-Loop", b'a; b="x, nc-1"', False),
         (b"CDN-Loop", b"nc-10", False),
-        (b"Via", b"HTTP/1.1 nc-1 (comment)", True),
-        (b"Via", b"1.1 other", False),
-        (b"Via", b"nc-1", False),
+        (b"Via", b"HTTP/1.1 nc-1 (comment)", False),
         (b"CDN-Loop", b", ".join([b"other"] * HOPS_MAX), False),
         (b"CDN-Loop", b", ".join([b"other"] * (HOPS_MAX + 1)), True),
-        (b"Via", b", ".join([b"1.1 other"] * (HOPS_MAX + 1)), True),
+        (b"Via", b", ".join([b"1.1 other"] * (HOPS_MAX + 1)), False),
     ],
 )
 def test_a_loop_is_recognised(name: bytes, value: bytes, expected: bool) -> None:
@@ -100,8 +98,8 @@ def test_the_origins_host_may_differ_from_the_clients() -> None:
 
 
 def test_a_response_gets_via_and_a_date() -> None:
-    result = with_date(client_response_fields(Headers(((b"Via", b"1.1 o"),)), b"nc-1"), 0)
-    assert result.get(b"via") == b"1.1 o, 1.1 nc-1"
+    result = with_date(client_response_fields(Headers(((b"Via", b"1.1 o"),))), 0)
+    assert result.get(b"via") == b"1.1 o, 1.1 neurocache"
     assert result.get(b"date") == b"Thu, 01 Jan 1970 00:00:00 GMT"
 
 

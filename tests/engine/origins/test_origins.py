@@ -318,8 +318,8 @@ async def test_trickling_headers_do_not_extend_the_first_byte_timeout(
     assert await site.send() == (504, b"http_response_timeout")
 
 
-@pytest.mark.parametrize(("method", "status"), [(b"GET", 200), (b"POST", 504)])
-async def test_idempotent_request_fails_over_after_a_timeout(
+@pytest.mark.parametrize(("method", "status"), [(b"GET", 200), (b"POST", 504), (b"DELETE", 504)])
+async def test_only_a_safe_request_fails_over_after_a_timeout(
     start: Any, origin: Any, second: Any, method: bytes, status: int
 ) -> None:
     origin.says()
@@ -347,3 +347,38 @@ async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
 
     assert (await site.send())[0] == 508
     assert len(origin.requests) == 4
+
+
+@pytest.mark.parametrize(
+    ("value", "is_stored"),
+    [
+        (b"neurocache-1", True),
+        (b"other, other, other; loops=3", True),
+        (b"neurocache-1, neurocache-1", False),
+        (b"neurocache-2, NEUROCACHE-2; a, neurocache-2", False),
+        (b"x," * 63 + b"x", False),
+        (b"x" + b";a" * 128, False),
+        (b"x" * 8180, False),
+    ],
+    ids=["second", "foreign", "third", "peer", "members", "parameters", "bytes"],
+)
+async def test_response_near_a_loop_limit_is_not_stored(
+    start: Any, origin: Any, value: bytes, is_stored: bool
+) -> None:
+    origin.gives(b"/", b"page", b"Cache-Control: max-age=3600")
+    site = await start(origin.url)
+    assert await site.send(b"GET", b"CDN-Loop: " + value) == (200, b"page")
+    assert await site.send() == (200, b"page")
+    assert len(origin.requests) == (1 if is_stored else 2)
+
+
+async def test_background_revalidation_has_no_loop_header_near_a_limit(
+    start: Any, origin: Any
+) -> None:
+    stale = b"Cache-Control: max-age=1, stale-while-revalidate=3600", b"Age: 5", b'ETag: "1"'
+    origin.gives(b"/", b"page", *stale)
+    site = await start(origin.url)
+    await site.send()
+    await site.send(b"GET", b"CDN-Loop: " + b"x," * 63 + b"x")
+    await poll_until(lambda: len(origin.requests) == 2)
+    assert origin.requests[1].get(b"cdn-loop") == b"neurocache-1"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import select
 import socket
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 
 from neuro.config.sites.access import RequestBufferingRule
 from tests.engine.engine_driver import WAIT_S, listen_settings
-from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
+from tests.engine.proxy_driver import ProxyDriver, buffering, read_exactly, run_proxy
 from tests.support.edge import run_edge, site_rules
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
@@ -103,3 +104,55 @@ def test_interim_responses_arrive_during_an_upload() -> None:
                 assert reader.readline().startswith(b"HTTP/1.1 %d " % status)
                 assert reader.readline() == b"Location: http://site.test/1\r\n"
                 assert reader.readline() == b"\r\n"
+
+
+@pytest.mark.parametrize(
+    ("directory", "total_mib", "body_mib", "status"),
+    [(".", 16, 1, 413), (".", 2, 16, 503), ("missing", 16, 16, 503), (".", 0, 16, 413)],
+)
+def test_always_rejects_a_body_that_cannot_get_a_length(
+    tmp_path: Path, directory: str, total_mib: int, body_mib: int, status: int
+) -> None:
+    with (
+        run_proxy(
+            rules=buffering("always"),
+            spill_directory=tmp_path / directory,
+            spill_bytes_max=total_mib << 20,
+            spill_body_bytes_max=body_mib << 20,
+            buffer_bytes_max=64 << 20,
+        ) as proxy,
+        send(proxy, b"POST /", CHUNKED, b"") as client,
+    ):
+        with contextlib.suppress(ConnectionError):
+            client.sendall(chunk(bytes(5 << 20)))
+        assert read_exactly(client, 12) == b"HTTP/1.1 %d" % status
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        b"Content-Range: bytes 0-2/3",
+        b"Tus-Resumable: 1.0.0",
+        b"Content-Type: application/grpc-web+proto",
+        b"Content-Type: application/x-ndjson",
+    ],
+)
+def test_small_body_of_a_streamed_kind_gets_a_length(header: bytes) -> None:
+    body = chunk(b"abc") + chunk(b"")
+    with run_proxy() as proxy, send(proxy, b"PUT /", header + b"\r\n" + CHUNKED, body):
+        assert b"Content-Length: 3" in proxy.accept()[1]
+
+
+@pytest.mark.parametrize(
+    "header",
+    [b"Content-Type: video/mp2t", b"Content-Type: application/stream+json", b"Upload-Offset: 0"],
+)
+def test_stream_that_never_pauses_reaches_the_origin(header: bytes) -> None:
+    with run_proxy() as proxy, send(proxy, b"PUT /", header + b"\r\n" + CHUNKED, b"") as client:
+        for _ in range(300):
+            client.sendall(chunk(b"frame"))
+            if select.select([proxy.listener], [], [], 0.1)[0]:
+                break
+        else:
+            pytest.fail("the origin was not contacted")
+        assert CHUNKED in proxy.accept()[1]

@@ -61,7 +61,8 @@ async def test_every_byte_arrives_and_nothing_leaks(mode: str, tmp_path: Path) -
     listen = listen_settings(
         thread_count=2,
         spill_directory=tmp_path,
-        spill_bytes_max=6 << 20,
+        # At the limit, `always` would reject the chunked bodies.
+        spill_bytes_max=(512 if mode == "always" else 6) << 20,
     )
     async with (
         run_edge(origin.url, listen=listen, rules=buffering(mode)) as edge,

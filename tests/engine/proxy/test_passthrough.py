@@ -95,7 +95,7 @@ async def test_response_loses_hop_by_hop_headers_and_gains_via(edge: Any, origin
     reply = await edge.get(b"/g")
     for name in (b"x-hop", b"keep-alive", b"upgrade", b"connection"):
         assert reply.get(name) is None, name
-    assert reply.get(b"via") == b"1.0 far, 1.1 neurocache-1"
+    assert reply.get(b"via") == b"1.0 far, 1.1 neurocache"
     assert reply.get(b"date") is not None
 
 

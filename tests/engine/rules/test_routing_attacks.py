@@ -151,13 +151,12 @@ def test_two_installations_in_a_row_are_no_loop(target: Target, tmp_path: Path) 
 def test_node_that_is_its_own_origin_stops(
     start_target: Callable[..., contextlib.AbstractContextManager[Target]], target: Target
 ) -> None:
-    """Scenario 31: also where Via alone tells."""
+    """Scenario 31."""
     assert target.get(target.fresh_path("loop")).status == 200
     (name,) = target.origin.requests[-1].get_all(b"CDN-Loop")
     for line in (
         b"CDN-Loop: " + name,
         b"CDN-Loop: other, " + name.upper() + b"; x=y",
-        b"Via: 1.1 " + name,
     ):
         with target.nothing_arrives():
             assert target.get(target.fresh_path("loop"), *[line] * 4).status == 508

@@ -168,8 +168,10 @@ pub const Stream = struct {
         parent.operations.credit(parent, self, count);
         const loop = &parent.worker.loop;
         self.window.recordConsumed(@intCast(count), loop.now_ms);
-        if (self.uncredited == 0 and self.exchange.isBodyOpen()) {
-            const increase = self.window.grow(&loop.shared.buffer_budget);
+        if (self.exchange.isBodyOpen()) {
+            const budget = &loop.shared.buffer_budget;
+            var increase = self.window.widen(budget, &parent.worker.wide_count);
+            if (self.uncredited == 0) increase += self.window.grow(budget);
             if (increase > 0) parent.operations.widen(parent, self, increase);
         }
         parent.scheduleFlush();

@@ -186,7 +186,7 @@ fn releaseStream(worker: *Worker, stream: *Stream, status: i16) void {
     releaseExchange(worker, stream.exchange, status);
     stream.link.pending.deinit();
     worker.buffers.clear(&stream.link.input);
-    stream.window.release(&worker.loop.shared.buffer_budget);
+    stream.window.release(&worker.loop.shared.buffer_budget, &worker.wide_count);
     if (stream.next) |next| next.previous = stream.previous;
     if (stream.previous) |previous| previous.next = stream.next else parent.streams = stream.next;
     parent.stream_count -= 1;

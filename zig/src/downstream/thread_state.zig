@@ -45,6 +45,8 @@ pub const Worker = struct {
     /// Sessions to flush at the end of the event loop iteration.
     due: ?*BaseSession = null,
     stream_count: u32 = 0,
+    /// Number of streams whose receive window has been widened.
+    wide_count: u32 = 0,
     stream_fairness: Fairness(Stream) = .{},
 
     /// Scratch space for the request being parsed and for a stream's response headers.

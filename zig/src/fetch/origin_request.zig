@@ -3,6 +3,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
+const classification = @import("../http/classification.zig");
 const http_headers = @import("../http/headers.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
@@ -114,6 +115,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         .full = admission.findFullMembers(&miss.input, set),
         .key = miss.input.primaryKey(),
         .is_retryable = isRetryable(&miss.input, method),
+        .is_safe = classification.isSafe(method),
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
     const member = miss.origin.attempts.?.first(now_ms) orelse {

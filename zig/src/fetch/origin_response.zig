@@ -139,7 +139,6 @@ pub fn endToEndHeaders(
     const snapshot = miss.input.snapshot;
     const origin_host = origin_request.routeOf(&miss.input).origin_host;
     return response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{
-        .cdn_id = snapshot.settings.cdn_id,
         .minor_version = fetch.reading.head.minor_version,
         .origin_url = miss.origin.member.url,
         .origin_host = if (origin_host.len > 0) origin_host else null,

@@ -5,7 +5,8 @@
 //! the rest goes to a temporary file. Buffering is best effort: at a limit, or if the disk fails or
 //! hangs, the origin gets what has been buffered and then the rest as it arrives, with
 //! backpressure. A completely buffered body is sent with Content-Length, without which many
-//! applications read nothing. rules/request_buffering.zig selects the bodies.
+//! applications read nothing. rules/request_buffering.zig selects the bodies, including those
+//! that are rejected at a limit instead.
 //!
 //! No byte is consumed until the request head has been sent, so a failed connection attempt can
 //! still fail over. The upload continues during the response, because an origin may respond while
@@ -61,6 +62,7 @@ pub const Upload = struct {
     spill: ?*Spill = null,
     received_bytes: u64 = 0,
     is_complete: bool = false,
+    buffering_since_ms: ?u64 = null,
     /// When the current wait for the client, the disk or 100 Continue began.
     waiting_since_ms: ?u64 = null,
     /// Time spent waiting for the current `slow_client_bytes`, before the current wait.
@@ -193,14 +195,26 @@ fn onSpillProgress(owner: *anyopaque) void {
 
 // ---------------------------------------------------------------- buffering
 
-/// Buffer the body as far as the settings allow. Returns whether the origin may be contacted.
-pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
+/// Buffer the body as far as the settings allow. Returns whether the origin may be contacted. If
+/// not, the miss has finished or continues in a later step.
+pub fn buffer(miss: *Miss, scratch: *Scratch) Error!bool {
     const self = &miss.upload;
     const request = &miss.input.snapshot.request;
     if (!request.hasBody()) self.state = .done;
     if (self.state != .buffering) return true;
     miss.cancelTimer();
-    if (try continueBuffering(miss)) return false;
+    const policy = findPolicy(&miss.input);
+    switch (try continueBuffering(miss, policy)) {
+        .waiting => return false,
+        .ended => {},
+        .too_large, .no_space => |limit| if (policy == .buffer_or_reject) {
+            self.deinit();
+            try failure.send(miss, scratch, if (limit == .too_large) too_large else no_space);
+            return false;
+        },
+    }
+    const is_streamed = !self.is_complete and (policy == .stream or policy == .buffer_if_small);
+    if (is_streamed and !forwardsExpect(&miss.input)) miss.exchange.?.on_half_close = .read_body;
     self.waiting_since_ms = null;
     if (self.is_complete) miss.input.buffered_body_bytes = self.received_bytes;
     const is_short = self.spill == null and self.received_bytes <= memory_bytes_max + window_bytes;
@@ -208,33 +222,67 @@ pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
     return true;
 }
 
-fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
+const too_large = failure.Synthetic{
+    .status = 413,
+    .reason = .upload_broken,
+    .text = "The request body is too large to be sent without Content-Length",
+    .cache_status = "fwd=miss; detail=upload_broken",
+    .proxy_error = "http_request_denied",
+};
+const no_space = failure.Synthetic{
+    .status = 503,
+    .reason = .upload_broken,
+    .text = "There is no space to buffer the request body; try again later",
+    .cache_status = "fwd=miss; detail=upload_broken",
+    .proxy_error = "proxy_internal_error",
+    .lines = "Retry-After: 5\r\n",
+};
+
+const Progress = enum { waiting, ended, too_large, no_space };
+
+fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfMemory}!Progress {
     const self = &miss.upload;
-    if (self.is_complete) return false;
-    const policy = findPolicy(&miss.input);
-    if (policy == .stream) {
-        if (!forwardsExpect(&miss.input)) miss.exchange.?.on_half_close = .read_body;
-        return false;
-    }
+    if (self.is_complete or policy == .stream) return .ended;
+    if (policy == .buffer_if_small and self.received_bytes >= memory_bytes_max) return .too_large;
     if (self.spill == null and self.memory.items.len >= findMemoryBytesMax(&miss.input)) {
+        const shared = miss.loop().shared;
+        if (!shared.spill_space.isEnabled()) {
+            return if (shared.buffer_budget.isUnderPressure()) .no_space else .too_large;
+        }
         self.spill = Spill.create(
             miss.loop(),
             &miss.memory.account,
             miss.exchange.?.client.hash,
             miss,
             onSpillProgress,
-        ) orelse return false;
+        ) orelse return .no_space;
     }
     if (self.spill) |spill| {
         if (!spill.hasRoom()) {
-            if (!spill.isChanging()) return false;
-            if (waitUpTo(miss, write_ms_max)) return true;
+            if (!spill.isChanging()) return if (spill.isAtSizeLimit()) .too_large else .no_space;
+            if (waitUpTo(miss, write_ms_max)) return .waiting;
             abi_types.bump(&miss.loop().stats.spill_errors, 1);
-            return false;
+            return .no_space;
         }
     }
+    const is_waiting = switch (policy) {
+        .stream => unreachable,
+        .buffer, .buffer_or_reject => true,
+        .buffer_if_small => bufferUpTo(miss, request_buffering.small_body_ms),
+        .buffer_briefly => bufferUpTo(miss, request_buffering.endless_body_ms),
+        .buffer_until_pause_ms => |limit_ms| waitUpTo(miss, limit_ms),
+    };
+    if (!is_waiting) return .ended;
     try requestMore(miss);
-    return policy == .buffer or waitUpTo(miss, policy.buffer_until_pause_ms);
+    return .waiting;
+}
+
+/// Like `waitUpTo`, but the arrival of bytes does not restart the time.
+fn bufferUpTo(miss: *Miss, limit_ms: u64) bool {
+    const self = &miss.upload;
+    self.buffering_since_ms = self.buffering_since_ms orelse miss.loop().now_ms;
+    self.waiting_since_ms = self.buffering_since_ms;
+    return waitUpTo(miss, limit_ms);
 }
 
 fn findMemoryBytesMax(input: *const Input) u64 {

@@ -31,7 +31,7 @@ pub const FetchSettings = struct {
     tunnel_idle_ms: u64,
     /// Whether a 304 updates the stored response even if its validator differs.
     revalidates_on_other_etag: bool,
-    /// This node's name in Via and CDN-Loop.
+    /// This node's name in CDN-Loop.
     cdn_id: []const u8,
     is_behind_proxies: bool,
     /// Whether heuristic lifetimes depend on request rates (fetch/learning/adaptive_ttl.zig).

@@ -258,6 +258,8 @@ pub const Attempts = struct {
     key: []const u8,
     /// Whether the request is safe to send twice.
     is_retryable: bool,
+    /// Whether the method is safe, so that two origins may work on the request at the same time.
+    is_safe: bool = false,
     /// Whether the request came through another CDN node, so that a shield may detect a loop.
     has_passed_nodes: bool,
     /// Members to use only if all others have been tried.
@@ -400,7 +402,8 @@ pub const Attempts = struct {
     fn admitRetry(self: *Attempts, outcome: Outcome, status: u16, now_ms: u64) ?Mask {
         const may_resend = switch (outcome) {
             .connect_failed, .connect_timeout => true,
-            .closed, .unacknowledged, .timeout => self.is_retryable,
+            .closed, .unacknowledged => self.is_retryable,
+            .timeout => self.is_retryable and self.is_safe,
             .response => self.is_retryable and self.isFailure(status),
             .invalid, .cancelled => false,
         };

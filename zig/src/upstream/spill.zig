@@ -98,6 +98,10 @@ pub const Spill = struct {
         return self.tail.items.len < piece_bytes;
     }
 
+    pub fn isAtSizeLimit(self: *const Spill) bool {
+        return self.block_count >= self.loop.shared.options.spill_body_bytes_max / block_bytes;
+    }
+
     /// Whether a file operation is in progress. If not, only `take` can make room.
     pub fn isChanging(self: *const Spill) bool {
         return self.change != null;
@@ -184,7 +188,7 @@ pub const Spill = struct {
     fn reserveUpTo(self: *Spill, end: u64) bool {
         const shared = self.loop.shared;
         while ((self.first_block + self.block_count) * block_bytes < end) {
-            if (self.block_count >= shared.options.spill_body_bytes_max / block_bytes) return false;
+            if (self.isAtSizeLimit()) return false;
             if (!shared.spill_space.reserve(.block, self.client_hash)) return false;
             self.block_count += 1;
         }

@@ -18,6 +18,11 @@ const Scratch = @import("../scratch.zig").Scratch;
 pub const hops_max = 64;
 /// How often a request may pass one node. An application may relay it to another site on that node.
 const passes_max = 4;
+/// Far below the size at which this node or an origin rejects a header.
+const ordinary_loop_bytes_max = 1024;
+/// The name in Via, and the prefix of every node's name in CDN-Loop. The rest of that name is
+/// random and is not sent to clients, so that they cannot forge a pass.
+const pseudonym = "neurocache";
 /// Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
 /// port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 pub const own_cookie_prefix = "neurocache_";
@@ -61,34 +66,45 @@ pub fn isRewritten(name: []const u8) bool {
     return char_scan.equalsIgnoringCase(name, "max-forwards") or isClientClaim(name);
 }
 
-/// Whether the request has passed this proxy too often, or too many others (RFC 8586 section 2,
-/// RFC 9110 section 7.6.3).
+/// Whether the request has passed this proxy too often, or too many others (RFC 8586 section 2).
 pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
-    for (traces.keys()) |name| {
-        var count: usize = 0;
-        var values = request.values(name);
-        while (values.next()) |value| count += 1 + std.mem.countScalar(u8, value, ',');
-        if (count > hops_max) return true;
-    }
-    return countPasses(request, cdn_id) >= passes_max;
+    var count: usize = 0;
+    var values = request.values("cdn-loop");
+    while (values.next()) |value| count += 1 + std.mem.countScalar(u8, value, ',');
+    return count > hops_max or countPasses(request, cdn_id) >= passes_max;
 }
 
-/// Return how often the request has passed this proxy. Other proxies may drop either header.
+/// Return how often the request has passed this proxy.
 pub fn countPasses(request: Headers, cdn_id: []const u8) usize {
-    var in_cdn_loop: usize = 0;
+    var count: usize = 0;
     var members = request.members("cdn-loop");
     while (members.next()) |member| {
-        const name = char_scan.trim(std.mem.sliceTo(member, ';'));
-        in_cdn_loop += @intFromBool(std.ascii.eqlIgnoreCase(name, cdn_id));
+        count += @intFromBool(std.ascii.eqlIgnoreCase(loopName(member), cdn_id));
     }
-    var in_via: usize = 0;
-    members = request.members("via");
+    return count;
+}
+
+/// Whether this header of an origin request is a CDN-Loop that is near a limit on any node. The
+/// requests that the origin relays with it could be rejected, which would affect its response.
+pub fn isNearLoopLimit(line: Header) bool {
+    if (!char_scan.equalsIgnoringCase(line.name, "cdn-loop")) return false;
+    if (line.value.len > ordinary_loop_bytes_max) return true;
+    // Parameters and escapes count toward the limit in item_count_limits.zig.
+    var delimiters: usize = 0;
+    for (",;\\") |delimiter| delimiters += std.mem.countScalar(u8, line.value, delimiter);
+    if (delimiters == 0) return false;
+    if (delimiters >= hops_max / 2) return true;
+    const request = Headers{ .lines = &.{line} };
+    var members = request.members("cdn-loop");
     while (members.next()) |member| {
-        var parts = std.mem.tokenizeAny(u8, member, " \t");
-        _ = parts.next(); // The protocol.
-        in_via += @intFromBool(std.ascii.eqlIgnoreCase(parts.next() orelse continue, cdn_id));
+        if (std.ascii.startsWithIgnoreCase(member, pseudonym) and
+            countPasses(request, loopName(member)) > passes_max / 2) return true;
     }
-    return @max(in_cdn_loop, in_via);
+    return false;
+}
+
+fn loopName(member: []const u8) []const u8 {
+    return char_scan.trim(std.mem.sliceTo(member, ';'));
 }
 
 /// Return how many more proxies may forward the request, or null for any number (RFC 9110 section
@@ -218,18 +234,16 @@ pub fn withoutOriginHop(scratch: *Scratch, response: Headers) Scratch.Error!Head
 pub fn responseHeaders(
     scratch: *Scratch,
     response: Headers,
-    cdn_id: []const u8,
     minor_version: u8,
 ) Scratch.Error!Headers {
     const kept = try withoutOriginHop(scratch, response);
     const others = try kept.without(scratch, .{http_headers.staticNames(&.{"via"})});
-    return others.extend(scratch, &.{try viaLine(scratch, kept, cdn_id, minor_version)});
+    return others.extend(scratch, &.{try viaLine(scratch, kept, minor_version)});
 }
 
 fn viaLine(
     scratch: *Scratch,
     headers: Headers,
-    cdn_id: []const u8,
     minor_version: u8,
 ) Scratch.Error!Header {
     return .{
@@ -238,7 +252,7 @@ fn viaLine(
             scratch,
             headers,
             "via",
-            try scratch.print("1.{d} {s}", .{ minor_version, cdn_id }),
+            try scratch.print("1.{d} {s}", .{ minor_version, pseudonym }),
         ),
     };
 }

@@ -134,7 +134,8 @@ pub fn findUnkeyed(
 ) Scratch.Error!Names {
     var found: std.ArrayList([]const u8) = .empty;
     for (request.lines) |line| {
-        if (!header_classes.mayAffectResponse(line.name, request)) continue;
+        if (!header_classes.mayAffectResponse(line.name, request) and
+            !forwarding.isNearLoopLimit(line)) continue;
         const name = try scratch.lower(line.name);
         if (!isIgnoredBySite(site, decision, key, name)) try scratch.append(&found, name);
     }
@@ -252,6 +253,12 @@ pub fn anonymize(
     var kept = try request.message.headers.only(scratch, .{ impersonal, selects });
     if (try keyedCookies(scratch, request.message.headers, selecting)) |cookies| {
         kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
+    }
+    for (request.message.headers.lines) |line| {
+        if (!forwarding.isNearLoopLimit(line)) continue;
+        // The response will be shared, so only the last member remains, which is this node.
+        var members = std.mem.splitBackwardsSequence(u8, line.value, ", ");
+        kept = try kept.replace(scratch, .{ .name = line.name, .value = members.first() });
     }
     if (!selects.has("x-forwarded-for")) {
         kept = try kept.extend(

@@ -53,7 +53,6 @@ const representation_headers = http_headers.staticNames(&.{
 
 /// The origin that sent a response, and the URL that the client requested.
 pub const Source = struct {
-    cdn_id: []const u8,
     /// The HTTP/1 version of the response.
     minor_version: u8,
     origin_url: []const u8,
@@ -73,7 +72,7 @@ pub fn receive(
     headers: Headers,
     from: Source,
 ) Scratch.Error!Headers {
-    var result = try forwarding.responseHeaders(scratch, headers, from.cdn_id, from.minor_version);
+    var result = try forwarding.responseHeaders(scratch, headers, from.minor_version);
     result = try translateTags(scratch, result, site.origin.tags);
     if (from.authority.len > 0 and result.hasAny(location_rewrite.rewritten)) {
         const public_url = try scratch.concat(&.{ from.scheme, "://", from.authority });

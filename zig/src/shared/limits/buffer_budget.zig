@@ -39,7 +39,7 @@ pub const BufferBudget = struct {
         return self.messages.usedBytes() <= self.bytes_max / share_divisor;
     }
 
-    /// Return the limit on `window_bytes` for large windows.
+    /// Return the limit on `window_bytes`.
     pub fn windowBytesMax(self: *const BufferBudget) u64 {
         return self.bytes_max / share_divisor;
     }
