@@ -493,12 +493,14 @@ def _fill_defaults(state: _LoadState) -> None:
 
 
 def _suggest(path: str, is_section: bool) -> str:
-    """Return a "did you mean" suffix with the most similar known name, or an empty string."""
+    """Return a suffix with a hint or the most similar known name, or an empty string."""
     if is_section:
         names = [*SECTIONS, SITES_KEY]
     else:
         names = [option.path for option in OPTIONS]
-        key = path.rpartition(".")[2]
+        section, _, key = path.rpartition(".")
+        if hint := getattr(SECTIONS.get(section), "KEY_HINTS", {}).get(key):
+            return f"; {hint}"
         same = [option.path for option in OPTIONS if option.key == key]
         if same:
             return f"; did you mean `{same[0]}`?"
