@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 
 from tests.applications.differential.comparison import Difference, Exchange
+from tests.applications.differential.resources import TEXT_TYPES
 
 _CONNECTION_HEADERS = ("connection", "expect", "keep-alive", "transfer-encoding")
 _BODY_HEADERS = ("accept-ranges", "content-encoding", "content-length", "content-type")
@@ -123,8 +124,8 @@ def ranges(difference: Difference, exchange: Exchange) -> bool:
         return False
     match difference, response.status:
         case ("status", _, 206 | 416, _), 200:
-            has_encoded_tag = "if-range" in request.headers and exchange.proxied.copy.coding
-            return bool(has_encoded_tag) or request.method == "HEAD" or not exchange.complete.body
+            is_ignorable = request.method == "HEAD" or not exchange.complete.body
+            return is_ignorable or _may_resume_compressed_copy(exchange)
         case ("status", _, 200, _) | ("body", *_) | (_, "content-range", *_), 206 | 416:
             return _is_correct_range(exchange)
         case (_, "content-type", _, str(value)), 206:
@@ -196,6 +197,15 @@ def _is_hidden_by_bucket(difference: Difference, exchange: Exchange) -> bool:
     if exchange.complete.status >= 400:
         return is_removed or difference.kind == "body" or difference.name == "content-length"
     return is_removed and difference.name == "server"
+
+
+def _may_resume_compressed_copy(exchange: Exchange) -> bool:
+    headers = exchange.proxied.request.headers
+    if headers.get("if-range", "").endswith("GMT"):
+        is_text = exchange.complete.headers["content-type"] in TEXT_TYPES.values()
+        may_be_compressed = is_text or "accept-encoding" in exchange.complete.vary
+        return may_be_compressed and headers.get("accept-encoding", "identity") != "identity"
+    return "if-range" in headers and bool(exchange.proxied.copy.coding)
 
 
 def _is_correct_range(exchange: Exchange) -> bool:
