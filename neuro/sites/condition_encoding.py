@@ -42,11 +42,7 @@ _MODE_OF_EXCEPTIONS: Final = {
 """An exception errs on the opposite side of its rule, so that together they err on the rule's."""
 _METHOD_MODES: Final = {PathMode.BROAD: ("any", "all"), PathMode.STRICT: ("all", "any")}
 """How a rule and its exceptions treat method overrides; see method_condition.zig."""
-_PARAMETER_MODES: Final = {
-    PathMode.BROAD: "broad",
-    PathMode.LITERAL: "strict",
-    PathMode.STRICT: "strict",
-}
+_PARAMETER_MODES: Final = {PathMode.BROAD: "broad", PathMode.STRICT: "strict"}
 """How queries and cookies are read; see zig/src/rules/conditions/parameters.zig."""
 
 

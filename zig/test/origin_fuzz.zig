@@ -256,7 +256,8 @@ const Miss = struct {
             mem.endsWith(u8, try request_rules.collapseKey(scratch, request), key),
             error.CollapseKeyLosesUrl,
         );
-        const anonymous = try request_rules.anonymize(scratch, request, site.key.selecting_names);
+        const anonymous =
+            try request_rules.anonymize(scratch, site, request, site.key.selecting_names);
         try check(
             !anonymous.message.isPersonal() and
                 anonymous.unkeyed.len <= site.key.selecting_names.len,

@@ -176,18 +176,19 @@ async def test_what_selects_a_response_selects_its_refresh_too(
         assert (await edge.get(b"/a", b"Cookie: plan=gold")).body == b"plan=gold"
 
 
+@pytest.mark.parametrize("cookie", [b"wp_Lang=de", b"wp.Lang=de", b"a=1, wp_Lang=de"])
 async def test_of_many_cookies_a_refresh_has_those_that_are_in_the_key(
-    start_edge: Any, origin: Any, until: Any
+    start_edge: Any, origin: Any, until: Any, cookie: bytes
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
     rules = SiteConfig(
-        hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(cookies=("Lang",))
+        hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(cookies=("wp_Lang",))
     )
     async with start_edge(origin.url, rules=rules) as edge:
         for _ in range(2):
-            await edge.get(b"/a", b"Cookie: session=1; Lang=de; x=y")
+            await edge.get(b"/a", b"Cookie: session=1; %b; WP_LANG=fr" % cookie)
         await until(lambda: origin.counts[b"/a"] == 2)
-    assert origin.requests[-1].get(b"cookie") == b"Lang=de"
+    assert origin.requests[-1].get(b"cookie") == cookie
 
 
 @pytest.mark.parametrize("key", [KeyConfig(cookies=("Lang",)), KeyConfig(device=True)])

@@ -62,7 +62,20 @@ def test_redirect_target(path: str, to: str, target: bytes, expected: bytes | No
 @pytest.mark.parametrize(
     ("condition", "target", "cookie", "count"),
     [
-        ('path = ["/a/*/c"]', b"/a/x%2Fy;v=1/c", b"", 3),
+        ('path = ["/a/*/c"]', b"/a/x%2Fy;v=1/c", b"", 2),
+        ('path = ["/a/*"]', b"/a/x%2Fy;v=1/c", b"", 3),
+        *(
+            ('path = ["/a/*"]', b"/a/%b/b" % segment, b"", 2)
+            for segment in (b".%09.", b"%0a..", b".%250d.", b"%2%09e.", b"%252525252e.")
+        ),
+        ('path = ["/b"]', b"/a/.%09./b", b"", 1),
+        *(('path = ["*.css"]', b"/a%bx.css" % each, b"", 2) for each in (b";/", b"%2F", b"\\")),
+        *(
+            ('query = ["f_g[x]=1"]', b"/?%b=1" % name, b"", 1)
+            for name in (b"+f_g[x]", b"f_g[x]z", b"f.g[x]", b"f_g[x][]", b"f_g[x]%00")
+        ),
+        ('query = ["f[x]=1"]', b"/?f[y]=1&f[xz]=1", b"", 0),
+        ('query = ["f[x][y]=1"]', b"/?f[x][y]=1&f[x]z[w]=2", b"", 2),
         ('path = ["/a/*"]', b"/a/..%2fb", b"", 2),
         ('path = ["*.css"]', b"/a;%2Fb.css", b"", 2),
         ('path = ["*.css"]', b"/a%3F.css", b"", 2),
@@ -93,6 +106,26 @@ def test_ambiguous_request_gets_the_safe_result(
         for prefix in ("status = 403, ", "", "status = 403, unless.")
     )
     assert [denied, neutral, not not_excepted] == [index < count for index in range(3)]
+
+
+@pytest.mark.parametrize(
+    ("condition", "target", "cookie", "is_excepted"),
+    [
+        ('query = ["lang=en"]', b"/x?lang=en&lang=de", b"", True),
+        ('query = ["lang=en"]', b"/x?lang=de", b"", False),
+        ('cookies = ["ok=1"]', b"/x", b"ok=1; ok=0", True),
+        ('cookies = ["ok=1"]', b"/x", b'ok="1"', True),
+        ('path = ["/api/*"]', b"/api/f/a%2F..%2Fb", b"", True),
+        ('path = ["/api/*"]', b"/api/..%2Fb", b"", False),
+    ],
+)
+def test_exception_from_a_redirect_or_rewrite(
+    condition: str, target: bytes, cookie: bytes, is_excepted: bool
+) -> None:
+    rule = f'path = "/*", to = "/new", unless.{condition}'
+    redirected = evaluate_rules(f"redirect = [{{ {rule} }}]", target, cookie).response
+    rewritten = evaluate_rules(f"rewrite = [{{ {rule}, cache = false }}]", target, cookie).rewritten
+    assert (not redirected, not rewritten) == (is_excepted, is_excepted)
 
 
 @pytest.mark.parametrize(

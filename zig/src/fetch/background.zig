@@ -212,7 +212,12 @@ pub fn anonymize(
     scratch: *Scratch,
     selecting_names: []const []const u8,
 ) Scratch.Error!void {
-    miss.input.request = try request_rules.anonymize(scratch, miss.input.request, selecting_names);
+    miss.input.request = try request_rules.anonymize(
+        scratch,
+        miss.input.snapshot.site,
+        miss.input.request,
+        selecting_names,
+    );
     if (!miss.background.isPrefetch()) return;
     // Sec-Purpose could make the origin respond differently.
     const headers = &miss.input.request.message.headers;

@@ -35,16 +35,6 @@ pub const cookie_headers = struct {
     }
 };
 
-/// Return the pattern of the cookies that a derived header carries, or null for any other header.
-/// This is the inverse of `name_cookie_header` in neuro/sites/rule_table.py, except that it is
-/// lowercase.
-pub fn cookiePatternOf(name: []const u8) ?[]const u8 {
-    const pattern = std.mem.cutPrefix(u8, name, cookie_header_prefix) orelse return null;
-    const is_marked = std.mem.startsWith(u8, pattern, "~") and
-        std.mem.indexOfScalar(u8, pattern, '*') != null;
-    return pattern[@intFromBool(is_marked)..];
-}
-
 pub const KeyRules = struct {
     /// Whether HTTP and HTTPS have separate keys.
     includes_scheme: bool = true,

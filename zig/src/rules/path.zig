@@ -32,6 +32,8 @@ pub const Path = struct {
     upper_escapes: []const u8,
     /// Whether some server sees a `..` segment. Servers differ in which segment that removes.
     has_parent: bool,
+    /// Whether decoding may reveal a control byte. URL parsers drop some, so `.%09.` becomes `..`.
+    may_have_control: bool,
     /// Whether all servers read the path alike, apart from decoding it.
     is_unambiguous: bool,
 
@@ -51,6 +53,7 @@ pub const Path = struct {
             @field(self, name) = raw;
         }
         self.has_parent = false;
+        self.may_have_control = false;
         self.is_unambiguous = true;
         if (isPlain(raw)) return;
 
@@ -76,6 +79,7 @@ pub const Path = struct {
         }
         self.unescaped = unescape(raw, &self.buffers[decodings_max + 2]);
         self.upper_escapes = respell(raw, .keep_escaped, &self.buffers[decodings_max + 3]);
+        self.may_have_control = mayHaveControl(raw, temporary);
         @memcpy(temporary[0..raw.len], raw);
         self.has_parent = countParents(temporary[0..raw.len]) > 0;
         if (self.has_parent) self.plainest = "";
@@ -244,6 +248,15 @@ fn hasHiddenDelimiter(path: []const u8) bool {
     return false;
 }
 
+fn mayHaveControl(raw: []const u8, out: []u8) bool {
+    var decoded = raw;
+    for (0..decodings_max) |_| decoded = decode(decoded, out);
+    for (decoded, 0..) |byte, at| {
+        if (std.ascii.isControl(byte) or escapeAt(decoded, at) != null) return true;
+    }
+    return false;
+}
+
 /// Count the `..` segments that some server could see in `text`, which this overwrites.
 pub fn countParents(text: []u8) usize {
     var decoded = text;
@@ -252,9 +265,10 @@ pub fn countParents(text: []u8) usize {
     var at: usize = 1;
     while (at + 2 <= decoded.len) : (at += 1) {
         const is_start = decoded[at - 1] == '/' or decoded[at - 1] == '\\';
-        if (!is_start or decoded[at] != '.' or decoded[at + 1] != '.') continue;
+        if (!is_start) continue;
+        const after_dots = cutDot(cutDot(decoded[at..]) orelse continue) orelse continue;
         // Windows trims spaces from the end of a segment.
-        const rest = std.mem.trimStart(u8, decoded[at + 2 ..], " ");
+        const rest = std.mem.trimStart(u8, after_dots, " ");
         if (rest.len == 0 or
             rest[0] < 0x20 or
             std.mem.indexOfScalar(u8, "/\\;?#", rest[0]) != null)
@@ -263,6 +277,11 @@ pub fn countParents(text: []u8) usize {
         }
     }
     return count;
+}
+
+/// Return what follows a leading dot. WHATWG URL parsers ignore tabs and line breaks before it.
+fn cutDot(text: []const u8) ?[]const u8 {
+    return std.mem.cutPrefix(u8, std.mem.trimStart(u8, text, "\t\r\n"), ".");
 }
 
 test "a path is read as lenient servers and as nginx read it" {

@@ -18,9 +18,11 @@ pub const Mode = enum {
     /// For rules that change the URL or the origin: the path matches as sent, or as nginx or a
     /// lenient server reads it.
     normalized,
-    /// For exceptions from those: an escape equals the byte that it encodes, and no `..` is hidden.
+    /// For exceptions from those: an escape equals the byte that it encodes, and no hidden `..`
+    /// leaves the pattern.
     literal,
-    /// For rules that allow or extend caching: the path matches as sent and in all interpretations.
+    /// For rules that allow or extend caching: the path matches as sent, and is unambiguous or
+    /// cannot leave the prefix of a `prefix*` pattern.
     strict,
 };
 
@@ -88,27 +90,26 @@ pub const PathPattern = struct {
                 return false;
             },
             .normalized => return self.capture(path) != null,
-            .literal => return !path.has_parent and
+            .literal => return (!path.has_parent or self.matchesAllReadings(path)) and
                 (self.written.matches(.exact, path.raw) or
                     self.unescaped.matches(.exact, path.unescaped)),
             .strict => return !path.has_parent and
                 (self.written.matches(.exact, path.raw) or
                     self.as_sent.matches(.exact, path.upper_escapes)) and
-                (path.is_unambiguous or self.matchesAllReadings(path)),
+                (path.is_unambiguous or self.staysBelowPrefix(path)),
         }
+    }
+
+    /// Text after a `*` proves nothing about an ambiguous path: `/admin;/x.css` may be `/admin`.
+    fn staysBelowPrefix(self: *const PathPattern, path: *const Path) bool {
+        const parts = self.written.parts;
+        return parts.len == 2 and parts[1].len == 0 and
+            !path.may_have_control and self.matchesAllReadings(path);
     }
 
     fn matchesAllReadings(self: *const PathPattern, path: *const Path) bool {
         for (path.readings[1..]) |reading| {
-            // A server that parses the decoded path again ends it at one of these bytes.
-            const end = for (reading, 0..) |byte, at| {
-                if (byte < ' ' or byte == '?' or byte == '#') break at;
-            } else reading.len;
-            if (!wildcard.matchesAny(self.spellings, .exact, reading) or
-                !wildcard.matchesAny(self.spellings, .exact, reading[0..end]))
-            {
-                return false;
-            }
+            if (!wildcard.matchesAny(self.spellings, .exact, reading)) return false;
         }
         return true;
     }

@@ -157,8 +157,12 @@ pub const Transfer = struct {
             &meta,
         );
         if (!self.accepts_replacement) {
-            self.input.request =
-                try request_rules.anonymize(scratch, self.input.request, meta.vary_names);
+            self.input.request = try request_rules.anonymize(
+                scratch,
+                self.input.snapshot.site,
+                self.input.request,
+                meta.vary_names,
+            );
         }
         try origin_request.keepRequest(self.input);
         // The open fetch has a body if the manifest was made from it.

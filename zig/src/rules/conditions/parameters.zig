@@ -119,13 +119,11 @@ pub fn Condition(comptime kind: Kind) type {
                 .query => decodeForm(item.name, scratch),
                 .cookie => if (mode == .strict) item.name else trimCookie(item.name),
             };
-            const alias = if (mode != .broad)
-                name
-            else
-                phpName(if (kind == .query) name else item.name, &buffer);
+            const php_input = if (kind == .query) name else item.name;
+            const alias = if (mode == .broad) phpVariable(php_input, &buffer) else "";
             const rest = scratch[@min(name.len, scratch.len)..];
             for (self.pairs) |pair| {
-                if (!pair.name.matches(name) and !pair.name.matches(alias)) continue;
+                if (!pair.name.matches(name) and !matchesVariable(pair.name, alias)) continue;
                 if (item.value.len > rest.len) return mode == .broad;
                 const is_match = switch (kind) {
                     .query => pair.value.matches(decodeForm(item.value, rest)),
@@ -166,10 +164,7 @@ fn isOtherMember(left: []const u8, right: []const u8) bool {
     var buffers: [2]NameBuffer = undefined;
     var indexes: [2][]const u8 = undefined;
     for ([_][]const u8{ left, right }, &buffers, &indexes) |name, *buffer, *index| {
-        const decoded = std.mem.sliceTo(decodeForm(name, buffer), 0);
-        const end = std.mem.lastIndexOfScalar(u8, decoded, ']') orelse return false;
-        const start = std.mem.indexOfScalar(u8, decoded[0..end], '[') orelse return false;
-        index.* = decoded[start .. end + 1];
+        index.* = phpIndexes(decodeForm(name, buffer));
     }
     const shared = @min(indexes[0].len, indexes[1].len);
     return !std.mem.eql(u8, indexes[0][0..shared], indexes[1][0..shared]);
@@ -215,6 +210,34 @@ pub fn phpName(decoded: []const u8, out: *NameBuffer) []const u8 {
         out[at] = if (byte == ' ' or byte == '.' or byte == '[') '_' else byte;
     }
     return out[0..length];
+}
+
+/// Return the `[a][b]` of a name. PHP ignores any other text after an index.
+fn phpIndexes(decoded: []const u8) []const u8 {
+    const name = std.mem.sliceTo(decoded, 0);
+    const start = std.mem.indexOfScalar(u8, name, '[') orelse return "";
+    var end = start;
+    while (end < name.len and name[end] == '[') {
+        end = 1 + (std.mem.indexOfScalarPos(u8, name, end, ']') orelse break);
+    }
+    return name[start..end];
+}
+
+/// Return `phpName` followed by `phpIndexes`, truncated to the size of `out`.
+fn phpVariable(decoded: []const u8, out: *NameBuffer) []const u8 {
+    const start = phpName(decoded, out).len;
+    const indexes = phpIndexes(decoded);
+    const length = @min(indexes.len, out.len - start);
+    @memcpy(out[start..][0..length], indexes[0..length]);
+    return out[0 .. start + length];
+}
+
+/// Whether `pattern` matches a PHP variable or an array that contains it.
+fn matchesVariable(pattern: DecodedPattern, variable: []const u8) bool {
+    for (variable, 0..) |byte, at| {
+        if (byte == '[' and pattern.matches(variable[0..at])) return true;
+    }
+    return variable.len > 0 and pattern.matches(variable);
 }
 
 /// Whether some parser reads the name of a cookie so that `pattern` matches it.

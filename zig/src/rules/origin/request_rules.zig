@@ -246,12 +246,13 @@ const impersonal = http_headers.staticNames(&.{
 /// select.
 pub fn anonymize(
     scratch: *Scratch,
+    site: *const Site,
     request: CacheRequest,
     selecting: Names,
 ) Scratch.Error!CacheRequest {
     const selects = try http_headers.NameSet.init(scratch, &.{selecting});
     var kept = try request.message.headers.only(scratch, .{ impersonal, selects });
-    if (try keyedCookies(scratch, request.message.headers, selecting)) |cookies| {
+    if (try keyedCookies(scratch, site, request.message.headers, selects)) |cookies| {
         kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
     }
     for (request.message.headers.lines) |line| {
@@ -279,17 +280,20 @@ pub fn anonymize(
 
 /// Return a Cookie value with the cookies from which `selecting` headers are derived, or null if
 /// there are none.
-fn keyedCookies(scratch: *Scratch, request: Headers, selecting: Names) Scratch.Error!?[]const u8 {
-    var patterns: std.ArrayList(wildcard.Pattern) = .empty;
-    for (selecting) |name| {
-        const pattern = cache_key.cookiePatternOf(name) orelse continue;
-        try scratch.append(&patterns, try .init(scratch.fixed.allocator(), pattern));
-    }
+fn keyedCookies(
+    scratch: *Scratch,
+    site: *const Site,
+    request: Headers,
+    selecting: http_headers.NameSet,
+) Scratch.Error!?[]const u8 {
     var kept: std.ArrayList([]const u8) = .empty;
     var cookies = parameters.cookiesIn(request.values("cookie"));
     while (cookies.next()) |cookie| {
-        if (wildcard.matchesAny(patterns.items, .ignored, cookie.name)) {
-            try scratch.append(&kept, try scratch.concat(&.{ cookie.name, "=", cookie.value }));
+        for (site.key.cookies) |keyed| {
+            if (selecting.has(keyed.header) and parameters.containsCookie(keyed.name, cookie)) {
+                try scratch.append(&kept, cookie.text);
+                break;
+            }
         }
     }
     return if (kept.items.len == 0) null else try scratch.join("; ", kept.items);
