@@ -224,8 +224,7 @@ _RESPONSE: Final = (
     Rule(
         "unkeyed-header",
         "site.key; docs/guides/caching/cache-keys.md",
-        "the request has a header that is neither in the cache key nor known not to affect the "
-        "response",
+        "a request header may affect the response, but is not in the cache key",
     ),
     Rule(
         "vary-names",

@@ -182,7 +182,7 @@ class Explainer:
             "overload": classifier.explain(info, query.headers, urls) if needs_origin else None,
             "request_headers": [(_text(name), _text(value)) for name, value in query.headers],
             "causes": list(causes),
-            "advice": self._suggest(info, request, found, reason, causes),
+            "advice": self._suggest(site, info, request, found, reason, causes),
             **self._describe_state(request, found),
         }
 
@@ -262,6 +262,7 @@ class Explainer:
 
     def _suggest(
         self,
+        site: Site,
         info: RequestInfo,
         request: CacheRequest,
         found: LookupResult | None,
@@ -269,14 +270,15 @@ class Explainer:
         causes: Sequence[str],
     ) -> Advice | None:
         path, last = _text(info.target.partition(b"?")[0]), self._find_last_fetch(request.key)
-        suggestion = suggest_for_causes(path, reason, causes) if causes else None
+        key = site.rules.config.key
+        suggestion = suggest_for_causes(path, reason, causes, key) if causes else None
         if found is not None and not found.stored.meta.is_marker:
             suggestion = suggestion or suggest_for_stored(path, found.stored)
         elif last is not None and not causes:
             suggestion = suggest_for_uncacheable(path, last.reason, last.status)
         if suggestion is None and found is not None:
             varying = [f"vary:{_text(name)}" for name in found.stored.meta.vary_names]
-            suggestion = suggest_for_causes(path, "vary-miss", varying)
+            suggestion = suggest_for_causes(path, "vary-miss", varying, key)
         return None if suggestion is None else {"text": suggestion.text, "lines": suggestion.lines}
 
     def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> KeyState:

@@ -485,6 +485,8 @@ class EdgeService:
         self._health.configure(settings.sites)
         self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
+        if table.has_changed_sites:
+            self.decisions.clear()
         self._publish_fetch_settings()
         handlers = table.open()
         self.overload.install((handler.rules, handler.origins.urls) for handler in handlers)

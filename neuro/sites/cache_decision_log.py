@@ -67,6 +67,10 @@ class DecisionLog:
         if len(self._events) > self._keys_max:
             self._events.popitem(last=False)
 
+    def clear(self) -> None:
+        """Forget all decisions. Those of one site cannot be selected, because keys are hashed."""
+        self._events.clear()
+
     def may_be_shared(self, key: bytes) -> bool:
         """Whether a prefetch of `key` is likely to be cacheable, based on recent decisions.
 

@@ -87,9 +87,12 @@ class SiteTable:
         known = {s.settings.hosts: s for s in active._sites} if active and is_same else {}
         unused = {id(s.settings): s for s in checked._sites if not s.handler} if checked else {}
         self._sites: list[_Site] = []
+        self.has_changed_sites = False
+        """Whether a site is new or has other settings than in `active`."""
         for index, wanted in enumerate(settings.sites):
             site = known.get(wanted.hosts)
             if site is None or (site.settings is not wanted and site.settings != wanted):
+                self.has_changed_sites = True
                 site = unused.get(id(wanted)) if is_same else None
             if site is None or _reads_files(wanted):
                 site = self._make(wanted, is_eager=index < EAGER_SITES_MAX)

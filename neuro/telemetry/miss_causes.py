@@ -14,16 +14,23 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.config.sites.schema import KeyConfig
+
 CAUSES_MAX: Final = 8
 CAUSE_CHARS_MAX: Final = 96
 """Enough for WordPress, whose cookie names end in a hash, and less than the engine truncates to."""
 
 _UNSAFE: Final = re.compile(r"[^\w.-]", re.ASCII)
 _CREDENTIAL: Final = re.compile(
-    r"auth|sess|sid|token|key|secret|pass|jwt|log(ged)?.?in|user|remember|identity|signature",
+    r"auth|sess|sid|token|key|secret|pass|jwt|log(ged)?.?in|user|remember|identity|signature"
+    r"|[cx]srf|nonce|aspnet|gitea|cart|basket|messages|flash|^_t$|^__(host|secure)-",
     re.IGNORECASE,
 )
-"""Names that are never suggested for ignoring, because that could share a user's response."""
+"""Names that suggest a user's state. Ignoring or stripping them could share a user's response."""
+_CLIENT_SIDE_COOKIE: Final = re.compile(
+    r"theme|dark.?mode|consent|banner|analytics|tracking|(^|_)(ab|utm)(_|$)", re.IGNORECASE
+)
+"""The only cookies that are suggested for ignoring, because a login cookie can have any name."""
 _DIRECTIVE_HEADERS: Final = ("cache-control", "cdn-cache-control", "surrogate-control")
 _RESPONSE_REASONS: Final = frozenset(
     ("set-cookie", "private", "no-store", "vary-star", "vary-names", "vary-values", "vary-miss")
@@ -76,23 +83,31 @@ def _escape(cause: str) -> str:
     return f"{kind}:{name}" + "?" * (not name or len(cause) > CAUSE_CHARS_MAX)
 
 
-def suggest_for_causes(path: str, reason: str, causes: Sequence[str]) -> Suggestion | None:
+def suggest_for_causes(
+    path: str, reason: str, causes: Sequence[str], key: KeyConfig | None = None
+) -> Suggestion | None:
     """Suggest the setting that removes `causes` for the path pattern `path`.
 
-    Returns None if the origin or a rule excludes the response on purpose.
+    A suggested list starts with its values in `key`. Returns None if the origin or a rule excludes
+    the response on purpose, or if no setting is likely to be safe.
     """
     path_line = f"path = {json.dumps([path])}"
     headers, cookies = _select(causes, "header"), _select(causes, "session-cookie")
     if reason == "unkeyed-header":
-        return _suggest_for_unkeyed([name for name in headers if "?" not in name])
+        return _suggest_for_unkeyed([name for name in headers if "?" not in name], key)
     if reason == "set-cookie":
+        # A full list of causes may omit a cookie.
+        if len(causes) == CAUSES_MAX or any(map(_may_be_credential, _select(causes, reason))):
+            return None
         lines = ["[[site.response_headers]]", path_line, 'remove = ["Set-Cookie"]']
-        return Suggestion("If no client needs the cookie that the response sets", lines)
+        return Suggestion(
+            "If the response is the same for all users and none needs its cookie", lines
+        )
     if "vary:*" in causes:
         lines = ["[[site.response_headers]]", path_line, 'set = { Vary = "Accept-Encoding" }']
         return Suggestion("If the response is the same for all clients", lines)
-    if cookies and not headers and not any("?" in n or _CREDENTIAL.search(n) for n in cookies):
-        lines = ["[site.key]", f"ignored_cookies = {json.dumps(cookies)}"]
+    if cookies and not headers and all(map(_is_client_side, cookies)):
+        lines = _extend_key(key, "ignored_cookies", cookies)
         return Suggestion("If these cookies never identify a user or affect a response", lines)
     if reason in ("cookie-without-freshness", "authorization", "bypass"):
         # Unlike ignoring a credential, removing it cannot share a response that needs a login.
@@ -104,17 +119,31 @@ def suggest_for_causes(path: str, reason: str, causes: Sequence[str]) -> Suggest
         return Suggestion(
             "With `Vary: Cookie`, clients with different cookies do not share the response. If it "
             "depends on no cookie other than NAME for anonymous users",
-            ["[site.key]", 'cookies = ["NAME"]', "[[site.bypass]]", "signed_in = true"],
+            [*_extend_key(key, "cookies", ["NAME"]), "[[site.bypass]]", "signed_in = true"],
         )
     return None
 
 
-def _suggest_for_unkeyed(names: list[str]) -> Suggestion | None:
+def _may_be_credential(name: str) -> bool:
+    return "?" in name or _CREDENTIAL.search(name) is not None
+
+
+def _is_client_side(cookie: str) -> bool:
+    return _CLIENT_SIDE_COOKIE.search(cookie) is not None and not _may_be_credential(cookie)
+
+
+def _extend_key(key: KeyConfig | None, setting: str, names: list[str]) -> list[str]:
+    current = () if key is None else getattr(key, setting)
+    return ["[site.key]", f"{setting} = {json.dumps(list(dict.fromkeys([*current, *names])))}"]
+
+
+def _suggest_for_unkeyed(names: list[str], key: KeyConfig | None) -> Suggestion | None:
     if any(map(_CREDENTIAL.search, names)):
-        lines = ["[site.key]", f"headers = {json.dumps(names)}"]
+        lines = _extend_key(key, "headers", names)
         return Suggestion("If requests with the same values may share a response", lines)
-    lines = ["[site.key]", f"ignored_headers = {json.dumps(names)}"]
-    text = "If these request headers do not affect the response"
+    lines = _extend_key(key, "ignored_headers", names)
+    keyed = _extend_key(key, "headers", names)[1]
+    text = f"The safe setting is `{keyed}` in `[site.key]`. If no response depends on these headers"
     return Suggestion(text, lines) if names else None
 
 

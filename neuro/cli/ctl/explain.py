@@ -25,6 +25,10 @@ if TYPE_CHECKING:
     )
 
 _PLACEMENT: Final = "Put these lines before the site's other rules."
+_EXISTING_KEY: Final = (
+    "If the site already has [site.key], put the setting in that table instead.",
+    "The list includes its current values.",
+)
 _APPLY_LOCAL: Final = (
     "Then run `neurocache ctl config reload`. `neurocache info` shows the configuration file;",
     "if there is none, create it with `neurocache config init`.",
@@ -106,9 +110,11 @@ def describe(
         "overload protection", [overload] if (overload := response.get("overload")) else []
     )
     if advice := response.get("advice"):
-        lines = [_INDENT + line for line in advice["lines"]]
+        lines = [_INDENT + line for line in advice["lines"]] + [_PLACEMENT]
+        if "[site.key]" in advice["lines"]:
+            lines += _EXISTING_KEY
         steps = _APPLY_CLUSTER if has_cluster_config else _APPLY_LOCAL
-        yield from _section("advice", [f"{advice['text']}, add:", *lines, _PLACEMENT, *steps])
+        yield from _section("advice", [f"{advice['text']}, add:", *lines, *steps])
     headers = [
         f"{_escape(name)}: {_escape(value)}" for name, value in response.get("request_headers", ())
     ]
@@ -151,13 +157,14 @@ def _describe_decision(response: "ExplainResponse") -> list[str]:
     reason = decision["reason"]
     if is_absent and last and last["cache_status"] == "NOT-STORED":
         cause, reason = last, f"not cacheable ({last['reason']})"
+    label = "in an earlier request: " if cause is last else ""
     lines = [
         f"{decision['cache_status']}{status}: {reason}",
-        f"{cause['explanation']} [{cause['source']}]",
+        f"{label}{cause['explanation']} [{cause['source']}]",
         *([then] if (then := decision.get("then")) else []),
     ]
     if causes := response.get("causes"):
-        lines.append(f"cause, in this request or the last miss: {_escape(', '.join(causes))}")
+        lines.append(f"cause, in this or an earlier request: {_escape(', '.join(causes))}")
     if is_absent and not last and (owner := response["holders"].get("owner")):
         lines.append(
             "this node has no recent response for the URL: request it here once, or run this "

@@ -9,7 +9,7 @@ import pytest
 
 from neuro.cli.ctl.explain import describe
 from neuro.telemetry.access_log_format import AccessJoiner, AccessLine, format_combined, format_json
-from neuro.telemetry.miss_causes import CAUSE_CHARS_MAX, CAUSES_MAX
+from neuro.telemetry.miss_causes import CAUSE_CHARS_MAX, CAUSES_MAX, suggest_for_causes
 from tests.engine.engine_driver import listen_settings
 from tests.support.edge import poll_until, run_edge
 from tests.support.explain import explain
@@ -55,7 +55,8 @@ async def get_logged(edge: Any, *headers: bytes) -> AccessLine:
         (TTL, [b"Cookie: PHPSESSID=s3cr3t"], [], "session-cookie:PHPSESSID", "remove"),
         (SIGNED_IN, [THEME], [FRESH], "session-cookie:theme", "ignored_cookies"),
         ("", [], [FRESH, b"Set-Cookie: seen=s3cr3t; Path=/"], "set-cookie:seen", "remove"),
-        ("", [], [FRESH, b"Set-Cookie: s3cr3t; Path=/"], "set-cookie:?", "remove"),
+        ("", [], [FRESH, b"Set-Cookie: s3cr3t; Path=/"], "set-cookie:?", None),
+        ("", [], [FRESH, b"Set-Cookie: csrftoken=s3cr3t"], "set-cookie:csrftoken", None),
         ("", [], [FRESH, b"Vary: *"], "vary:*", "set"),
         ("", [], [b"Cache-Control: private"], "response-header:cache-control", None),
         (SIGNED_IN, [b"Cookie: *=s3cr3t"], [FRESH], "session-cookie:?", None),
@@ -85,6 +86,31 @@ async def test_cause_is_named_and_the_suggested_setting_gives_a_hit(
             await reload_site(edge, rules + "\n".join(report["advice"]["lines"]))
             replies = [await edge.get(b"/a", *sent) for _ in range(2)]
             assert b"; hit" in replies[1].cache_status
+
+
+@pytest.mark.parametrize(
+    "name", [".AspNetCore.Cookies", "_t", "i_like_gitea", "cart", "messages", "shop", "theme_sid"]
+)
+def test_cookie_that_may_identify_a_user_is_not_suggested_for_ignoring(name: str) -> None:
+    causes = ["session-cookie:theme", f"session-cookie:{name}"]
+    suggestion = suggest_for_causes("/a", "cookie-without-freshness", causes)
+    assert suggestion and suggestion.lines[-1] == 'remove = ["Cookie"]'
+
+
+async def test_advice_keeps_current_values_and_ends_when_applied(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"page", FRESH)
+    rules = 'key = { headers = ["x-a"], ignored_headers = ["x-b"] }'
+    async with run_edge(origin.url, listen=LOGGING, rules=read_site(rules)) as edge:
+        await get_logged(edge, b"X-Tenant: 1")
+        await reload_site(edge, rules)
+        report = explain(edge, b"/a") | {"node": "1"}
+        text = "\n".join(describe("", report))
+        assert 'ignored_headers = ["x-b", "x-tenant"]' in text
+        assert '`headers = ["x-a", "x-tenant"]`' in text
+        assert "already has [site.key]" in text and "in an earlier request: " in text
+        await reload_site(edge, "\n".join(report["advice"]["lines"]))
+        report = explain(edge, b"/a", b"X-Tenant: 1")
+    assert (report["storability"], report["causes"], report["advice"]) == (None, [], None)
 
 
 async def test_names_from_a_client_are_bounded_and_escaped(origin: ScriptedOrigin) -> None:

@@ -44,7 +44,9 @@ async def explain_uncached_page(page: Page) -> None:
     await page.get_by_label("URL", exact=True).fill(f"{HOST}/private")
     await page.get_by_role("button", name="Explain").click()
     decision = page.get_by_role("region", name="Cache decision", exact=True)
-    await expect(decision).to_contain_text(re.compile("Not cacheable: .*private"))
+    await expect(decision).to_contain_text(
+        re.compile("earlier request was not cacheable: .*private")
+    )
     await expect(decision).to_contain_text("response-header:cache-control")
     assert not await web.find_accessibility_violations(page)
 

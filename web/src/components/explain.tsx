@@ -88,7 +88,7 @@ function RecentMisses({ site }: { site: Site | null }) {
 /** Return the reason that matters most, and its source. For a miss, it is why nothing was stored. */
 function summarize({ decision, stored, storability }: ExplainResponse): [string, string] {
   if (decision.cache_status === "MISS" && !stored && storability?.cache_status === "NOT-STORED") {
-    return [`Not cacheable: ${storability.explanation}`, storability.source];
+    return [`An earlier request was not cacheable: ${storability.explanation}`, storability.source];
   }
   return [capitalize(decision.explanation), decision.source];
 }
@@ -112,7 +112,7 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
             {source}
             {decision.then && ` · ${decision.then}`}
           </p>
-          {causes.length > 0 && <p>Cause, in this request or the last miss: <Prose text={formatCauses(causes)} /></p>}
+          {causes.length > 0 && <p>Cause, in this or an earlier request: <Prose text={formatCauses(causes)} /></p>}
           {result.overload && <p>Overload protection: {result.overload}</p>}
         </div>
         {stored && <a href={makeHref("cache", { tab: "purge", kind: "urls", value: url })}>Purge this URL…</a>}
@@ -121,6 +121,9 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
         <section className="notice advice" aria-label="Advice">
           <p><Prose text={advice.text} />, add these lines to the configuration, above the site's other rules:</p>
           <pre>{advice.lines.join("\n")}</pre>
+          {advice.lines.includes("[site.key]") && (
+            <p><Prose text="If the site already has `[site.key]`, put the setting in that table. The list includes its current values." /></p>
+          )}
         </section>
       )}
       <div className="columns">
