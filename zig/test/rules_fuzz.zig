@@ -99,7 +99,7 @@ fn matchPath(input: []const u8) !void {
     if (!pattern.matches(.strict, path)) return;
     try check(!path.has_parent, error.StrictHidesParent);
     // A `*` can match part of an escape, which then has no equivalent in the other modes.
-    if (contains(raw, "%") or contains(text, "%") or raw[0] != '/') return;
+    if (contains(raw, "%") or contains(text, "%") or !mem.startsWith(u8, raw, "/")) return;
     try check(
         is_denied and pattern.matches(.decoded, path) and pattern.matches(.literal, path),
         error.StrictIsNotNarrowest,
