@@ -110,7 +110,7 @@ def conditional_requests(difference: Difference, exchange: Exchange) -> bool:
             return tag.startswith("W/") and is_origin_tag
         case ("response header", name, _, None) if response.status == 304:
             is_omitted_by_origin = name not in exchange.direct.response.headers
-            return is_omitted_by_origin or name in ("last-modified", *_BODY_HEADERS)
+            return is_omitted_by_origin or name in _BODY_HEADERS
         case ("vary", name, True, False) if response.status == 304:
             return name not in exchange.direct.response.vary
     return False
@@ -203,7 +203,8 @@ def _may_resume_compressed_copy(exchange: Exchange) -> bool:
     headers = exchange.proxied.request.headers
     if headers.get("if-range", "").endswith("GMT"):
         is_text = exchange.complete.headers["content-type"] in TEXT_TYPES.values()
-        may_be_compressed = is_text or "accept-encoding" in exchange.complete.vary
+        is_multipart = "," in headers["range"]  # Its headers do not show the media type.
+        may_be_compressed = is_text or is_multipart or "accept-encoding" in exchange.complete.vary
         return may_be_compressed and headers.get("accept-encoding", "identity") != "identity"
     return "if-range" in headers and bool(exchange.proxied.copy.coding)
 

@@ -104,13 +104,13 @@ def test_9110_13_1_3_an_invalid_if_modified_since_is_ignored() -> None:
     assert not is_not_modified(twice, stored, NOW_S, NOW_S)
 
 
-def test_9110_15_4_5_a_304_carries_etag_but_no_representation_metadata() -> None:
+def test_9110_15_4_5_a_304_carries_validators_but_no_body_headers() -> None:
     stored = make(
         ("ETag", '"a"'), ("Date", date(0)), ("Content-Type", "text/plain"), ("Vary", "A"),
         ("Content-Location", "/x"), ("Cache-Control", "max-age=1"), ("Last-Modified", date(-9)),
     )  # fmt: skip
     assert not_modified_fields(stored).names() == (
-        *(b"etag", b"date", b"vary", b"content-location", b"cache-control"),
+        *(b"etag", b"date", b"vary", b"content-location", b"cache-control", b"last-modified"),
     )
 
 

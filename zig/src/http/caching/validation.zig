@@ -70,14 +70,10 @@ const representation_metadata = http_headers.staticNames(&.{
     "content-encoding", "content-language", "content-length", "content-md5",
     "content-range",    "content-type",     "content-digest", "repr-digest",
 });
-const last_modified = http_headers.staticNames(&.{"last-modified"});
 
-/// Return the headers of a 304 for a stored response (RFC 9110 section 15.4.5).
+/// Return the headers of a 304 for a stored response (RFC 9110 section 15.4.5). Last-Modified is
+/// kept, because it can change while the entity tag does not, and downstream caches must update it.
 pub fn notModifiedHeaders(scratch: *Scratch, stored: Headers) Scratch.Error!Headers {
-    // An entity tag makes Last-Modified redundant.
-    if (entity_tag.of(stored) != null) {
-        return stored.without(scratch, .{ representation_metadata, last_modified });
-    }
     return stored.without(scratch, .{representation_metadata});
 }
 
