@@ -89,6 +89,7 @@ FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
 @pytest.mark.parametrize("name", FLOODS)
 def test_floods_get_enhance_your_calm(driver: EngineDriver, name: str) -> None:
     client = connect(driver)
+    client.ping()  # Otherwise the SETTINGS acknowledgement could interrupt a header block.
     client.opens_windows = False
     send_all(client, FLOODS[name](client))
     assert client.read_goaway() == ENHANCE_YOUR_CALM
