@@ -319,7 +319,7 @@ class EdgeSettings:
     )
     purge_tokens: Tokens = field(default_factory=Tokens)
     purge_from: tuple[Network, ...] = ()  # Networks that may send `PURGE` without a token.
-    loop_token: str = "neurocache-1"  # noqa: S105  (Identifies this node in CDN-Loop.)
+    cdn_id: str = "neurocache-1"  # Identifies this node in CDN-Loop (RFC 8586).
     prediction: PredictionSettings | None = None  # None disables prefetch and refresh-ahead.
     access_text_every: int = 0  # The access log records 1 in N requests; 0 disables it.
 

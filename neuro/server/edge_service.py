@@ -557,7 +557,7 @@ class EdgeService:
 
     def _make_site(self, site: SiteSettings, rules: SiteRules, origins: SiteOrigins) -> Site:
         self.overload.add_site(rules, sorted(origins.urls))
-        cdn_id = self._settings.loop_token.encode("ascii")
+        cdn_id = self._settings.cdn_id.encode("ascii")
         policy = make_policy(site, rules)
         if site.adaptive_ttl and self.prediction is not None:
             policy = replace(policy, has_adaptive_ttl=True)

@@ -119,7 +119,7 @@ def make_edge_settings(
         requires_client_certificates=config.https.client_certificates == REQUIRED,
         purge_tokens=tokens.for_purges,
         purge_from=config.admin.purge_from,
-        loop_token=name,
+        cdn_id=name,
         prediction=PredictionSettings(
             config=config.prediction,
             patterns=config.patterns,

@@ -220,7 +220,7 @@ async def run_cluster(
                 rules=rules,
             )
             url = origin_url if isinstance(origin_url, str) else origin_url(node)
-            own = {"loop_token": f"node-{node}", **options, **(own_options or {}).get(node, {})}
+            own = {"cdn_id": f"node-{node}", **options, **(own_options or {}).get(node, {})}
             edge = await stack.enter_async_context(start_edge(url, peers=parts, **own))
             cluster.members[node] = Member(node, edge, control)
             cluster.addresses[node] = f"127.0.0.1:{edge.service.peers.port}"

@@ -159,7 +159,7 @@ async def test_peer_follows_route_to_its_own_origin() -> None:
         async with run_cluster(run_edge, near.url, count=2) as cluster:
             owner, other = cluster.ranked(b"/api/a")
             await owner.edge.service.reload(make(SITE + route_to(near)))
-            await other.edge.service.reload(replace(make(SITE + route_to(far)), loop_token="other"))
+            await other.edge.service.reload(replace(make(SITE + route_to(far)), cdn_id="other"))
             assert (await other.edge.get(b"/api/a")).body == b"routed"
         assert (len(near.requests), len(far.requests)) == (1, 0)
 

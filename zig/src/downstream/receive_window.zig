@@ -20,7 +20,7 @@ const wide_bytes = 512 << 10;
 /// Widened windows per thread, 64 MiB in total.
 const wide_count_max = 128;
 /// A window grows to at most this multiple of the bytes delivered. Slow start needs a factor of 2.
-const earned_factor = 4;
+const growth_factor_max = 4;
 /// A sample is short, so that it measures a burst without the wait for credit that follows.
 const sample_ms = 16;
 const samples_per_window = 32;
@@ -58,11 +58,11 @@ pub const ReceiveWindow = struct {
     /// Grow as far as the rate and the budget allow, and return the increase. Racing threads may
     /// each exceed the budget's share by one increase.
     pub fn grow(self: *ReceiveWindow, budget: *BufferBudget) u32 {
-        const earned = self.consumed_bytes *| earned_factor;
-        const wanted = @min(self.peak_sample_bytes *| samples_per_window, earned, bytes_max);
+        const limit = self.consumed_bytes *| growth_factor_max;
+        const wanted = @min(self.peak_sample_bytes *| samples_per_window, limit, bytes_max);
         if (wanted <= self.bytes or budget.isUnderPressure()) return 0;
         const others = budget.window_bytes.load(.monotonic) - self.growth_bytes;
-        // Taking half of what is left keeps room for the next upload.
+        // Taking half of what is left keeps capacity for the next upload.
         const allowed = (budget.windowBytesMax() -| others) / 2;
         const increase: u32 = @min(wanted, allowed) -| self.bytes;
         _ = budget.window_bytes.fetchAdd(increase, .monotonic);
@@ -93,7 +93,7 @@ test "a receive window follows the rate, unless the budget is under pressure" {
     try std.testing.expectEqual(bytes_max, window.bytes);
 }
 
-test "a short burst earns little growth" {
+test "a short burst causes little growth" {
     var budget = BufferBudget{ .bytes_max = 1 << 30 };
     var window = ReceiveWindow{};
     window.recordConsumed(400_000, 0);
