@@ -100,7 +100,7 @@ def test_wrong_responses_are_detected(
 ) -> None:
     exchange, body = Exchange(Run(1), "HTTP/1.1"), version.make_body()
     exchange.method, exchange.resource, exchange.headers = "GET", Resource(VERSION.name), {}
-    exchange.receive_head(200, [(b"content-disposition", str(version).encode())])
+    exchange.receive_head(200, [(b"content-disposition", version.to_header().encode())])
     exchange.body += body if last_byte is None else body[:-1] + last_byte
 
     exchange.finish(is_complete=True)

@@ -44,7 +44,7 @@ def test_an_unprivileged_node_reloads_restarts_and_recovers(tmp_path: Path, conf
         RecordingOrigin() as origin,
         served(tmp_path, "--config", str(config), "--edge", edge) as node,
     ):
-        sites = SITE.format(host=node.edge.host, origin=origin.url, timeout="60s")
+        sites = SITE.format(host=node.edge.host, origin=origin.url, wait="50s", timeout="50s")
         config.write_text(USER + sites)
         for command in (["config", "reload"], ["restart"]):
             assert main(["ctl", *command, f"--admin={node.admin}", "--timeout=60s"]) == 0

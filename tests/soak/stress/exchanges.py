@@ -115,7 +115,7 @@ class Exchange:
             assert self.upload.startswith(self.body), "wrong bytes in a tunnel"
         if "content-disposition" not in headers:
             return
-        version = Version(*headers["content-disposition"].split("~"))
+        version = Version.from_header(headers["content-disposition"])
         assert version.name == self.resource.name, "response for another URL"
         if self.resource.is_hostile:
             return

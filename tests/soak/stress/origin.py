@@ -88,7 +88,7 @@ def _make_response(run: Run, request: OriginRequest, resource: Resource) -> Resp
     version = resource.select(client, _header(request, b"accept-language"))
     etag = resource.etag_format and resource.etag_format % str(version)
     headers = {
-        "content-disposition": str(version),
+        "content-disposition": version.to_header(),
         "cache-control": resource.cache_control,
         "content-type": resource.media_type,
         "etag": etag,

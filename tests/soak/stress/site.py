@@ -59,6 +59,14 @@ class Version(NamedTuple):
     def __str__(self) -> str:
         return "~".join(self)
 
+    def to_header(self) -> str:
+        """Return a Content-Disposition value. Without `inline`, images would not be converted."""
+        return f"inline; name={self}"
+
+    @classmethod
+    def from_header(cls, value: str) -> Version:
+        return cls(*value.partition("=")[2].split("~"))
+
     def make_body(self) -> bytes:
         resource, digest = Resource(self.name), zlib.crc32(str(self).encode())
         if resource.is_image and digest % 7:  # The others are not valid images.
@@ -115,6 +123,7 @@ def make_site_settings(rng: random.Random, origins: list[str]) -> str:
     """Return a site for four origin URLs. The third is a bucket, and the last has TLS."""
     choose = rng.choice
     first, second, bucket, secure = origins
+    wait = choose(("0s", "8s", "8s"))
     return f"""
 [[site]]
 hosts = ["{HOST}"]
@@ -131,7 +140,7 @@ cache.variants_max = {choose((2, 32))}
 cache.check_content_type = false
 key = {{ scheme = false, cookies = {choose(([], ["lang"], ["k*"]))} }}
 compression.encodings = ["zstd", "br", "gzip"]
-images = {{ path = ["/*"], widths = [16, 64], formats = ["webp"], timeout = "8s" }}
+images = {{ path = ["/*"], widths = [16, 64], formats = ["webp"], timeout = "8s", wait = "{wait}" }}
 cors.origins = ["https://other.test"]
 overload.mode = "{choose(("auto", "off", "off"))}"
 rewrite = [{{ path = "/rewrite/*", to = "/rewritten/$1" }}]
