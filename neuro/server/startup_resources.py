@@ -134,8 +134,8 @@ class DataDirectory:
         file = self.path / NODE_NAME_FILE_NAME
         try:
             name = file.read_text("ascii", "replace").strip() if file.exists() else ""
-            if re.fullmatch(r"neurocache-[0-9a-f]{12}", name) is None:
-                name = f"neurocache-{secrets.token_hex(6)}"
+            if re.fullmatch(r"neurocache-[0-9a-f]{16}", name) is None:
+                name = f"neurocache-{secrets.token_hex(8)}"
                 new = file.with_suffix(".new")
                 new.write_text(f"{name}\n", "ascii")
                 new.replace(file)

@@ -395,7 +395,9 @@ def _fixed_response(rule: RespondRule) -> Action:
 def _request_buffering(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.request_buffering):
         action = ("request_buffering", rule.mode)
-        yield Row("request_buffering", index, rule, action, group=Group.BUFFERING)
+        # An unusual spelling of a path must not turn buffering off.
+        mode = PathMode.BROAD if rule.mode == "always" else PathMode.STRICT
+        yield Row("request_buffering", index, rule, action, mode, Group.BUFFERING)
 
 
 def _bypasses(site: SiteConfig) -> Iterator[Row]:

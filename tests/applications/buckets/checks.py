@@ -185,7 +185,8 @@ class BucketChecks(EscapeChecks):
         assert site.get("/app/route").body == b"index.html"
         assert site.get("/bypass/route", "HEAD").headers["content-length"] == "10"
         assert site.get("/users/jane.doe").body == b"index.html"
-        assert site.get("/gone.js").status == site.get("/sitemap.xml").status == 404
+        for path in ("/gone.js", "/sitemap.xml", "/live/42.m4s", "/index.m3u8", "/.env"):
+            assert site.get(path).status == 404, path
         assert site.get("/media/app", host="route.test").status == 404
         assert site.read_metric("origin_bucket_fallbacks_total") > 0
 

@@ -132,15 +132,18 @@ def test_unstored_image_is_converted_only_for_a_width(
 @pytest.mark.slow
 def test_cold_gallery_is_served_at_once_then_converted(site: ImageSite) -> None:
     site.get("/uploads/start.jpg")
-    os.kill(worker := site.worker_pid, signal.SIGSTOP)
     site.put("/uploads/gallery-0.jpg", PHOTO, b"Cache-Control: private, max-age=600")
     paths = [f"/uploads/gallery-{number}.jpg?width=16" for number in range(24)]
-    for path in paths * 2:
-        headers, body = site.get(path, Host="impatient")
-        assert (headers["neurocache-image"], headers.get("etag"), body) == ("pending", None, PHOTO)
-        assert headers["cache-control"] == ("no-store" if path == paths[0] else "no-cache")
-    assert site.metric("image_queue_bytes") == 24 * len(PHOTO)
-    os.kill(worker, signal.SIGCONT)
+    os.kill(worker := site.worker_pid, signal.SIGSTOP)
+    try:
+        for path in paths * 2:
+            headers, body = site.get(path, Host="impatient")
+            assert (headers["neurocache-image"], body) == ("pending", PHOTO)
+            assert "etag" not in headers
+            assert headers["cache-control"] == ("no-store" if path == paths[0] else "no-cache")
+        assert site.metric("image_queue_bytes") == 24 * len(PHOTO)
+    finally:
+        os.kill(worker, signal.SIGCONT)
     wait_until(lambda: site.metric("image_queue_bytes") == 0, "all conversions")
     wait_until(
         lambda: {decode(site.get(path, Host="impatient")[1])[1] for path in paths} == {16},

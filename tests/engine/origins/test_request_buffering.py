@@ -87,6 +87,19 @@ def test_first_matching_rule_overrides_the_detection() -> None:
                 assert framing in proxy.accept()[1]
 
 
+@pytest.mark.parametrize("path", [b"/LIVE/x", b"/x/a%2F..%2Fb"])
+def test_unusual_path_does_not_turn_buffering_off(path: bytes) -> None:
+    rules = (
+        RequestBufferingRule(path=("/live/*",), mode="off"),
+        RequestBufferingRule(mode="always"),
+    )
+    with (
+        run_proxy(rules=site_rules(request_buffering=rules)) as proxy,
+        send(proxy, b"POST " + path, CHUNKED, chunk(b"abc") + chunk(b"")),
+    ):
+        assert b"Content-Length: 3" in proxy.accept()[1]
+
+
 @pytest.mark.slow
 def test_unmarked_stream_is_forwarded_once_its_client_pauses() -> None:
     with run_proxy() as proxy, send(proxy, b"POST /", CHUNKED, chunk(b"ping")):

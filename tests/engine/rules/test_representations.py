@@ -95,6 +95,21 @@ async def test_response_does_not_depend_on_requests_to_peers(
         await check_all_orders(*(member.edge for member in cluster.ranked(b"/a")))
 
 
+async def test_sliced_compressed_file_does_not_offer_ranges(start_edge: Any, origin: Any) -> None:
+    """A cache in front of the node would request slices, and get uncompressed bytes."""
+    packed = gzip.compress(BODY, compresslevel=0)
+    lines = (FRESH, HTML, b'ETag: "gz"', b"Content-Encoding: gzip", b"Accept-Ranges: bytes")
+
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        await request.respond(packed, *lines)
+
+    async with start_edge(origin.url, slice_bytes=4096, object_bytes_max=16_384) as edge:
+        reply = await edge.get(b"/a", BROWSER)
+    assert b"stored" in reply.get(b"cache-status")
+    assert (reply.body, reply.get(b"accept-ranges")) == (packed, None)
+
+
 async def test_client_with_only_gzip_does_not_disable_compression(
     start_edge: Any, origin: Any
 ) -> None:

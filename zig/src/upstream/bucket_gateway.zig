@@ -292,10 +292,17 @@ const Step = struct {
     }
 };
 
-/// Whether a path has a well-known file extension. Any other dot may be part of a route of a
-/// single-page application, such as `/users/jane.doe`.
+/// Extensions that are not among those of `content_type.expectedFor`.
+const other_extensions = [_][]const u8{
+    ".docx", ".htm",  ".html", ".m3u8", ".m4s", ".md",   ".mpd", ".php", ".pptx",
+    ".srt",  ".tar",  ".vtt",  ".xlsx", ".xml", ".yaml", ".yml",
+};
+
+/// Whether a path has a well-known file extension or a hidden segment, such as `/.env`. Any other
+/// dot may be part of a route of a single-page application, such as `/users/jane.doe`.
 fn namesFile(path: []const u8) bool {
-    for ([_][]const u8{ ".htm", ".html", ".xml" }) |extension| {
+    if (std.mem.startsWith(u8, path, ".") or std.mem.indexOf(u8, path, "/.") != null) return true;
+    for (other_extensions) |extension| {
         if (std.ascii.endsWithIgnoreCase(path, extension)) return true;
     }
     return content_type.expectedFor(path) != null;

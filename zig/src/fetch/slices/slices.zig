@@ -354,6 +354,10 @@ pub fn ofCompleteFile(
 ) Scratch.Error!Headers {
     if (self.content == null) return headers;
     const complete = try headers.without(scratch, .{message_headers});
+    // A downstream cache would request slices, and get them from the uncompressed file.
+    if (complete.has("content-encoding")) {
+        return complete.without(scratch, .{http_headers.staticNames(&.{"accept-ranges"})});
+    }
     // nginx sends this header only with a 200.
     if (complete.has("accept-ranges")) return complete;
     return complete.extend(scratch, &.{.{ .name = "Accept-Ranges", .value = "bytes" }});

@@ -95,10 +95,29 @@ pub fn isLiveStream(headers: http_headers.Headers) bool {
 
 /// Prefixes of the media types that are compressed already, or that say nothing about the content.
 const opaque_types = [_][]const u8{
-    "application/gzip", "application/octet-stream", "application/x-gzip", "application/x-xz",
-    "application/zip",  "application/zstd",         "audio/",             "binary/octet-stream",
-    "font/woff",        "image/avif",               "image/gif",          "image/jpeg",
-    "image/png",        "image/webp",               "video/",
+    "application/gzip",
+    "application/java-archive",
+    "application/octet-stream",
+    "application/vnd.debian.binary-package",
+    "application/vnd.rar",
+    "application/x-7z",
+    "application/x-bzip",
+    "application/x-gzip",
+    "application/x-rar",
+    "application/x-redhat-package-manager",
+    "application/x-rpm",
+    "application/x-xz",
+    "application/zip",
+    "application/zstd",
+    "audio/",
+    "binary/octet-stream",
+    "font/woff",
+    "image/avif",
+    "image/gif",
+    "image/jpeg",
+    "image/png",
+    "image/webp",
+    "video/",
 };
 
 /// Whether a response has a media type that an origin may be configured to compress.
