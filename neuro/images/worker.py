@@ -29,6 +29,7 @@ _SIGNATURES: Final = {
     "webp": (b"WEBP", 8),
     "avif": (b"ftypavif", 4),
 }
+_CSS_PIXELS_PER_MM: Final = 72 / 25.4
 _RESIZE_OPTIONS: Final = {"height": SIDE_PIXELS_MAX, "size": "down"}
 # The qualities give about the same SSIM. The default AVIF effort takes 24 times as long.
 _SAVE_OPTIONS: Final[dict[str, dict[str, object]]] = {
@@ -64,6 +65,8 @@ def _convert(vips: Any, data: bytes, output_format: str, width: int) -> bytes:
     is_animated_png = detect_format(data) == "png" and b"acTL" in data[: data.find(b"IDAT")]
     if is_animated_png or head.get_n_pages() > 1:
         raise ValueError("the image is animated")
+    if not width and _has_density_correction(head):
+        raise ValueError("browsers scale the image by its EXIF resolution")
     data, color_chunks = png_color.detach(data) if detect_format(data) == "png" else (data, b"")
     options = "fail_on=error"  # Browsers ignore the defects that cause only a warning.
     if head.interpretation == "cmyk" and not head.get_typeof("icc-profile-data"):
@@ -74,12 +77,22 @@ def _convert(vips: Any, data: bytes, output_format: str, width: int) -> bytes:
             data,
             width or SIDE_PIXELS_MAX,
             output_profile="srgb",
+            no_rotate=detect_format(data) == "webp",  # Chromium ignores a WebP's orientation.
             option_string=options,  # As a keyword, `fail_on` lets truncated images pass.
             **_RESIZE_OPTIONS,
         )
     if color_chunks:
         return png_color.attach(_save(image, "png"), color_chunks)
     return _save(image, output_format)
+
+
+def _has_density_correction(image: Any) -> bool:
+    """Whether EXIF gives an image another display size than its pixels (HTML section 4.8.4.3.6)."""
+    if not image.get_typeof(field := "exif-ifd2-PixelXDimension"):
+        return False
+    stated = image.get(field).partition(" ")[0]
+    scaled = round(image.width * _CSS_PIXELS_PER_MM / image.xres) if image.xres else image.width
+    return bool(scaled != image.width and stated == str(scaled))
 
 
 def _cmyk_to_srgb(image: Any) -> Any:

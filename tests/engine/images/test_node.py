@@ -12,6 +12,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from PIL import ExifTags, Image
 
 from neuro.cli.main import main
 from neuro.images.converter import JOBS_PER_WORKER
@@ -19,11 +20,13 @@ from tests.engine.images.samples import (
     AVIF,
     CACHEABLE,
     PHOTO,
+    PICTURE,
     WEBP,
     ImageSite,
     decode,
     image_site,
     make_png,
+    save,
 )
 from tests.support.node_process import request, wait_until
 from tests.support.recording_origin import RecordedRequest, build_response
@@ -149,6 +152,19 @@ def test_cold_gallery_is_served_at_once_then_converted(site: ImageSite) -> None:
         lambda: {decode(site.get(path, Host="impatient")[1])[1] for path in paths} == {16},
         "the originals to expire",
     )
+
+
+def test_exif_changes_the_displayed_size_only_as_in_browsers(site: ImageSite) -> None:
+    rotated, dense, tag = Image.Exif(), Image.Exif(), ExifTags.Base
+    rotated[tag.Orientation] = 6
+    dense.update({tag.XResolution: 144, tag.YResolution: 144, tag.ResolutionUnit: 2})
+    dense.get_ifd(ExifTags.IFD.Exif).update({tag.ExifImageWidth: 150, tag.ExifImageHeight: 100})
+    site.put("/uploads/rotated.jpg", save(PICTURE, "WEBP", exif=rotated.tobytes()))
+    original = save(PICTURE, "JPEG", exif=dense.tobytes(), quality=98)
+    site.put("/uploads/dense.jpg", original)
+    assert decode(site.get("/uploads/rotated.jpg?width=100")[1]) == ("AVIF", 100, 67)
+    assert site.get("/uploads/dense.jpg")[1] == original
+    assert decode(site.get("/uploads/dense.jpg?width=100")[1]) == ("AVIF", 100, 67)
 
 
 def test_original_is_served_if_it_is_smaller(site: ImageSite) -> None:

@@ -59,6 +59,7 @@ def send(proxy: ProxyDriver, line: bytes, header: bytes, body: bytes) -> socket.
         (b"PATCH /files/1", b"Tus-Resumable: 1.0.0"),
         (b"POST /files", b"Upload-Complete: ?1"),
         (b"PUT /file", b"Content-Range: bytes 0-99999/100000"),
+        (b"POST /file", b"Content-Range: bytes 0-99999/100000"),
         (b"POST /upload", b"X-Goog-Upload-Offset: 0"),
         (b"PUT /upload?uploadType=resumable&upload_id=1", b"Accept: */*"),
         (b"PATCH /v2/app/blobs/uploads/1", b"Accept: */*"),

@@ -162,6 +162,7 @@ async def test_disguised_keyed_cookie_does_not_poison_the_cache(
             {
                 "/login?a#b": "/app/login?a#b",
                 "ORIGIN/login": "http://site.test/app/login",
+                "http://site.test:80/login": "http://site.test:80/app/login",
                 "/apple": "/app/apple",
                 **{same: same for same in ("/app/login", "login", "?a", "//other.test/a")},
             },

@@ -101,9 +101,10 @@ fn isResumable(request: *const Request) bool {
     for (head.headers) |header| {
         if (resumable_headers.has(header.name(head.bytes))) return true;
     }
+    if (request.hasNamed("content-range")) return true;
     if (http_headers.indexOf(&.{ "PUT", "PATCH" }, head.method) == null) return false;
     for (resumable_targets) |part| {
         if (std.mem.indexOf(u8, request.target, part) != null) return true;
     }
-    return request.hasNamed("content-range");
+    return false;
 }

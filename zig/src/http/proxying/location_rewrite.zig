@@ -135,7 +135,8 @@ fn replaceIn(
     const is_own = if (start.len == 0)
         std.mem.startsWith(u8, url, "/")
     else
-        std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url));
+        std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url)) or
+            isSameOrigin(start, public_url);
     if (!is_own) return null;
     const path = url[start.len..];
     const rest = cutDirectory(path, prefixes.origin) orelse return null;
@@ -154,6 +155,10 @@ fn replaceIn(
         if (std.mem.startsWith(u8, rest, "/")) "" else "/",
         rest,
     });
+}
+
+fn isSameOrigin(url: []const u8, other: []const u8) bool {
+    return (Origin.parse(url) orelse return false).equals(Origin.parse(other) orelse return false);
 }
 
 /// Return what follows `directory` in `path`, or null if the path is outside it.
