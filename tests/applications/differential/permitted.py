@@ -60,8 +60,8 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
         case ("request header", name, *_):
             return name in _CACHE_CONDITIONS
         case ("interim responses", _, list(direct), proxied):
-            count = len(exchange.proxied.received)
-            is_shared = not count or re.search("hit|peer|slice", _get_cache_status(exchange))
+            count, status = len(exchange.proxied.received), _get_cache_status(exchange)
+            is_shared = not count or re.search("hit|collapsed|peer|slice", status)
             return any(proxied == direct * n for n in range(0 if is_shared else 1, count + 1))
         case ("response header", "etag", None, _):
             return exchange.proxied.request.method == "HEAD"  # Django has an ETag only for GET.
