@@ -244,8 +244,15 @@ def purge_sweep(
     wall_s: int,
     is_dry_run: bool,
     sample_count: int,
+    *,
+    is_by_key: bool = False,
+    sample_bytes: int = ...,
 ) -> tuple[int, int, int, list[bytes]]:
     """Apply purge rules to all objects, or only count matches in a dry run. Releases the GIL.
+
+    Args:
+        is_by_key: Apply only the key rules, through the index instead of a scan.
+        sample_bytes: Space for the sample, in which a key takes 2 bytes more than its length.
 
     Returns:
         Objects matched, their body bytes, objects examined, and a sample of matched primary keys.

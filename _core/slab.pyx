@@ -66,7 +66,7 @@ cdef extern from "neurocache.h" nogil:
     uint32_t nc_object_needs_revalidation(nc_slab *, nc_object) noexcept
     nc_status nc_purge_enforce(nc_slab *, const nc_purge_rules *) noexcept
     nc_status nc_purge_sweep(
-        nc_slab *, const nc_purge_rules *, int32_t, nc_purge_report *) noexcept
+        nc_slab *, const nc_purge_rules *, int32_t, int32_t, nc_purge_report *) noexcept
     nc_status nc_slab_hash(nc_slab *, const uint8_t *, uint64_t, uint64_t *) noexcept
     uint64_t nc_slab_reclaim(nc_slab *) noexcept
     uint64_t nc_slice_key(const uint8_t *, uint64_t, uint64_t, uint64_t, uint8_t *) noexcept
@@ -451,21 +451,22 @@ def purge_enforce(Slab slab not None, bytes text not None, bytes rules not None,
 
 
 def purge_sweep(Slab slab not None, bytes text not None, bytes rules not None, counts,
-                uint32_t wall_s, bint is_dry_run, int sample_count):
-    """Apply purge rules to all objects; return (matched, body bytes, examined, sample keys)."""
+                uint32_t wall_s, bint is_dry_run, int sample_count, *, bint is_by_key=False,
+                size_t sample_bytes=SAMPLE_BYTES):
+    """Apply purge rules to the objects; return (matched, body bytes, examined, sample keys)."""
     cdef nc_purge_rules given
     cdef nc_purge_report report
     cdef nc_status status
     cdef nc_slab *pointer = slab.open_pointer()
-    cdef bytearray buffer = bytearray(SAMPLE_BYTES if sample_count > 0 else 0)
+    cdef bytearray buffer = bytearray(sample_bytes if sample_count > 0 else 0)
     read_rules(text, rules, counts, wall_s, &given)
     memset(&report, 0, sizeof(report))
     if sample_count > 0:
         report.sample = <uint8_t *>buffer
-        report.sample_length = SAMPLE_BYTES
+        report.sample_length = sample_bytes
     slab.calls += 1
     with nogil:
-        status = nc_purge_sweep(pointer, &given, is_dry_run, &report)
+        status = nc_purge_sweep(pointer, &given, is_dry_run, is_by_key, &report)
     slab.calls -= 1
     check_status(status, "purge")
     cdef list sample = []

@@ -36,8 +36,8 @@ KEPT: Final = b"http://kept.example/x"
 ROUNDS: Final = 5
 _ARENA_BYTES_PER_OBJECT: Final = 640
 _MEANING: Final = """\
-- **Effective**: the purge is durable on disk, and matching objects are no longer served. This
-  takes the same time for one URL as for nine hosts, because stored objects are not modified
+- **Effective**: the purge is durable on disk, and matching objects are no longer served. A URL
+  is removed through the index. Other purges take effect before any object is modified
   ([decision 0059](../development/decisions/0059-purges.md)).
 - **Acknowledged**: the caller has received the response. The node waits up to 100 ms longer to
   report the number of purged objects. If the response has no count, counting is still in

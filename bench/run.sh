@@ -39,6 +39,9 @@ kv) # compare the KV store with etcd, 3 processes each (15 minutes)
 purge) # measure purge latency in a full cache under hit load
     $python -m bench.purge ${BENCH_ARGS:-}
     ;;
+purge-traffic) # measure URL purges on 3 nodes with 1 million objects each: CPU time, sharing, a burst, catching up (3 minutes)
+    $python -m bench.purge_traffic ${BENCH_ARGS:-}
+    ;;
 list)
     awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make bench NAME=%-12s %s\n", $1, $2 }' "$0"
     ;;

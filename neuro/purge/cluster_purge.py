@@ -31,7 +31,7 @@ _log = logging.getLogger("neuro.edge")
 
 APPLIED_WAIT_S: Final = 2.0
 """Maximum wait for other live nodes to apply a purge. On one host they need about 20 ms."""
-JOBS_KEPT: Final = 1_024
+JOBS_KEPT: Final = 2_048
 RETRY_S: Final = 1.0
 
 
@@ -131,7 +131,9 @@ class ClusterPurges:
             try:
                 # Read this first: a current replica already contains all earlier purges.
                 is_current = self._shared.is_current
-                await self._catch_up(is_current=is_current)
+                target = self._shared.last_sequence
+                while await self._apply_next(is_current=is_current) and self._position < target:
+                    pass
             except OSError as error:
                 _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
                 async with self._moved:
@@ -169,7 +171,8 @@ class ClusterPurges:
             self._jobs.clear()
             self._shared.mark_applied(self._position)
 
-    async def _catch_up(self, *, is_current: bool) -> None:
+    async def _apply_next(self, *, is_current: bool) -> bool:
+        """Apply the next batch of purges, and return whether there was one."""
         self._load_position()
         replay = self._shared.replay(self._position)
         purges = replay.purges
@@ -181,12 +184,11 @@ class ClusterPurges:
             reason = "the log was replaced" if is_replaced else "the log no longer has them"
             _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
             last = max(self._shared.last_sequence, self._position)
-            everything = Purge(last, 0, False, "missed purges", (Selector(SelectorKind.ALL, b""),))
-            purges = (*purges[:-1], everything) if purges else (everything,)
+            purges = (Purge(last, 0, False, "missed purges", (Selector(SelectorKind.ALL, b""),)),)
         if not purges:
             if is_current and recorded is None:
                 await self._purger.record_position((self._identity, self._position))
-            return
+            return False
         identity = self._identity
         jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
         for purge, job in zip(purges, jobs, strict=True):
@@ -199,3 +201,4 @@ class ClusterPurges:
             self._moved.notify_all()
         while len(self._jobs) > JOBS_KEPT:
             del self._jobs[next(iter(self._jobs))]
+        return True

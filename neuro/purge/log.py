@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-RETAINED_MAX: Final = 4_096
+RETAINED_MAX: Final = 16_384
 """Purges retained for replay after a host crash. Beyond this, the arena is synced to drop them."""
 _GENERATION: Final = struct.Struct("<I")  # The generation, which precedes the purge message.
 _SEQUENCE: Final = struct.Struct("<Q")

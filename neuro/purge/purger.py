@@ -6,9 +6,9 @@ purge goes through these steps:
 1. Fetches in progress are prevented from storing matching objects.
 2. The purge is bounded by the generation of the newest fill.
 3. It is written durably to the local log.
-4. A rule in the slab stops matching objects from being served.
-5. The purge is acknowledged.
-6. A sweep removes the objects, after which the rule is dropped.
+4. A purge of URLs removes their objects through the index, and is acknowledged.
+5. For any other purge, a rule in the slab stops matching objects from being served. The purge is
+   acknowledged, a sweep of the whole cache removes the objects, and the rule is dropped.
 
 Concurrent purges share one write and one sweep.
 """
@@ -18,11 +18,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.purge_rule import (
+    INVALIDATION_ACTOR,
     SELECTORS_MAX,
     PackedRules,
     Purge,
@@ -48,13 +50,21 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 _audit = logging.getLogger("neuro.audit")
 
-QUEUE_MAX: Final = 1_024
+IN_PROGRESS_MAX: Final = 1_024
+"""Purges that this node handles at once. Further requests wait for up to `QUEUE_WAIT_S`."""
+QUEUE_WAIT_S: Final = 30.0
+SWEEP_PAUSE_FACTOR: Final = 9
+SWEEP_PAUSE_S_MAX: Final = 5.0
+"""A sweep is followed by a pause, so that a stream of purges sweeps for about 10% of the time."""
 SWEEP_WAIT_S: Final = 0.1
 """How long a purge response waits for the sweep in order to report the number of objects."""
 ATTACH_POLL_S: Final = 0.05
 DISK_RETRY_S: Final = 2.0
 SAMPLE_COUNT: Final = 10
 _NO_RULES: Final = PackedRules(b"", b"", (0, 0, 0), 0)
+
+Swept = tuple[int, int, list[bytes]]
+"""The number of purged objects, their body bytes, and a sample of their keys."""
 
 
 class PurgeBusy(PurgeInvalid):
@@ -119,6 +129,8 @@ class Purger:
         self._queue: list[PurgeJob] = []
         self._unswept: list[LoggedPurge] = []  # In effect, but not yet swept.
         self._waiting: list[PurgeJob] = []
+        self._in_effect_sequence = 0
+        self._slots = asyncio.Semaphore(IN_PROGRESS_MAX)
         self._hidden: list[LoggedPurge] = []
         self._hidden_matching: list[LoggedPurge] = []
         self._shared: ClusterPurges | None = None
@@ -138,6 +150,7 @@ class Purger:
         """Reapply purges left unfinished by the previous process, and start the workers."""
         self._unswept = self._find_unfinished()
         if self._unswept:
+            self._in_effect_sequence = self._unswept[-1].purge.sequence
             self._enforce()
             self._wakes_sweeper.set()
             _log.info("unfinished purges resumed", extra={"count": len(self._unswept)})
@@ -186,11 +199,22 @@ class Purger:
             OSError: The disk write failed, and the purge must be repeated.
         """
         self._check(selectors)
-        if len(self._queue) >= QUEUE_MAX or not self._tasks:
-            raise PurgeBusy("too many purges are in progress; try again later")
         unique = tuple(dict.fromkeys(map(self._normalize, selectors)))
         purge = Purge(0, self._clock.wall_s(), is_soft, actor, unique)
         purge.to_bytes()
+        try:
+            async with asyncio.timeout(QUEUE_WAIT_S):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise PurgeBusy("too many purges are in progress; try again later") from None
+        try:
+            if not self._tasks:
+                raise PurgeBusy("the node is starting or stopping; try again later")
+            return await self._execute(purge)
+        finally:
+            self._slots.release()
+
+    async def _execute(self, purge: Purge) -> PurgeReport:
         progress: PurgeProgress | None = None
         if self._shared is not None:
             sequence, job = await self._shared.submit(purge)
@@ -200,10 +224,11 @@ class Purger:
             sequence = (await asyncio.shield(job.in_effect)).purge.sequence
         count, size, sample = None, None, list[bytes]()
         if job is not None:
-            done, _ = await asyncio.wait({job.swept}, timeout=SWEEP_WAIT_S)
-            if done:
+            if not job.swept.done():
+                await asyncio.wait({job.swept}, timeout=SWEEP_WAIT_S)
+            if job.swept.done():
                 count, size, sample = job.swept.result()
-        return PurgeReport(sequence, is_soft, False, count, size, tuple(sample), progress)
+        return PurgeReport(sequence, purge.is_soft, False, count, size, tuple(sample), progress)
 
     def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
         """Queue a purge on this node, and return the job that tracks it.
@@ -276,7 +301,8 @@ class Purger:
         self._check(selectors)
         purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalize, selectors)))
         rules = pack_rules([(purge, self._store.slab.generation() or 1)])
-        count, size, sample = await finish_in_thread(partial(self._sweep, rules, is_dry_run=True))
+        sweep = partial(self._sweep, rules, is_dry_run=True, is_by_key=_names_only_urls(purge))
+        count, size, sample = await finish_in_thread(sweep)
         return PurgeReport(0, is_soft, True, count, size, tuple(sample))
 
     @staticmethod
@@ -300,7 +326,7 @@ class Purger:
                 entries = [job.entry for job in jobs]
                 shared = max((job.shared for job in jobs if job.shared), default=None)
                 async with self._log_lock:
-                    logged = await finish_in_thread(partial(self._log.append, entries, shared))
+                    logged, found = await finish_in_thread(partial(self._commit, entries, shared))
             except Exception as error:
                 self._history.end(len(jobs))
                 for job in jobs:
@@ -310,14 +336,41 @@ class Purger:
                 self._record_disk_error(error)
                 continue
             self.is_disk_failing = False
-            self._unswept += logged
+            self._acknowledge(jobs, logged, found)
+
+    def _commit(
+        self, entries: Sequence[LoggedPurge], shared: tuple[bytes, int] | None
+    ) -> tuple[list[LoggedPurge], Swept | None]:
+        """Log purges, and apply those of URLs. Blocks.
+
+        Returns:
+            The numbered purges, and what those of URLs have removed. That is None if they too need
+            a sweep, because the recovery scan may still add their objects.
+        """
+        logged = self._log.append(entries, shared)
+        by_key = [entry for entry in logged if _names_only_urls(entry.purge)]
+        if not by_key or self._store.restore_status().is_scanning:
+            return logged, None
+        return logged, self._sweep(_pack(by_key), is_dry_run=False, is_by_key=True)
+
+    def _acknowledge(
+        self, jobs: Sequence[PurgeJob], logged: Sequence[LoggedPurge], found: Swept | None
+    ) -> None:
+        unswept_count = len(self._unswept)
+        for job, entry in zip(jobs, logged, strict=True):
+            if found is not None and _names_only_urls(entry.purge):
+                job.swept.set_result(found)
+            else:
+                self._unswept.append(entry)
+                self._waiting.append(job)
+        if len(self._unswept) > unswept_count:
             self._enforce()
-            self._history.end(len(jobs))
-            for job, entry in zip(jobs, logged, strict=True):
-                job.in_effect.set_result(entry)
-                _write_audit_log(entry.purge, job.shared)
-            self._waiting += jobs
-            self._wakes_sweeper.set()
+        self._history.end(len(jobs))
+        for job, entry in zip(jobs, logged, strict=True):
+            job.in_effect.set_result(entry)
+            _write_audit_log(entry.purge, job.shared)
+        self._in_effect_sequence = logged[-1].purge.sequence
+        self._wakes_sweeper.set()
 
     async def _wait_for_purges(self) -> None:
         """Wait for queued purges, retrying a failed disk so that the node becomes ready again."""
@@ -346,23 +399,34 @@ class Purger:
             while self._store.restore_status().is_scanning:
                 await asyncio.sleep(ATTACH_POLL_S)
             # The event is cleared only at the end, so that a failure from here on is retried.
-            swept, count = list(self._unswept), len(self._waiting)
-            if swept:
-                found = await finish_in_thread(partial(self._sweep, _pack(swept), is_dry_run=False))
-                jobs, self._waiting = self._waiting[:count], self._waiting[count:]
-                # Keep the purges that took effect during the sweep.
-                self._unswept = self._unswept[len(swept) :]
-                self._enforce()
-                for job in jobs:
-                    job.swept.set_result(found)
-                try:
-                    async with self._log_lock:
-                        await finish_in_thread(partial(self._finish, swept[-1].purge.sequence))
-                except OSError as error:
-                    self._record_disk_error(error)
-                    self._wakes_logger.set()
-            if not self._unswept:
+            sequence = self._in_effect_sequence
+            sweep_s = await self._sweep_unswept() if self._unswept else 0.0
+            try:
+                async with self._log_lock:
+                    await finish_in_thread(partial(self._finish, sequence))
+            except OSError as error:
+                self._record_disk_error(error)
+                self._wakes_logger.set()
+            if sequence == self._in_effect_sequence:
                 self._wakes_sweeper.clear()
+            await asyncio.sleep(min(SWEEP_PAUSE_FACTOR * sweep_s, SWEEP_PAUSE_S_MAX))
+
+    async def _sweep_unswept(self) -> float:
+        """Sweep the cache for the purges that are in effect, and return the CPU seconds it took."""
+        swept, count = list(self._unswept), len(self._waiting)
+
+        def sweep() -> tuple[Swept, float]:
+            started_s = time.thread_time()
+            return self._sweep(_pack(swept), is_dry_run=False), time.thread_time() - started_s
+
+        found, sweep_s = await finish_in_thread(sweep)
+        jobs, self._waiting = self._waiting[:count], self._waiting[count:]
+        # Keep the purges that took effect during the sweep.
+        self._unswept = self._unswept[len(swept) :]
+        self._enforce()
+        for job in jobs:
+            job.swept.set_result(found)
+        return sweep_s
 
     def _enforce(self) -> None:
         from neuro.native import purge_enforce  # noqa: PLC0415
@@ -371,7 +435,7 @@ class Purger:
         rules = _pack(entries) if entries else _NO_RULES
         purge_enforce(self._store.slab, rules.text, rules.rules, rules.counts, rules.wall_s)
 
-    def _sweep(self, rules: PackedRules, *, is_dry_run: bool) -> tuple[int, int, list[bytes]]:
+    def _sweep(self, rules: PackedRules, *, is_dry_run: bool, is_by_key: bool = False) -> Swept:
         from neuro.native import purge_sweep  # noqa: PLC0415
 
         objects, size, _, sample = purge_sweep(
@@ -382,6 +446,7 @@ class Purger:
             rules.wall_s,
             is_dry_run,
             SAMPLE_COUNT,
+            is_by_key=is_by_key,
         )
         return objects, size, sample
 
@@ -413,7 +478,13 @@ class Purger:
         ]
 
 
+def _names_only_urls(purge: Purge) -> bool:
+    return all(selector.kind is SelectorKind.URL for selector in purge.selectors)
+
+
 def _write_audit_log(purge: Purge, shared: tuple[bytes, int] | None) -> None:
+    if purge.actor == INVALIDATION_ACTOR:
+        return  # The access log has the request.
     first = purge.selectors[0]
     _audit.info(
         "purge",

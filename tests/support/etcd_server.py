@@ -19,7 +19,10 @@ DEADLINE_S = 30.0
 class EtcdServer:
     """A single-member etcd cluster whose data survives restarts."""
 
-    def __init__(self, directory: Path, *args: str, scheme: str = "http") -> None:
+    def __init__(
+        self, directory: Path, *args: str, scheme: str = "http", host: str = "127.0.0.1"
+    ) -> None:
+        self._host = host
         self.port = reserve_port()
         self._peer_port = reserve_port()
         self._directory = directory
@@ -29,7 +32,7 @@ class EtcdServer:
 
     @property
     def address(self) -> str:
-        return f"127.0.0.1:{self.port}"
+        return f"{self._host}:{self.port}"
 
     @property
     def url(self) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import signal
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import ServedNode, request, wait_until
 from tests.support.ports import reserve_port
 from tests.support.purge_client import TOKEN, purge
@@ -44,10 +46,10 @@ class SharingCluster:
         self._words += ["--set", f"admin.purge_token_file={token}", "--local-writes"]
         self.nodes: dict[int, ServedNode] = {}
 
-    def spawn(self, node: int) -> ServedNode:
+    def spawn(self, node: int, *args: str, **options: Any) -> ServedNode:
         directory = self.directory / str(node)
         directory.mkdir(exist_ok=True)
-        self.nodes[node] = ServedNode(directory, "--id", str(node), *self._words)
+        self.nodes[node] = ServedNode(directory, "--id", str(node), *self._words, *args, **options)
         return self.nodes[node]
 
     def kill(self, node: int) -> None:
@@ -108,3 +110,34 @@ def start(cluster: SharingCluster, *nodes: int) -> None:
     """Start the nodes in sequence, so that each has its own deadline on a busy host."""
     for node in nodes:
         wait_until(functools.partial(cluster.spawn(node).find, "ready"), f"node {node} has started")
+
+
+@contextlib.contextmanager
+def running_cluster(
+    directory: Path, origin: RecordingOrigin, control_plane: str, **options: Any
+) -> Iterator[SharingCluster]:
+    """Run three nodes that know each other, on the control plane `raft` or `etcd`."""
+    with contextlib.ExitStack() as stack:
+        args: tuple[str, ...] = ()
+        if control_plane == "etcd":
+            server = EtcdServer(directory / "etcd")
+            stack.callback(server.kill)
+            server.start()
+            args = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
+        cluster = SharingCluster(directory, origin, *args)
+        stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
+        for node in NODES:
+            cluster.spawn(node, **options)
+        wait_until_joined(cluster)
+        yield cluster
+
+
+def wait_until_joined(cluster: SharingCluster) -> None:
+    """Wait until the running nodes are ready, and each has a lease that the others know."""
+    for node in cluster.nodes.values():
+        node.wait_until_ready()
+
+    def knows_all(node: int) -> bool:
+        return {each["node"] for each in cluster.shared(node)["nodes"]} >= cluster.nodes.keys()
+
+    wait_until(lambda: all(map(knows_all, cluster.nodes)), "all nodes")

@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 19u
+#define NC_ABI_VERSION 20u
 
 uint32_t nc_abi_version(void);
 
@@ -389,9 +389,10 @@ nc_status nc_purge_enforce(nc_slab *slab, const nc_purge_rules *rules);
 /*
  * Scan all objects and remove or mark stale those that match; a dry run only counts them.
  * Afterwards the rules no longer need to be enforced. Do not call this during the recovery scan,
- * which may still add objects.
+ * which may still add objects. With `is_by_key`, only the key rules apply, and their objects are
+ * found through the index (slab/purge_by_key.zig).
  */
-nc_status nc_purge_sweep(nc_slab *slab, const nc_purge_rules *rules, int32_t is_dry_run, nc_purge_report *report);
+nc_status nc_purge_sweep(nc_slab *slab, const nc_purge_rules *rules, int32_t is_dry_run, int32_t is_by_key, nc_purge_report *report);
 /* Change feed: index updates in order. For each key, the latest change wins. */
 enum { NC_CHANGE_STORED = 1, NC_CHANGE_REMOVED = 2, NC_CHANGE_REFRESHED = 3 };
 typedef struct nc_change {
@@ -1092,6 +1093,8 @@ enum {
     NC_CONTROL_SET_CLUSTER, NC_CONTROL_SET_KNOWN_POSITION, NC_CONTROL_SET_APPLIED_POSITION,
     NC_CONTROL_QUERY_PREVIOUS_OWNERS, NC_CONTROL_LISTEN_FOR_PEERS,
     NC_CONTROL_LOAD_PEER_CREDENTIALS, NC_CONTROL_READ_PEER_COUNTER,
+    NC_CONTROL_SET_OBJECTS_END, NC_CONTROL_SET_INVALIDATION_BATCH,
+    NC_CONTROL_SHOULD_COPY,          /* counts a read of a peer's object; returns whether to store it */
     /* Fills in progress (shared/active_fills.zig). */
     NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
     NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */

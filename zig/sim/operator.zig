@@ -3,6 +3,7 @@
 const std = @import("std");
 const sys = @import("../src/sys.zig");
 const slab_purge = @import("../src/slab/purge.zig");
+const purge_by_key = @import("../src/slab/purge_by_key.zig");
 const content = @import("content.zig");
 const control_plane = @import("control_plane.zig");
 const node = @import("node.zig");
@@ -98,12 +99,17 @@ const Purge = struct {
         switch (self.phase) {
             .recorded => {
                 for (node.all) |*each| {
-                    must(slab_purge.enforce(each.engine.slab, &self.rulesOf(each)));
+                    var report = slab_purge.Report{};
+                    if (self.selector == .keys) {
+                        purge_by_key.apply(each.engine.slab, &self.rulesOf(each), false, &report);
+                    } else {
+                        must(slab_purge.enforce(each.engine.slab, &self.rulesOf(each)));
+                    }
                     each.control_plane.control(.set_pending_purges, std.math.maxInt(u64), "");
                     each.control_plane.control(.set_applied_position, self.position, "");
                 }
                 if (!self.is_soft) self.resource.unpurged_version = self.new_version;
-                self.enter(.enforced);
+                self.enter(if (self.selector == .keys) .done else .enforced);
             },
             .enforced => {
                 for (node.all) |*each| {

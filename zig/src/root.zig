@@ -4,7 +4,7 @@ const builtin = @import("builtin");
 const crash_report = @import("crash_report.zig");
 
 pub const panic = crash_report.panic;
-pub const abi_version: u32 = 19;
+pub const abi_version: u32 = 20;
 
 export fn nc_abi_version() u32 {
     return abi_version;
@@ -25,6 +25,7 @@ pub const slab = struct {
     pub const object_layout = @import("arena/object_layout.zig");
     pub const slot_allocator = @import("arena/slot_allocator.zig");
     pub const purge = @import("slab/purge.zig");
+    pub const purge_by_key = @import("slab/purge_by_key.zig");
     pub const relocation = @import("slab/maintenance/relocation.zig");
     pub const size_class = @import("size_class.zig");
     pub const reclaim = @import("slab/maintenance/reclaim.zig");

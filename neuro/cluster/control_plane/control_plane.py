@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.control_plane import member_reports
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
+from neuro.cluster.control_plane.object_log import ObjectLog
 from neuro.cluster.control_plane.purge_log import ClusterPurgeLog
 from neuro.cluster.control_plane.replicated_log import LeaseLost
 from neuro.cluster.control_plane.secret_store import ClusterSecrets
@@ -49,6 +50,7 @@ class ClusterControlPlane:
         self._settings = settings or ControlPlaneSettings()
         self.member = NodeRegistration(self, self._settings)
         self.purges = ClusterPurgeLog(log, self.member, self._settings)
+        self.objects = ObjectLog(log, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
         self.secrets = ClusterSecrets(log, propose_ms=self._settings.propose_ms)
         self._reports = member_reports.MemberReports()
@@ -68,6 +70,7 @@ class ClusterControlPlane:
         if self._watch is not None:
             self._watch.cancel()
         await self.patterns.stop()
+        await self.objects.stop()
         await self.member.stop()
         await self.purges.stop()
         if self._leave is not None:

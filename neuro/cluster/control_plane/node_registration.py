@@ -312,7 +312,7 @@ class ControlPlaneSettings:
     propose_ms: int = 3_000
     purge_attempt_ms: int = 1_000
     purge_timeout_s: float = 4.0
-    """How long a purge is retried: twice the longest election timeout, to survive a failover."""
+    """Retry period of a purge or an object write: twice the longest election timeout."""
     purge_lag_max_ms: int = 0
     """`cluster.purge_lag_max`. Lease renewals measure the lag, so a short limit needs more."""
 

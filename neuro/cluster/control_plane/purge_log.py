@@ -11,10 +11,11 @@ import contextlib
 import logging
 from dataclasses import replace
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.replicated_log import CommandRejected, LogUnavailable
+from neuro.cluster.control_plane.command_batcher import CommandBatcher
+from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeProgress,
@@ -36,6 +37,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.cluster")
 
+REPLAY_MAX: Final = 512
+"""Purges per call of `replay`. Applying them occupies the event loop for about 20 ms."""
+
 
 class ClusterPurgeLog:
     """Implementation of `SharedPurgeLog` that stores purges in the replicated log."""
@@ -46,6 +50,8 @@ class ClusterPurgeLog:
         self._log = log
         self._member = member
         self._settings = settings
+        self._batcher = CommandBatcher(log, Op.PURGE, settings)
+        self._positions: dict[int, int | None] | None = None
         self.position = 0
         self.is_current = False
         self.has_left = False
@@ -55,7 +61,7 @@ class ClusterPurgeLog:
         self._on_purges: Signal[[]] = Signal()
         self._on_position: Signal[[]] = Signal()
         self._position_changed = asyncio.Event()
-        self._waiters: list[asyncio.Event] = []
+        self._registry_changed = asyncio.Event()
         self._unsubscribe: Callable[[], None] = lambda: None
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -71,6 +77,7 @@ class ClusterPurgeLog:
     async def stop(self) -> None:
         """Stop the background tasks."""
         self._unsubscribe()
+        await self._batcher.stop()
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -96,7 +103,7 @@ class ClusterPurgeLog:
         """Commit a purge to the cluster and return its sequence number."""
         message = purge.to_bytes()
         try:
-            return await self._append(message)
+            result, later_count = await self._batcher.submit(message)
         except CommandRejected as error:
             raise PurgeInvalid(f"the cluster rejected the purge: {error.message}") from error
         except OutcomeUnknown as error:
@@ -105,33 +112,14 @@ class ClusterPurgeLog:
             ) from error
         except NeuroCacheError as error:
             raise PurgeRejected(f"nothing was purged: {error.message}") from error
-
-    async def _append(self, message: bytes) -> int:
-        """Propose a purge, retrying across a leader change. A duplicate purge is harmless."""
-        settings, loop = self._settings, asyncio.get_running_loop()
-        deadline = loop.time() + settings.purge_timeout_s
-        is_uncertain = False
-        while True:
-            try:
-                result = await self._log.propose(
-                    Op.PURGE, 0, message, timeout_ms=settings.purge_attempt_ms
-                )
-            except (LogUnavailable, OutcomeUnknown) as error:
-                is_uncertain = is_uncertain or isinstance(error, OutcomeUnknown)
-                if loop.time() >= deadline:
-                    if is_uncertain:
-                        raise OutcomeUnknown(error.message) from error
-                    raise
-                await asyncio.sleep(settings.retry_s / 5)
-                continue
-            return int(result["sequence"])
+        return int(result["sequence"]) - later_count
 
     def replay(self, after: int) -> Replay:
-        """Return the purges with a sequence number above `after`, in order.
+        """Return the next `REPLAY_MAX` purges with a sequence number above `after`, in order.
 
         The result is marked incomplete if some of them are no longer retained or cannot be decoded.
         """
-        messages, is_complete = self._log.machine.purges.after(after)
+        messages, is_complete = self._log.machine.purges.after(after, REPLAY_MAX)
         found = []
         for sequence, message in messages:
             try:
@@ -154,16 +142,10 @@ class ClusterPurgeLog:
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
         """Wait until all live nodes have applied a purge or time runs out; return the progress."""
-        changed = asyncio.Event()
-        self._waiters.append(changed)
-        try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    while self._compute_progress(sequence).pending:
-                        changed.clear()
-                        await changed.wait()
-        finally:
-            self._waiters.remove(changed)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._compute_progress(sequence).pending:
+                    await self._registry_changed.wait()
         return self._compute_progress(sequence)
 
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
@@ -180,8 +162,9 @@ class ClusterPurgeLog:
         seen = machine.registry, machine.registry.version
         if self._seen != seen:
             self._seen = seen
-            for waiter in self._waiters:
-                waiter.set()
+            self._positions = None
+            self._registry_changed.set()
+            self._registry_changed = asyncio.Event()
         last = machine.purges.last_sequence
         is_other = self._log.identity != self._log_identity
         if is_other:
@@ -212,16 +195,20 @@ class ClusterPurgeLog:
         applied: list[int] = []
         pending: list[int] = []
         down: list[int] = []
-        nodes, own = self._log.machine.registry.nodes, self._log.node
-        for node in {own, *self._log.cache_nodes}:
-            record = nodes.get(node)
-            if node == own:
-                (applied if self.position >= sequence else pending).append(node)
-            elif record is None or not record.is_alive:
-                down.append(node)
-            else:
-                (applied if record.position >= sequence else pending).append(node)
-        return PurgeProgress(*(tuple(sorted(ids)) for ids in (applied, pending, down)))
+        for node, reported in self._list_positions().items():
+            position = self.position if node == self._log.node else reported
+            (down if position is None else applied if position >= sequence else pending).append(
+                node
+            )
+        return PurgeProgress(tuple(applied), tuple(pending), tuple(down))
+
+    def _list_positions(self) -> dict[int, int | None]:
+        """Return the position that each node has reported, or None if it is down, sorted by ID."""
+        if self._positions is None:
+            live = {record.node: record.position for record in self._log.machine.registry.live()}
+            nodes = sorted({self._log.node, *self._log.cache_nodes})
+            self._positions = {node: live.get(node) for node in nodes}
+        return self._positions
 
     async def _become_current(self) -> None:
         await self._log.wait_current()

@@ -21,6 +21,7 @@ from neuro.cluster.etcd.key_layout import EtcdStateWrong, end_of
 from neuro.cluster.metadata import MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
+from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.cluster.metadata.tables import PatternTable, SecretTable
 from neuro.errors import NeuroCacheError
 from neuro.util.tasks import keep_running
@@ -119,7 +120,7 @@ async def load_state(
     if not head.revision:
         return machine
     start, digest = layout.state_of(head.generation, head.writer), blake2b(digest_size=16)
-    beginning, number = b"", -1
+    beginning, number = bytearray(), -1
     try:
         for count in range(head.piece_count):
             page = await client.read(chunk_key(start, count), revision=revision)
@@ -132,10 +133,11 @@ async def load_state(
             size_bytes = _SIZE.size + _SIZE.unpack_from(beginning)[0]
             if len(beginning) >= size_bytes:
                 decoded = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
-                fields, patterns, secrets = decoded
+                fields, patterns, secrets, objects = decoded
                 machine.restore_head(fields)
                 machine.patterns = PatternTable.from_fields(patterns)
                 machine.secrets = SecretTable.from_fields(secrets)
+                machine.objects = ObjectTable.from_fields(objects)
                 number = 0
     except (ValueError, TypeError, IndexError, struct.error) as error:
         raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
@@ -187,8 +189,8 @@ def chunk_key(start: bytes, number: int) -> bytes:
 
 def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     """Capture the state now and return its chunks, which can be read while it changes."""
-    # Up to 8 MiB each of purges and access patterns.
-    fields = [machine.head_fields(), machine.patterns.to_fields(), machine.secrets.to_fields()]
+    tables = machine.patterns, machine.secrets, machine.objects
+    fields = [machine.head_fields(), *(table.to_fields() for table in tables)]
     head: bytes = msgpack.packb(fields)
     framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
 
@@ -249,7 +251,8 @@ class EtcdMaintenance:
     async def _store_state(self) -> None:
         log = self._replicated_log
         # Wait until the log is as large as the state, so snapshots at most double the writes.
-        limit = max(self._log_bytes_min, len(log.machine.entries) * 80)
+        object_bytes = len(log.machine.objects) * 100 + log.machine.objects.key_bytes
+        limit = max(self._log_bytes_min, len(log.machine.entries) * 80 + object_bytes)
         if log.head is None or log.log_bytes < limit:
             return
         state = log.machine, log.revision

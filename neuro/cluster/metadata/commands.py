@@ -9,17 +9,21 @@ Sizes are in bytes and integers are little-endian:
     LEAVE     no body
     CHANGES   count of announced 4, announced (60 each), withdrawn (16 each)
     COUNTS    key and count (20 each)
-    PURGE     a purge message, see neuro.engine.cache.purge_rule
+    PURGE     purge messages, see neuro.engine.cache.purge_rule
     APPLIED   purge position 8
     PATTERNS  Unix start time of the newest pattern 8, patterns, see access_patterns
     SECRET    expected revision 8, name length 1, name, value; see SecretTable
+    OBJECTS   messages for the object table, see object_table
 """
 
 from __future__ import annotations
 
+import contextlib
 import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
+
+import msgpack
 
 COMMAND_MARK: Final = 0x4D
 """First byte of a metadata command. KV commands start with 0x96, control entries with 0xC1."""
@@ -48,6 +52,7 @@ class Op(IntEnum):
     APPLIED = 7
     PATTERNS = 8
     SECRET = 9
+    OBJECTS = 10
 
 
 class Command(NamedTuple):
@@ -120,3 +125,17 @@ def split_changes(body: bytes) -> tuple[bytes, bytes]:
     if end > len(body) or (len(body) - end) % KEY_BYTES:
         raise ValueError("malformed command: truncated records")
     return body[COUNT.size : end], body[end:]
+
+
+def split_messages(body: bytes) -> list[bytes]:
+    """Split consecutive MessagePack arrays. The last item has anything else that follows them."""
+    unpacker = msgpack.Unpacker(max_buffer_size=len(body))
+    unpacker.feed(body)
+    messages, start = [], 0
+    with contextlib.suppress(ValueError, msgpack.UnpackException):
+        while start < len(body):
+            for _ in range(unpacker.read_array_header()):
+                unpacker.skip()
+            messages.append(body[start : unpacker.tell()])
+            start = unpacker.tell()
+    return [*messages, body[start:]] if start < len(body) else messages

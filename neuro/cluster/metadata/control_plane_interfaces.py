@@ -165,8 +165,8 @@ class PurgeProgress:
 class SharedPurgeLog(Protocol):
     """Cluster-wide ordered log of purges, numbered from 1 without gaps.
 
-    A peer fetch carries the requester's `position`. A peer with a lower one reports a miss, because
-    its copy may already be purged.
+    A peer fetch carries the requester's `position`. A peer with a lower one waits briefly and then
+    reports a miss, because its copy may already be purged.
     """
 
     @property
@@ -205,7 +205,7 @@ class SharedPurgeLog(Protocol):
         ...
 
     def replay(self, after: int) -> Replay:
-        """Return the locally known purges with a sequence number above `after`."""
+        """Return the next few hundred locally known purges with a sequence number above `after`."""
         ...
 
     def mark_applied(self, sequence: int) -> None:

@@ -19,9 +19,19 @@ DEAD_COUNT_MAX: Final = 256
 TTL_MS_MIN: Final = 1_000
 TTL_MS_MAX: Final = 600_000
 ADDRESS_BYTES_MAX: Final = 512
-PURGE_COUNT_MAX: Final = 4_096
-PURGE_BYTES_MAX: Final = 8 << 20
-"""Purge history kept for nodes that were down. A node that missed more purges its entire cache."""
+PURGE_COUNT_MAX: Final = 131_072
+PURGE_BYTES_MAX: Final = 16 << 20
+"""Purge history kept for nodes that were down: over 10 minutes at 100 purges per second, with URLs
+of up to 200 bytes. A node that missed more purges its entire cache.
+"""
+OBJECT_COUNT_MAX: Final = 1_000_000
+OBJECT_KEY_BYTES_MAX: Final = 64 << 20
+"""Uploaded objects, and the total length of their keys. A full table takes about 300 MB."""
+DECISION_COUNT_MAX: Final = 16_384
+DECISION_BYTES_MAX: Final = 8 << 20
+"""Outcomes of object writes that are retained: more than the cluster decides while one is retried.
+A node that missed more checks all of its copies.
+"""
 PATTERNS_BATCH_BYTES_MAX: Final = 64 << 10
 PATTERNS_COUNT_MAX: Final = 4_096
 PATTERNS_BYTES_MAX: Final = 8 << 20

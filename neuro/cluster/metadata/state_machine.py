@@ -18,6 +18,7 @@ from neuro.cluster.metadata import commands, limits
 from neuro.cluster.metadata.commands import Command, Op
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
 from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
+from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.cluster.metadata.tables import PatternTable, PurgeTable, SecretTable
 from neuro.engine.cache.purge_rule import MESSAGE_BYTES_MAX
 
@@ -27,9 +28,12 @@ _pack = msgpack.Packer().pack
 
 
 class MetadataStateMachine:
-    """Deterministic state machine for the object directory, nodes, purges, patterns and secrets."""
+    """Deterministic state machine for nodes, cached and uploaded objects, purges and secrets."""
 
-    __slots__ = ("_cursor", "chain", "entries", "patterns", "purges", "registry", "secrets")
+    __slots__ = (
+        *("_cursor", "chain", "entries", "objects"),
+        *("patterns", "purges", "registry", "secrets"),
+    )
 
     def __init__(self, *, entry_count_max: int = limits.ENTRY_COUNT_MAX) -> None:
         self.entries = native.MetadataTable(entry_count_max)
@@ -37,6 +41,7 @@ class MetadataStateMachine:
         self.purges = PurgeTable()
         self.patterns = PatternTable()
         self.secrets = SecretTable()
+        self.objects = ObjectTable()
         self.chain = CHAIN_START
         self._cursor = 0
 
@@ -127,7 +132,13 @@ class MetadataStateMachine:
     def _purge(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         if not 0 < len(command.body) <= MESSAGE_BYTES_MAX:
             raise ValueError("the purge is empty or too large")
-        return {"sequence": self.purges.append(command.body)}
+        for message in commands.split_messages(command.body):
+            self.purges.append(message)
+        return {"sequence": self.purges.last_sequence}
+
+    def _change_objects(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        self.objects.apply(command.body)
+        return {"sequence": self.objects.last_sequence}
 
     def _record_position(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         record = self._find(command)
@@ -182,7 +193,7 @@ class MetadataStateMachine:
     def head_fields(self) -> list[Any]:
         """Serialize the first part of a snapshot, which has the node registry and the purges.
 
-        Object directory entries, access patterns and secrets are serialized separately.
+        The other tables are serialized separately.
         """
         return [
             *(self.chain, self._cursor),
@@ -221,6 +232,7 @@ _STEPS: Final[dict[int, Step]] = {
     Op.APPLIED: MetadataStateMachine._record_position,
     Op.PATTERNS: MetadataStateMachine._store_patterns,
     Op.SECRET: MetadataStateMachine._store_secret,
+    Op.OBJECTS: MetadataStateMachine._change_objects,
 }
 
 

@@ -45,17 +45,17 @@ class PurgeTable:
             self._size_bytes -= len(self._messages.popleft())
         return self.last_sequence
 
-    def after(self, sequence: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """Return the retained purges numbered above `sequence`, and whether that is all of them.
+    def after(
+        self, sequence: int, count_max: int = PURGE_COUNT_MAX
+    ) -> tuple[list[tuple[int, bytes]], bool]:
+        """Return the oldest retained purges numbered above `sequence`, and whether none is missing.
 
         Each purge is a (sequence number, message) pair. The flag is False if some were evicted.
         """
         first = self.last_sequence - len(self._messages) + 1
         start = max(first, sequence + 1)
-        kept = [
-            (number, self._messages[number - first])
-            for number in range(start, self.last_sequence + 1)
-        ]
+        numbers = range(start, self.last_sequence + 1)[:count_max]
+        kept = [(number, self._messages[number - first]) for number in numbers]
         return kept, sequence + 1 >= first
 
     def to_fields(self) -> list[Any]:

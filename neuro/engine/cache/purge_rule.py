@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 MESSAGE_VERSION: Final = 1
 SELECTORS_MAX: Final = 1_000
 MESSAGE_BYTES_MAX: Final = 1_000_000
+INVALIDATION_ACTOR: Final = "unsafe request"
+"""The requester of the purges that repeat a node's invalidations on the other nodes."""
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _RULE: Final = struct.Struct("=5I")
 _GENERATION_HALF: Final = 1 << 31

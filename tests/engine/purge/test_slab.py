@@ -7,7 +7,15 @@ import threading
 
 import pytest
 
-from neuro._core.slab import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce, purge_sweep
+from neuro._core.slab import (
+    SOFT_PURGED,
+    TAGGED,
+    TIME_NEVER,
+    VARIANTS,
+    Slab,
+    purge_enforce,
+    purge_sweep,
+)
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.key import primary_of, variant_key
 from neuro.engine.cache.purge_rule import PackedRules, Purge, Selector, pack_rules, parse_selector
@@ -168,4 +176,27 @@ def test_rules_that_do_not_fit_their_text_are_rejected() -> None:
         purge_enforce(slab, b"", good.rules, good.counts, 1)
     with pytest.raises(InvalidArgument):
         purge_enforce(slab, good.text, good.rules, (1, 1, 1), 1)
+    slab.close()
+
+
+@pytest.mark.parametrize("is_soft", [False, True])
+def test_purge_by_key_examines_only_the_objects_of_its_url(is_soft: bool) -> None:
+    url, suffixes = b"https://a.example/x", (b"1:a-", b"1:a1:b", b"1:a1:c")
+    variants = [variant_key(url, 7, suffix) or b"" for suffix in suffixes[:2]]
+    slab = Slab(16 * MIB)
+    meta = EntryMeta(is_marker=True, nonce=7, vary_names=(b"a",), variants=suffixes).to_bytes()
+    empty = {"status": 200, "headers": b"", "headers_304": b"", "body_length": 0, "born": 1}
+    slab.begin_fill(url, meta=meta, expires=TIME_NEVER, flags=VARIANTS, **empty).publish().release()  # type: ignore[arg-type]
+    for key in (*variants, *(b"%b%d" % (url, number) for number in range(1_000))):
+        put(slab, key)
+    purge = purge_of(parse_selector("url", url.decode()), is_soft=is_soft)
+    rules = pack_rules([(purge, slab.generation())])
+
+    arguments = (slab, rules.text, rules.rules, rules.counts, rules.wall_s, False, 0)
+    assert purge_sweep(*arguments, is_by_key=True)[:3] == (2, 8, 3)
+
+    for found in (slab.acquire(key) for key in variants):
+        assert (found and bool(found.flags & SOFT_PURGED)) is (is_soft or None)
+        if found is not None:
+            found.release()
     slab.close()

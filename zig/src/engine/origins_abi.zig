@@ -199,6 +199,9 @@ pub export fn nc_engine_control(
         .listen_for_peers => peer_connections.listen(engine, @intCast(number)) catch return -1,
         .load_peer_credentials => peer_connections.loadCredentials(engine, text) catch return -1,
         .read_peer_counter => return @bitCast(shared.cluster.read(text) orelse return -1),
+        .set_objects_end => shared.cluster.objects_end.store(number, .seq_cst),
+        .set_invalidation_batch => shared.cluster.invalidation_batch.store(number, .seq_cst),
+        .should_copy => return @intFromBool(shouldCopy(engine, text) catch return -1),
         .find_fill => return findFill(engine, text),
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
         .open_fill, .close_fill => |which| shared.active_fills.set(
@@ -233,6 +236,19 @@ pub export fn nc_engine_control(
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
     }
     return 0;
+}
+
+/// Count a read of an object of the object API that only peers have, and decide whether to copy it.
+fn shouldCopy(engine: *Engine, encoded: []const u8) !bool {
+    var reader = Reader{ .bytes = encoded };
+    const Read = struct { key: []const u8, size_bytes: u64, is_far: bool };
+    const read = try reader.value(Read, sys.allocator);
+    const count = engine.shared.cluster.popularity.increment(engine.slab.hashKey(read.key).lo);
+    return engine.cluster.current.load(.monotonic).view.rules.shouldCopy(.{
+        .size_bytes = read.size_bytes,
+        .request_count = count,
+        .is_far = read.is_far,
+    });
 }
 
 fn startBackground(engine: *Engine, id: u64, encoded: []const u8) i64 {

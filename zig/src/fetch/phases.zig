@@ -62,6 +62,7 @@ fn runPhase(miss: *Miss) Error!void {
 /// Reject or suspend a request that cannot proceed, or else look it up. Runs again after each wait.
 fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
     if (peers_serving.disagrees(&miss.input)) return peer_client.decline(miss);
+    if (!try peer_client.awaitPurges(miss)) return;
     if (!try upload.buffer(miss, scratch)) return;
     if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, scratch);
     try lookUpCache(miss, scratch);

@@ -34,8 +34,8 @@ pub const Operation = enum {
 pub const Request = struct {
     operation: Operation,
     node: u16,
-    /// The receiver must have applied the purge log up to here.
-    purge_position: u64,
+    /// The receiver must have applied the purges up to here, or for `object` the writes of objects.
+    position: u64,
     /// See `digest`.
     digest: u64,
     scheme: Scheme,

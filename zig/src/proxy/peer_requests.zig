@@ -36,7 +36,9 @@ pub const State = struct {
     is_withdrawn: bool = false,
     /// Set if the response to a background request is uncacheable, which marks no key hit-for-miss.
     is_uncacheable: bool = false,
-    /// Whether the cache must be bypassed, because it may have a response that the sender has
+    /// See `peer_protocol.Request`.
+    position: u64 = 0,
+    /// Whether the cache must not be used yet, because it may have a response that the sender has
     /// purged.
     lags_on_purges: bool = false,
     /// Whether the client must get other headers than the stored ones, which an entry has.
@@ -79,17 +81,12 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.client = .at(client_address, loop.slab);
     exchange.is_relayed = header.is_relayed;
     request.scheme = header.scheme;
-    const lags_on_purges =
-        header.purge_position > loop.shared.cluster.applied_position.load(.seq_cst);
-    // A sender that cannot reach the origin may have no other source.
-    if (lags_on_purges and header.operation != .fallback and header.operation != .relay) {
-        decline(loop, exchange, request);
-        return false;
-    }
     request.is_object_api = header.operation == .object or header.operation == .control;
     exchange.from_peer = .{
         .operation = header.operation,
-        .lags_on_purges = lags_on_purges,
+        .position = header.position,
+        .lags_on_purges = !request.is_object_api and
+            header.position > loop.shared.cluster.applied_position.load(.seq_cst),
         .node = header.node,
         .digest = header.digest,
         .result = if (request.is_object_api) .plain else .declined,
@@ -124,19 +121,6 @@ fn readHeader(exchange: *const Exchange, request: *const Request) ?peer_protocol
 fn reject(loop: *LoopContext, exchange: *Exchange) bool {
     synthetic.reject(loop, exchange, 400);
     return false;
-}
-
-/// Respond that the sender must try another source.
-fn decline(loop: *LoopContext, exchange: *Exchange, request: *const Request) void {
-    synthetic.discardBody(exchange, request);
-    var writer = head_writer.Writer{
-        .buffer = loop.reserve(exchange.link, head_writer.overhead_bytes_max),
-    };
-    writer.statusLine(declined_status);
-    writer.contentLength(0);
-    writer.endHeadFor(loop, exchange);
-    loop.commit(writer.length);
-    loop.addToBatch(&.{ .status = declined_status }, .nothing, exchange.takeRow());
 }
 
 /// Write the peer header of a response other than an entry. It is the last header with its name, so

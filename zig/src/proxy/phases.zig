@@ -122,6 +122,7 @@ pub fn route(
     const may_use_cache = decision.response == null and
         !decision.bypasses_cache and
         !exchange.from_peer.mayBeOutdated() and
+        (!request.is_object_api or areObjectsCurrent(loop, exchange)) and
         exchange.from_peer.mayHit(fetch_settings, key);
     const lookup = if (may_use_cache)
         hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null)
@@ -147,6 +148,11 @@ pub fn route(
         .hash = hash,
         .serial = serial,
     };
+}
+
+/// Whether this node's copies of uploaded objects reflect the writes that the request must see.
+fn areObjectsCurrent(loop: *const LoopContext, exchange: *const Exchange) bool {
+    return exchange.from_peer.position < loop.shared.cluster.objects_end.load(.seq_cst);
 }
 
 /// Identify the client. Returns false if the request is from a peer and has been refused.

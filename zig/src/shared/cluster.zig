@@ -141,6 +141,15 @@ pub const State = struct {
     /// The newest purge that this node has applied, and the newest that it knows of.
     applied_position: Atomic(u64) = .init(0),
     known_position: Atomic(u64) = .init(position_unknown),
+    /// The applied position at which a peer's request has last given up waiting for a purge.
+    stalled_position: Atomic(u64) = .init(position_unknown),
+    /// The first write of the object API that this node's copies do not reflect yet. With 0, they
+    /// have not been checked, and only Python serves them. See neuro/endpoints/object_replica.py.
+    objects_end: Atomic(u64) = .init(std.math.maxInt(u64)),
+    /// The number of the batch in which Python collects invalidations, or 0 if it does not, and
+    /// hashes of the URLs that have been reported for it. See fetch/peers/invalidations.zig.
+    invalidation_batch: Atomic(u64) = .init(0),
+    recent_invalidations: [1024]Atomic(u64) = @splat(.init(0)),
     previous_owners: PreviousOwners = .{},
     popularity: Popularity = .{},
     writes: WriteHistory = .{},

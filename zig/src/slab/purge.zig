@@ -5,7 +5,8 @@
 //! objects, although they are still indexed, including objects that the recovery scan finds later.
 //! Without rules, the check costs one load per hit. A sweep then walks all headers and removes
 //! matching objects (hard purge) or marks them stale (soft purge), after which the rules can be
-//! dropped. neuro.purge.purger orders and persists purges.
+//! dropped. Purges of URLs need neither step; see purge_by_key.zig. neuro.purge.purger orders and
+//! persists purges.
 //!
 //! A rule applies up to a generation, so objects stored after the purge are unaffected. Patterns
 //! are compared byte for byte, without wildcards.
@@ -23,7 +24,7 @@ const Slab = @import("slab.zig").Slab;
 const Object = object_layout.Object;
 
 /// Prefix of variant keys. No client request can produce such a key (see neuro.engine.cache.key).
-const variant_prefix = "vary:";
+pub const variant_prefix = "vary:";
 /// Maximum objects pinned and then purged per acquisition of the lock.
 const batch_max = 64;
 /// Prefetch distance of the sweep, in slots.
@@ -51,7 +52,7 @@ pub const Rules = struct {
     /// Wall-clock second at which soft-purged objects become stale.
     wall_s: u32 = 0,
 
-    fn textOf(self: *const Rules, rule: *const Rule) []const u8 {
+    pub fn textOf(self: *const Rules, rule: *const Rule) []const u8 {
         return self.text[rule.offset..][0..rule.length];
     }
 
@@ -271,7 +272,7 @@ pub const Report = struct {
     sample: []u8 = &.{},
     sampled: usize = 0,
 
-    fn record(self: *Report, object: *const Object) void {
+    pub fn record(self: *Report, object: *const Object) void {
         if (isMarker(object)) return;
         self.objects += 1;
         self.bytes += object.bodyLength();
@@ -334,14 +335,7 @@ fn sweepPage(
     slab.arena.probe.awaitThaw();
     slab.lock();
     for (batch.objects[0..batch.count], batch.effects[0..batch.count]) |object, match| {
-        if (!object.isIndexed()) continue;
-        report.record(object);
-        if (match == .soft) {
-            markStale(slab, object, rules.wall_s);
-            continue;
-        }
-        object_registration.unlink(slab, object);
-        slab.counters.deletes.add(1);
+        applyEffect(slab, object, match, rules.wall_s, report);
     }
     slab.unlock();
     for (batch.objects[0..batch.count]) |object| slab.unpin(object);
@@ -349,6 +343,15 @@ fn sweepPage(
     _ = reclaim.reclaim(slab, 0);
     slab.unlock();
     return has_more;
+}
+
+/// Remove a pinned object or mark it stale, unless it is gone already. Requires the slab lock.
+pub fn applyEffect(slab: *Slab, object: *Object, effect: Effect, wall_s: u32, out: *Report) void {
+    if (!object.isIndexed()) return;
+    out.record(object);
+    if (effect == .soft) return markStale(slab, object, wall_s);
+    object_registration.unlink(slab, object);
+    slab.counters.deletes.add(1);
 }
 
 fn gather(

@@ -5,6 +5,7 @@
 const std = @import("std");
 const slab_abi = @import("slab_abi.zig");
 const purge = @import("purge.zig");
+const purge_by_key = @import("purge_by_key.zig");
 const Slab = @import("slab.zig").Slab;
 
 comptime {
@@ -79,12 +80,14 @@ export fn nc_purge_sweep(
     slab: *Slab,
     given: *const PurgeRules,
     is_dry_run: i32,
+    is_by_key: i32,
     out: *PurgeReport,
 ) slab_abi.Status {
     const rules = rulesOf(given) orelse return .invalid;
     const target: []u8 = if (out.sample) |sample| sample[0..out.sample_length] else &.{};
     var report: purge.Report = .{ .sample = target };
-    purge.sweep(slab, &rules, is_dry_run != 0, &report);
+    const apply = if (is_by_key != 0) &purge_by_key.apply else &purge.sweep;
+    apply(slab, &rules, is_dry_run != 0, &report);
     out.objects = report.objects;
     out.bytes = report.bytes;
     out.seen = report.seen;

@@ -294,8 +294,8 @@ const Step = struct {
 
 /// Extensions that are not among those of `content_type.expectedFor`.
 const other_extensions = [_][]const u8{
-    ".docx", ".htm",  ".html", ".m3u8", ".m4s", ".md",   ".mpd", ".php", ".pptx",
-    ".srt",  ".tar",  ".vtt",  ".xlsx", ".xml", ".yaml", ".yml",
+    ".docx", ".htm", ".html", ".m3u8", ".m4s", ".md",   ".mpd", ".php", ".pptx",
+    ".srt",  ".tar", ".vtt",  ".xlsx", ".xml", ".yaml", ".yml",
 };
 
 /// Whether a path has a well-known file extension or a hidden segment, such as `/.env`. Any other

@@ -15,6 +15,9 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 /// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
 /// twice per second, so that its sender does not take this node for dead.
 const heartbeat_after_us = 200 * std.time.us_per_ms;
+/// A purge takes a few milliseconds to apply. The sender of a lookup waits twice as long as this.
+const purge_wait_us_max = 500 * std.time.us_per_ms;
+const purge_poll_ms = 2;
 
 /// Set up a new miss for the request of its exchange.
 pub fn init(miss: *Miss) void {
@@ -23,6 +26,30 @@ pub fn init(miss: *Miss) void {
     // A sender that can reach the origin has a queue of its own. Any other one queues here.
     miss.admission.is_from_peer = operation == .fetch;
     if (operation != .fetch) miss.collapsing.result = .fetch_separately;
+}
+
+/// Delay a request until this node has applied the purges that its sender knows of. Returns whether
+/// the miss may go on. If not, it has been declined or continues in a later step.
+pub fn awaitPurges(miss: *Miss) error{OutOfMemory}!bool {
+    const from_peer = &miss.input.from_peer;
+    if (!from_peer.lags_on_purges or from_peer.operation == .relay) return true;
+    const loop = miss.loop();
+    const state = &loop.shared.cluster;
+    const applied = state.applied_position.load(.seq_cst);
+    from_peer.lags_on_purges = from_peer.position > applied;
+    if (!from_peer.lags_on_purges) return true;
+    const started_us = (miss.client() orelse return true).account.started_us;
+    // After one request has waited in vain, others do not wait until this node makes progress.
+    if (loop.now_us >= started_us + purge_wait_us_max) {
+        state.stalled_position.store(applied, .monotonic);
+    } else if (state.stalled_position.load(.monotonic) != applied) {
+        miss.setTimer(purge_poll_ms);
+        return false;
+    }
+    // A sender that cannot reach the origin may have no other source, so the cache is bypassed.
+    if (from_peer.operation == .fallback) return true;
+    try decline(miss);
+    return false;
 }
 
 /// Decline the request if this node must not fetch what its cache lacks, and return whether it did.

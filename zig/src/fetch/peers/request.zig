@@ -228,7 +228,7 @@ pub fn serialize(
     var header = peer_protocol.Request{
         .operation = operation,
         .node = loop.cluster.own,
-        .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
+        .position = loop.shared.cluster.known_position.load(.seq_cst),
         .digest = peer_protocol.digest(settings.rules_digest, input.primaryKey()),
         .scheme = request.scheme,
         .is_relayed = !input.is_background and

@@ -11,6 +11,7 @@ const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const fill = @import("../../slab/fill.zig");
 const purge = @import("../../slab/purge.zig");
+const purge_by_key = @import("../../slab/purge_by_key.zig");
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const client_response = @import("../client_response.zig");
 const control_plane = @import("../control_plane.zig");
@@ -292,7 +293,9 @@ pub const CacheFill = struct {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
         const is_stored = may_store and fill.publishIf(slab, object, null, self.condition());
-        if (!is_stored) {
+        if (is_stored) {
+            purge_by_key.removeIfUnlisted(slab, object.key());
+        } else {
             self.is_discarded = true;
             fill.completeUnindexed(slab, object) catch return self.restart(.incomplete);
         }
@@ -367,6 +370,7 @@ pub const CacheFill = struct {
         if (isBodyIntact(self.miss) and
             fill.publishIf(slab, object, self.compacted, self.condition()))
         {
+            purge_by_key.removeIfUnlisted(slab, self.objects.response.key);
             slab.unpin(self.compacted orelse object);
             self.compacted = null;
         } else {

@@ -11,6 +11,7 @@ const object_registration = @import("../../slab/object_registration.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const cache_entry = @import("cache_entry.zig");
 const control_plane = @import("../control_plane.zig");
+const peers_invalidations = @import("../peers/invalidations.zig");
 const peers_writes = @import("../peers/writes.zig");
 const phases = @import("../phases.zig");
 const memory_account = @import("../../memory_account.zig");
@@ -47,6 +48,8 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
                 uri,
                 if (index == 0) current_etag else null,
             );
+            const is_cached = loop.slab.find(loop.slab.hashKey(uri), uri) != null;
+            peers_invalidations.report(&miss.input, uri, is_cached);
         }
     }
     const keys = try listKeys(&miss.input, scratch, found, current_etag);

@@ -1,0 +1,78 @@
+"""A node's access to the replicated table of uploaded objects."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from neuro.cluster.control_plane.command_batcher import CommandBatcher
+from neuro.cluster.metadata import Op
+from neuro.cluster.replica_interfaces import OutcomeUnknown
+from neuro.errors import NeuroCacheError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+
+    from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
+    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.metadata.object_table import Decision, ObjectTable
+
+
+class ObjectLog:
+    """Reads the local replica of the object table, and commits messages to it."""
+
+    def __init__(self, log: ReplicatedLog, settings: ControlPlaneSettings) -> None:
+        self._log = log
+        self._batcher = CommandBatcher(log, Op.OBJECTS, settings)
+        self.node = log.node
+        self.wait_current = log.wait_current
+
+    @property
+    def table(self) -> ObjectTable:
+        """The local replica. A snapshot replaces the object."""
+        return self._log.machine.objects
+
+    @property
+    def identity(self) -> bytes:
+        """ID of the log. Sequence numbers are comparable only under the same ID."""
+        return self._log.identity
+
+    @property
+    def cache_nodes(self) -> Collection[int]:
+        """IDs of the nodes that can hold a copy, including this one and those that are down."""
+        return {self.node, *self._log.cache_nodes}
+
+    def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` whenever the table may have changed, until the result is called."""
+        return self._log.watch(listener)
+
+    async def commit(self, message: bytes) -> None:
+        """Commit a message, and wait until the local replica has applied it.
+
+        Raises:
+            OutcomeUnknown: The message may have been committed, or may still be.
+            NeuroCacheError: The message was not committed.
+        """
+        await self._batcher.submit(message)
+
+    async def decide(self, version: bytes, message: bytes) -> Decision:
+        """Commit the write or the cancellation of a version, and return its outcome.
+
+        Raises the errors of `commit`.
+        """
+        await self.commit(message)
+        if (decision := self.table.find_decision(version)) is None:
+            raise OutcomeUnknown("the outcome of the write is no longer recorded")
+        return decision
+
+    async def try_commit(self, messages: Iterable[bytes]) -> bool:
+        """Commit messages together, and return whether all are confirmed."""
+        with contextlib.suppress(NeuroCacheError):
+            await asyncio.gather(*map(self.commit, messages))
+            return True
+        return False
+
+    async def stop(self) -> None:
+        """Fail the messages that are waiting."""
+        await self._batcher.stop()

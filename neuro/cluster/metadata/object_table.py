@@ -1,0 +1,296 @@
+"""The replicated record of each uploaded object: its version, hash, size and holders.
+
+The log orders the writes of a key, and this table evaluates their preconditions. Bodies never
+enter it. An OBJECTS command is a sequence of MessagePack arrays, which the `pack_*` functions
+create. Every write has a random version ID, and the table remembers the outcomes of the recent
+ones. A repeated message therefore has no effect, and nodes can follow the changes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import IntEnum
+from itertools import islice
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgpack
+
+from neuro.cluster.metadata import limits
+from neuro.cluster.metadata.commands import split_messages
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+class _Kind(IntEnum):
+    WRITE = 1
+    CANCEL = 2
+    ADD_HOLDER = 3
+    DROP_HOLDER = 4
+    IMPORTED = 5
+
+
+class WriteOutcome(IntEnum):
+    """What a write has done. The values are part of the replicated state."""
+
+    CREATED = 1
+    REPLACED = 2
+    DELETED = 3
+    NOT_FOUND = 4
+    PRECONDITION_FAILED = 5
+    TABLE_FULL = 6
+    CANCELED = 7
+
+
+class ObjectRecord(NamedTuple):
+    """The current version of one object."""
+
+    version: bytes
+    etag: bytes
+    """Contains the SHA-256 digest of the body."""
+    size_bytes: int
+    expires_at: int
+    """Unix time, or 2**32 - 1 for never."""
+    copies: int
+    """How many copies the cluster maintains. Evictions reduce this."""
+    holders: tuple[int, ...]
+    """The nodes that have a copy, including those that are down."""
+
+
+class Preconditions(NamedTuple):
+    """The strong entity tags, or "*", of If-Match and If-None-Match. None if a header is absent."""
+
+    match: Sequence[bytes] | None = None
+    none_match: Sequence[bytes] | None = None
+
+    def hold(self, etag: bytes | None) -> bool:
+        """Whether a request may proceed. `etag` is None if there is no object (RFC 9110 13.2.2)."""
+
+        def includes(tags: Sequence[bytes]) -> bool:
+            return etag is not None and (b"*" in tags or etag in tags)
+
+        return (self.match is None or includes(self.match)) and not includes(self.none_match or ())
+
+
+class Decision(NamedTuple):
+    """A numbered event of the table: the outcome of a write, or the loss of the last copy."""
+
+    sequence: int
+    version: bytes
+    key: bytes
+    outcome: int
+
+
+def pack_write(
+    key: bytes, version: bytes, record: ObjectRecord | None, conditions: Preconditions, now_s: int
+) -> bytes:
+    """Encode a PUT, or without a record a DELETE. An object that expired by `now_s` is absent."""
+    return _pack([_Kind.WRITE, key, version, record, conditions, now_s])
+
+
+def pack_cancel(version: bytes) -> bytes:
+    """Encode a message after which the write of this version has an outcome in any case."""
+    return _pack([_Kind.CANCEL, version])
+
+
+def pack_add_holder(key: bytes, version: bytes, node: int) -> bytes:
+    """Encode that a node has stored a copy."""
+    return _pack([_Kind.ADD_HOLDER, key, version, node])
+
+
+def pack_drop_holder(key: bytes, version: bytes, node: int, *, is_evicted: bool) -> bytes:
+    """Encode that a node no longer has a copy. Only one that was not evicted is restored."""
+    return _pack([_Kind.DROP_HOLDER, key, version, node, is_evicted])
+
+
+def pack_imported(node: int) -> bytes:
+    """Encode that a node has added the objects that it had before it joined the cluster."""
+    return _pack([_Kind.IMPORTED, node])
+
+
+class ObjectTable:
+    """Deterministic, bounded table of object records by cache key."""
+
+    def __init__(self) -> None:
+        self._records: dict[bytes, bytes] = {}  # Packed, which takes a third of the memory.
+        self._decisions: deque[Decision] = deque()
+        self._by_version: dict[bytes, Decision] = {}
+        self._decision_bytes = 0
+        self.key_bytes = 0
+        self.last_sequence = 0
+        self.imported: set[int] = set()
+        """The nodes whose copies are valid only if they have a record."""
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    @property
+    def is_used(self) -> bool:
+        """Whether any command has changed the table."""
+        return bool(self.imported or self.last_sequence)
+
+    def get(self, key: bytes) -> ObjectRecord | None:
+        """Return the record of a key, which may have expired."""
+        packed = self._records.get(key)
+        return None if packed is None else ObjectRecord(*msgpack.unpackb(packed, use_list=False))
+
+    def list_keys(self) -> list[bytes]:
+        """Return the keys of all records."""
+        return list(self._records)
+
+    def find_decision(self, version: bytes) -> Decision | None:
+        """Return the outcome of a recent write."""
+        return self._by_version.get(version)
+
+    def list_decisions(self, after: int) -> list[Decision] | None:
+        """Return the decisions numbered above `after`, or None if some are no longer retained."""
+        count = self.last_sequence - after
+        if not 0 <= count <= len(self._decisions):
+            return None
+        return list(islice(reversed(self._decisions), count))[::-1]
+
+    # ------------------------------------------------------------- commands
+
+    def apply(self, body: bytes) -> None:
+        """Apply the messages of a command in order.
+
+        Raises:
+            ValueError: A message is malformed. Those before it have been applied.
+        """
+        for message in split_messages(body):
+            match _unpack(message):
+                case (_Kind.WRITE, bytes(key), bytes(version), record, (one, other), int(now_s)):
+                    conditions = Preconditions(_read_tags(one), _read_tags(other))
+                    self._write(key, version, _read_record(record), conditions, now_s)
+                case (_Kind.CANCEL, bytes(version)):
+                    if version not in self._by_version:
+                        self._decide(version, b"", WriteOutcome.CANCELED)
+                case (_Kind.ADD_HOLDER, bytes(key), bytes(version), int(node)):
+                    self._add_holder(key, version, node)
+                case (_Kind.DROP_HOLDER, bytes(key), bytes(version), int(node), bool(is_evicted)):
+                    self._drop_holder(key, version, node, is_evicted=is_evicted)
+                case (_Kind.IMPORTED, int(node)):
+                    self.imported.add(node)
+                case _:
+                    raise ValueError("malformed command: unknown object message")
+
+    def _write(
+        self,
+        key: bytes,
+        version: bytes,
+        record: ObjectRecord | None,
+        conditions: Preconditions,
+        now_s: int,
+    ) -> None:
+        if version in self._by_version:
+            return
+        old = self.get(key)
+        etag = old.etag if old is not None and old.expires_at > now_s else None
+        is_full = (
+            len(self) >= limits.OBJECT_COUNT_MAX
+            or self.key_bytes + len(key) > limits.OBJECT_KEY_BYTES_MAX
+        )
+        if not conditions.hold(etag):
+            self._decide(version, b"", WriteOutcome.PRECONDITION_FAILED)
+        elif record is None:
+            self._put(key, None)
+            self._decide(version, key, WriteOutcome.DELETED if etag else WriteOutcome.NOT_FOUND)
+        elif old is None and is_full:
+            self._decide(version, b"", WriteOutcome.TABLE_FULL)
+        else:
+            self._put(key, record)
+            self._decide(version, key, WriteOutcome.REPLACED if etag else WriteOutcome.CREATED)
+
+    def _add_holder(self, key: bytes, version: bytes, node: int) -> None:
+        record = self.get(key)
+        if record is not None and record.version == version and node not in record.holders:
+            self._put(key, record._replace(holders=(*record.holders, node)))
+
+    def _drop_holder(self, key: bytes, version: bytes, node: int, *, is_evicted: bool) -> None:
+        record = self.get(key)
+        if record is None or record.version != version or node not in record.holders:
+            return
+        holders = tuple(each for each in record.holders if each != node)
+        copies = min(record.copies, len(holders)) if is_evicted else record.copies
+        self._put(key, record._replace(holders=holders, copies=copies) if holders else None)
+        if not holders:
+            self._decide(b"", key, WriteOutcome.DELETED)
+
+    def _put(self, key: bytes, record: ObjectRecord | None) -> None:
+        if self._records.pop(key, None) is not None:
+            self.key_bytes -= len(key)
+        if record is not None:
+            self._records[key] = _pack(record)
+            self.key_bytes += len(key)
+
+    def _decide(self, version: bytes, key: bytes, outcome: WriteOutcome) -> None:
+        """Record an outcome. `key` is empty if no object has changed."""
+        self.last_sequence += 1
+        self._remember(Decision(self.last_sequence, version, key, int(outcome)))
+        while (
+            len(self._decisions) > limits.DECISION_COUNT_MAX
+            or self._decision_bytes > limits.DECISION_BYTES_MAX
+        ):
+            oldest = self._decisions.popleft()
+            self._decision_bytes -= len(oldest.key)
+            self._by_version.pop(oldest.version, None)
+
+    def _remember(self, decision: Decision) -> None:
+        self._decisions.append(decision)
+        self._decision_bytes += len(decision.key)
+        if decision.version:
+            self._by_version[decision.version] = decision
+
+    # ------------------------------------------------------------- snapshots
+
+    def to_fields(self) -> list[Any]:
+        """Serialize the table for a snapshot, without copying the records."""
+        records = self._records
+        return [
+            *(self.last_sequence, sorted(self.imported), list(self._decisions)),
+            *(list(records), list(records.values())),
+        ]
+
+    @classmethod
+    def from_fields(cls, fields: list[Any]) -> ObjectTable:
+        """Rebuild the table from the output of `to_fields`.
+
+        Raises:
+            ValueError, TypeError: The input is malformed.
+        """
+        last_sequence, imported, decisions, keys, records = fields
+        table = cls()
+        table.last_sequence, table.imported = int(last_sequence), set(imported)
+        for decision in decisions:
+            table._remember(Decision(*decision))
+        table._records = dict(zip(keys, records, strict=True))
+        table.key_bytes = sum(map(len, keys))
+        return table
+
+
+def _pack(values: Sequence[object]) -> bytes:
+    packed: bytes = msgpack.packb(values)
+    return packed
+
+
+def _unpack(message: bytes) -> object:
+    try:
+        return msgpack.unpackb(message, use_list=False, max_map_len=0, max_ext_len=0)
+    except (ValueError, TypeError, msgpack.UnpackException):
+        return None
+
+
+def _read_tags(tags: object) -> tuple[bytes, ...] | None:
+    if tags is None or isinstance(tags, tuple):
+        return tags
+    raise ValueError("malformed command: invalid precondition")
+
+
+def _read_record(values: object) -> ObjectRecord | None:
+    match values:
+        case None:
+            return None
+        case (bytes(version), bytes(etag), int(size), int(expires_at), int(copies), tuple(nodes)):
+            if nodes and all(isinstance(node, int) for node in nodes):
+                return ObjectRecord(version, etag, size, expires_at, copies, nodes)
+    raise ValueError("malformed command: invalid object record")

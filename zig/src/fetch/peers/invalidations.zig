@@ -1,0 +1,73 @@
+//! Reports the URLs that unsafe requests have changed to neuro/purge/cluster_invalidation.py, which
+//! purges them on all nodes.
+//!
+//! Any client can send such requests, so the reports have a budget. It bounds Python's work, and
+//! the share of the cluster's purge history that they take. writes.zig still protects this node
+//! from the peers' copies of a URL that is not reported.
+
+const std = @import("std");
+const rate_limit = @import("../../rules/rate_limit.zig");
+const control_plane = @import("../control_plane.zig");
+const Address = @import("../../net/remote_address.zig").Address;
+const Input = @import("../state/input.zig").Input;
+
+/// Distinguishes these limits from those of the sites.
+const limiter_id = std.hash.Wyhash.hash(0, "invalidations");
+/// A longer URL counts as several.
+const url_bytes = 256;
+const warning_limit = rate_limit.Limit{
+    .id = 0,
+    .interval_ns = std.time.ns_per_min,
+    .burst = 1,
+    .is_per_client = false,
+};
+
+const Budget = struct {
+    id: u64,
+    urls_per_s: u64,
+    burst: u64,
+    is_per_client: bool = false,
+
+    const client = Budget{ .id = 1, .urls_per_s = 10, .burst = 200, .is_per_client = true };
+    /// Requests for made-up URLs cannot use up the budget of those that this node had cached.
+    const cached = Budget{ .id = 2, .urls_per_s = 25, .burst = 500 };
+    const uncached = Budget{ .id = 3, .urls_per_s = 25, .burst = 500 };
+
+    fn limitFor(self: Budget, url: []const u8) rate_limit.Limit {
+        const weight = 1 + url.len / url_bytes;
+        return .{
+            .id = self.id,
+            .interval_ns = weight * std.time.ns_per_s / self.urls_per_s,
+            .burst = self.burst / weight,
+            .is_per_client = self.is_per_client,
+        };
+    }
+};
+
+/// Report a changed URL, unless the next batch has it already. `was_cached` refers to this node.
+pub fn report(input: *const Input, url: []const u8, was_cached: bool) void {
+    const loop = input.loop();
+    const state = &loop.shared.cluster;
+    const batch = state.invalidation_batch.load(.seq_cst);
+    // The node that relays a request reports it.
+    if (batch == 0 or input.isForPeer()) return;
+    const hash = loop.slab.hashKey(url).lo;
+    const recent = &state.recent_invalidations[hash % state.recent_invalidations.len];
+    if (recent.load(.seq_cst) == hash +% batch) return;
+
+    const event = &input.event.event;
+    const limiter = rate_limit.Limiter{
+        .buckets = loop.shared.rate_limits,
+        .site_id = limiter_id,
+        .address = &Address{ .family = event.client_family, .bytes = event.client_address },
+        .now_ns = loop.now_us * std.time.ns_per_us,
+    };
+    const node_budget: Budget = if (was_cached) .cached else .uncached;
+    if (limiter.take(&.{ Budget.client.limitFor(url), node_budget.limitFor(url) }) == 0) {
+        if (control_plane.send(input, "invalidate", 0, &.{url})) {
+            recent.store(hash +% batch, .seq_cst);
+        }
+    } else if (limiter.take(&.{warning_limit}) == 0) {
+        control_plane.notify(input, "invalidation-skipped", "");
+    }
+}
