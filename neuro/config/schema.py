@@ -341,6 +341,15 @@ class ObjectsConfig:
         default_text="none; `localhost,127.0.0.1,[::1]` with `objects.local_writes`",
         derive=lambda values: _LOOPBACK_HOSTS if values["objects.local_writes"] else (),
     )
+    copies: int = option(
+        INTEGER,
+        "Number of nodes that store an object before its `PUT` is acknowledged. In a smaller "
+        "cluster, all nodes store it",
+        reason="an object survives the loss of any one node",
+        default=2,
+        minimum=1,
+        maximum=5,
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

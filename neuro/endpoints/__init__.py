@@ -1,6 +1,7 @@
 """The endpoints on the edge port that Python serves.
 
 `router` selects the handler for a request. `object_api` stores objects that have no origin under
-/cache/. `cluster_read_write` reads and invalidates them across the cluster, and
-`cluster_blob_transfer` uses the same mechanism to transfer files between nodes.
+/cache/. In a cluster, `object_cluster` reads and writes them, `object_replica` keeps this node's
+copies current, and `object_repair` restores lost ones. `cluster_blob_transfer` transfers files,
+such as models, between nodes.
 """

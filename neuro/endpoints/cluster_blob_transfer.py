@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.http_messages import AUTHORIZED_OK, NO_DIRECT_HIT
-from neuro.engine.cache.key import BLOB_PATH_PREFIX, object_key
+from neuro.engine.cache.key import BLOB_PATH_PREFIX, OBJECT_PREFIX, object_key
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage import ObjectHead
 from neuro.engine.storage.object_head import SECONDS_MAX as TIME_NEVER
@@ -23,12 +24,14 @@ from neuro.errors import SlabError, UpstreamError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.endpoints.cluster_read_write import ObjectCluster
     from neuro.engine.storage import ObjectStore
+    from neuro.origins.client import UpstreamResponse
+    from neuro.peers.service import PeerService
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")
 
+HOLDERS_MAX: Final = 3
 CHUNK_BYTES: Final = 1 << 20
 """Bytes copied per event loop iteration, which takes about 0.1 ms."""
 
@@ -37,11 +40,11 @@ class ClusterBlobs:
     """Store for content-addressed files that are shared between cluster nodes."""
 
     def __init__(
-        self, store: ObjectStore, clock: Clock, get_cluster: Callable[[], ObjectCluster | None]
+        self, store: ObjectStore, clock: Clock, get_peers: Callable[[], PeerService | None]
     ) -> None:
         self._store = store
         self._clock = clock
-        self._get_cluster = get_cluster
+        self._get_peers = get_peers
 
     def is_offered(self, name: str) -> bool:
         """Whether the file with this SHA-256 hex digest is cached here for peers to fetch."""
@@ -93,8 +96,8 @@ class ClusterBlobs:
         Returns None if no peer provides it, the transfer fails or the digest does not match.
         Reading stops once `bytes_max` is exceeded.
         """
-        cluster = self._get_cluster()
-        if cluster is None or (found := await cluster.find(blob_key(name))) is None:
+        peers = self._get_peers()
+        if peers is None or (found := await _request_from_holder(peers, blob_key(name))) is None:
             return None
         node, response = found
         data = bytearray()
@@ -110,6 +113,18 @@ class ClusterBlobs:
             _log.warning("file from a peer has the wrong hash", extra={"peer": node})
             return None
         return bytes(data)
+
+
+async def _request_from_holder(
+    peers: PeerService, key: bytes
+) -> tuple[int, UpstreamResponse] | None:
+    """Return a peer that has a file and its response, which the caller must close."""
+    for node in peers.rank(key, peers.find_holders(key))[:HOLDERS_MAX]:
+        if response := await peers.request(node, "object", key.removeprefix(OBJECT_PREFIX)):
+            if response.status == HTTPStatus.OK:
+                return node, response
+            response.close()
+    return None
 
 
 def blob_key(name: str) -> bytes:

@@ -3,41 +3,48 @@
 It authorizes writes, evaluates preconditions and selects the headers to store. Keys are only hashed
 and compared, never used as file names. There is no heuristic freshness: an object without max-age
 stays until it is replaced, deleted or evicted. The edge engine serves fresh hits itself.
+
+A node without peers writes to its cache directly. In a cluster, `object_cluster` does the writing.
 """
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import logging
 import mimetypes
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
+from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
+from neuro.endpoints.object_cluster import POSITION_HEADER, Written
+from neuro.endpoints.stored_objects import (
+    VERSION_HEADER,
+    ObjectUnavailable,
+    format_etag,
+    make_head,
+    make_version,
+)
 from neuro.engine.cache import Outcome
-from neuro.engine.cache.entry_meta import EntryMeta
-from neuro.engine.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
-from neuro.engine.cache.purge_rule import PurgeInvalid
+from neuro.engine.cache.http_messages import TIME_MAX_S, CacheRequest, StoredResponse
+from neuro.engine.cache.key import is_blob_key
 from neuro.engine.cache.reply import Reply, build_reply
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.engine.http.caching.cache_control import response_directives
 from neuro.engine.http.caching.cache_status import CacheStatus
-from neuro.engine.http.caching.conditional_requests import strongly_equal, weakly_equal
 from neuro.engine.http.caching.freshness import explicit_lifetime_s
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers, split_list
 from neuro.engine.http.hostname_classification import is_direct
 from neuro.engine.http.proxying.forwarding_headers import is_client_claim
-from neuro.engine.storage import ObjectHead
 from neuro.engine.storage.object_head import SECONDS_MAX as TIME_NEVER
 from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
+from neuro.peers.node_requests import parse_peer_header
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Callable
 
-    from neuro.endpoints.cluster_read_write import ObjectCluster
+    from neuro.endpoints.object_cluster import ObjectCluster
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.http.headers import Header
     from neuro.engine.settings import ObjectApiSettings
@@ -86,6 +93,18 @@ _TYPES: Final = mimetypes.MimeTypes(filenames=())  # Built-in table: the same on
 MEMORY_BYTES_MAX: Final = 262_144
 """Largest upload that is buffered in memory, in bytes."""
 
+READ_ATTEMPTS_MAX: Final = 16
+"""How often a read starts over because the object was replaced while it was being requested."""
+PENDING_HEADER: Final = b"NeuroCache-Pending-Nodes"
+
+_NOT_FOUND: Final = "No object is stored under this key"
+_PRECONDITION_FAILED: Final = "The stored object does not meet the precondition"
+_WRITE_ERRORS: Final[dict[int, tuple[int, str]]] = {
+    WriteOutcome.NOT_FOUND: (404, _NOT_FOUND),
+    WriteOutcome.PRECONDITION_FAILED: (412, _PRECONDITION_FAILED),
+    WriteOutcome.TABLE_FULL: (507, "The cluster has too many objects; delete some first"),
+}
+
 _SPOOL_KEY: Final = b"spool:"  # Unreachable: client keys start with http://, cache: or vary:.
 
 
@@ -102,7 +121,13 @@ class ObjectApi:
         self.serves_sites = False  # Updated from the active configuration.
 
     async def handle(self, exchange: ClientExchange) -> None:
-        """Serve one object API request, dispatching on its method."""
+        """Serve one object API request."""
+        try:
+            await self._dispatch(exchange)
+        except ObjectUnavailable as error:
+            self._send_text(exchange, 503, error.message, (b"Retry-After", b"1"))
+
+    async def _dispatch(self, exchange: ClientExchange) -> None:
         method = exchange.request.method
         if self._store.is_detached:
             self._send_restarting(exchange)
@@ -125,41 +150,57 @@ class ObjectApi:
     # -------------------------------------------------------------- reading
 
     async def _read(self, exchange: ClientExchange) -> None:
+        request, cluster = exchange.request, self.cluster
+        if cluster is None or cluster.replica.is_standalone or is_blob_key(request.key):
+            if not await self._send_copy(exchange, lambda _: True):
+                self._send_text(exchange, 404, _NOT_FOUND)
+            return
+        replica = cluster.replica
+        position = parse_peer_header(exchange.headers).position if request.is_from_node else 0
+        await replica.wait(lambda: replica.is_current and replica.position >= position)
+        if not request.is_from_node:
+            await self._read_anywhere(exchange, cluster)
+        elif not await self._send_copy(exchange, replica.is_valid):
+            # The recovery scan may not have reached the copy yet.
+            status = 404 if replica.is_checked or not cluster.find_record(request.key) else 503
+            self._send_text(exchange, status, "", (POSITION_HEADER, b"%d" % replica.position))
+
+    async def _read_anywhere(self, exchange: ClientExchange, cluster: ObjectCluster) -> None:
+        key, method = exchange.request.key, exchange.request.method
+        lines = [line for line in exchange.headers if line[0].lower() in _FORWARDED_HEADERS]
+        for _ in range(READ_ATTEMPTS_MAX):
+            record = cluster.find_record(key)
+            if await self._send_copy(exchange, cluster.replica.is_valid):
+                return
+            if (found := await cluster.read(key, method, lines)) is not None:
+                await _relay(exchange, *found)
+                return
+            if cluster.find_record(key) == record:
+                self._send_text(exchange, 404, _NOT_FOUND)
+                return
+        raise ObjectUnavailable("The object is being replaced too often")
+
+    async def _send_copy(
+        self, exchange: ClientExchange, is_valid: Callable[[Object], bool]
+    ) -> bool:
+        """Respond from this node's copy. Returns False if it has no usable one."""
         found = self._find(exchange.request.key)
         if found is None:
-            await self._read_from_peer(exchange)
-            return
+            return False
         try:
-            if not await self._store.transfers.verify(found):
-                await self._read_from_peer(exchange)
-                return
-            if not self._check_preconditions(exchange, found.etag):
-                return
+            if not is_valid(found) or not await self._store.transfers.verify(found):
+                return False
+            # If-None-Match leads to a 304 below.
+            if not Preconditions(_read_preconditions(exchange).match).hold(found.etag):
+                self._send_text(exchange, 412, _PRECONDITION_FAILED)
+                return True
             stored = StoredResponse.from_object(found)
             request = CacheRequest(exchange.request.method, stored.key, exchange.headers)
             reply = build_reply(request, stored, self._clock.wall_s())
             _send_reply(exchange, reply, found.handle)
+            return True
         finally:
             found.release()
-
-    async def _read_from_peer(self, exchange: ClientExchange) -> None:
-        """Serve the object from a peer, or respond with 404."""
-        request, found = exchange.request, None
-        if self.cluster is not None and not request.is_from_node:
-            lines = [line for line in exchange.headers if line[0].lower() in _FORWARDED_HEADERS]
-            found = await self.cluster.find(request.key, request.method, lines)
-        if found is None:
-            self._send_text(exchange, 404, "No object is stored under this key")
-            return
-        node, response = found
-        exchange.reason = f"peer-{node}"
-        try:
-            await _relay(exchange, response)
-        except UpstreamError as error:
-            _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
-            exchange.abort()
-        finally:
-            response.close()
 
     def _find(self, key: bytes) -> Object | None:
         found = self._store.slab.acquire(key)
@@ -168,43 +209,6 @@ class ObjectApi:
             self._store.delete(key)
             return None
         return found
-
-    async def _find_etag_anywhere(self, exchange: ClientExchange) -> bytes | None:
-        """Return the object's ETag from this node or a peer, or None if it does not exist."""
-        etag = self._find_etag(exchange.request.key)
-        if etag is not None or self.cluster is None:
-            return etag
-        if (found := await self.cluster.find(exchange.request.key, b"HEAD")) is None:
-            return None
-        _, response = found
-        response.close()
-        return response.headers.get_single(b"etag")
-
-    async def _purge_everywhere(self, exchange: ClientExchange) -> bool:
-        """Purge the key on all nodes. On failure, send an error response and return False."""
-        if self.cluster is None:
-            return True
-        try:
-            await self.cluster.forget(exchange.request.key)
-        except (PurgeRejected, PurgeUncertain, PurgeInvalid) as error:
-            self._send_text(
-                exchange,
-                503,
-                "Cannot invalidate the object on the other nodes, so nothing was changed: "
-                f"{error.message}",
-                (b"Retry-After", b"1"),
-            )
-            return False
-        except OSError as error:
-            _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
-            self._send_text(
-                exchange,
-                500,
-                "The object was invalidated on the other nodes, but this node could not write to "
-                "its disk; retry the request",
-            )
-            return False
-        return True
 
     def _find_etag(self, key: bytes) -> bytes | None:
         """Return the ETag of the local object, or None if it does not exist."""
@@ -246,7 +250,8 @@ class ObjectApi:
         if rejection is not None:
             self._send_text(exchange, *rejection)
             return
-        if not self._check_preconditions(exchange, await self._find_etag_anywhere(exchange)):
+        if await self._would_fail(exchange):
+            self._send_text(exchange, 412, _PRECONDITION_FAILED)
             return
         upload = Upload(self._store, self._settings.object_bytes_max)
         try:
@@ -262,6 +267,24 @@ class ObjectApi:
         finally:
             upload.close()
 
+    async def _find_cluster(self) -> ObjectCluster | None:
+        """Wait until this node can write, and return None if it has no peers to write to."""
+        if self.cluster is None:
+            return None
+        replica = self.cluster.replica
+        await replica.wait(
+            lambda: replica.is_imported or (replica.is_current and replica.is_standalone)
+        )
+        return None if replica.is_standalone else self.cluster
+
+    async def _would_fail(self, exchange: ClientExchange) -> bool:
+        """Whether the preconditions of a PUT fail even before its body is received."""
+        key, conditions = exchange.request.key, _read_preconditions(exchange)
+        if (cluster := await self._find_cluster()) is None:
+            return not conditions.hold(self._find_etag(key))
+        cluster.replica.check_capacity()
+        return await cluster.would_fail(key, conditions)
+
     def _validate_put(self, exchange: ClientExchange) -> tuple[int, str] | None:
         request = exchange.request
         if len(request.key) <= len(b"cache:/cache/"):
@@ -274,60 +297,53 @@ class ObjectApi:
         return None
 
     async def _publish(self, exchange: ClientExchange, upload: Upload) -> None:
-        key = exchange.request.key
-        now_s = self._clock.wall_s()
-        headers = self._build_headers(exchange, upload.etag, now_s)
+        key, conditions = exchange.request.key, _read_preconditions(exchange)
+        now_s, version = self._clock.wall_s(), make_version()
+        headers = self._build_headers(exchange, upload.etag, now_s).append(VERSION_HEADER, version)
         lifetime = explicit_lifetime_s(headers, response_directives(headers, ()), now_s)
         expires = TIME_NEVER if lifetime is None else min(now_s + lifetime, TIME_MAX_S)
-        meta = EntryMeta(
-            request_time_s=now_s,
-            response_time_s=now_s,
-            freshness_source="object-api",
-            is_explicit=True,
-            content_hash=upload.digest,
-        )
-        head = ObjectHead(
-            status=200,
-            headers=headers,
-            born=now_s,
-            expires=expires,
-            last_modified=now_s,
-            flags=AUTHORIZED_OK,
-            meta=meta.to_bytes(),
-        )
-        current = await self._find_etag_anywhere(exchange)  # Another PUT may have finished first.
-        if not self._check_preconditions(exchange, current):
-            return
-        # Purge before the fill begins, because a purge also applies to fills in progress.
-        if not await self._purge_everywhere(exchange):
-            return
-        fill = await self._store.begin_async(key, head, upload.length)
+        fill = await self._store.begin_async(key, make_head(headers, now_s, expires), upload.length)
         try:
             await upload.copy_into(fill)
-            if self.cluster is None:
-                current = self._find_etag(key)
-            holds = self.cluster is not None or self._check_preconditions(exchange, current)
+            upload.close()
+            cluster = await self._find_cluster()
         except BaseException:
             fill.abort()
             raise
-        if not holds:
+        if cluster is not None:
+            record = ObjectRecord(version, upload.etag, upload.length, expires, 0, ())
+            written = await cluster.put(key, record, fill, conditions)
+        else:
+            written = self._put_locally(key, fill, conditions)
+        if cluster is not None or await self._make_durable(exchange):
+            lines = [(b"ETag", upload.etag), (VERSION_HEADER, version)]
+            self._send_written(exchange, written, b"stored", lines)
+
+    def _put_locally(self, key: bytes, fill: Fill, conditions: Preconditions) -> Written:
+        current = self._find_etag(key)
+        if not conditions.hold(current):
             fill.abort()
-            return
+            return Written(WriteOutcome.PRECONDITION_FAILED)
         stored = fill.publish()
         stored.confirm()
         stored.release()
-        if not await self._make_durable(exchange):
+        return Written(WriteOutcome.REPLACED if current else WriteOutcome.CREATED)
+
+    def _send_written(
+        self, exchange: ClientExchange, written: Written, detail: bytes, lines: list[Header]
+    ) -> None:
+        nodes = b", ".join(b"%d" % node for node in written.pending)
+        pending = [(PENDING_HEADER, nodes)] if nodes else []
+        if written.outcome in _WRITE_ERRORS:
+            self._send_text(exchange, *_WRITE_ERRORS[written.outcome], *pending)
             return
-        header_lines = [(b"Date", format_date(now_s)), (b"ETag", upload.etag)]
-        header_lines.append((b"Cache-Status", CacheStatus(detail=b"stored").to_bytes()))
-        if current is None:
-            header_lines.append((b"Location", exchange.request.target))
-        exchange.start(
-            201 if current is None else 204,
-            Headers(header_lines),
-            length=0 if current is None else None,
-            outcome=Outcome.OBJECT_API,
-        )
+        date, status = format_date(self._clock.wall_s()), CacheStatus(detail=detail).to_bytes()
+        headers = Headers([(b"Date", date), *lines, (b"Cache-Status", status), *pending])
+        if written.outcome == WriteOutcome.CREATED:
+            headers = headers.append(b"Location", exchange.request.target)
+            exchange.start(201, headers, length=0, outcome=Outcome.OBJECT_API)
+        else:
+            exchange.start(204, headers, length=None, outcome=Outcome.OBJECT_API)
 
     def _build_headers(self, exchange: ClientExchange, etag: bytes, now_s: int) -> Headers:
         given = exchange.headers
@@ -350,22 +366,19 @@ class ObjectApi:
         )
 
     async def _delete(self, exchange: ClientExchange) -> None:
-        current = await self._find_etag_anywhere(exchange)
-        if not self._check_preconditions(exchange, current):
+        key, conditions = exchange.request.key, _read_preconditions(exchange)
+        if (cluster := await self._find_cluster()) is not None:
+            self._send_written(exchange, await cluster.delete(key, conditions), b"deleted", [])
             return
-        if not await self._purge_everywhere(exchange):
+        current = self._find_etag(key)
+        if not conditions.hold(current):
+            self._send_text(exchange, 412, _PRECONDITION_FAILED)
             return
         # Delete even if nothing was found: the recovery scan may not have reached the object.
-        self._store.delete(exchange.request.key)
-        if not await self._make_durable(exchange):
-            return
-        if current is None:
-            self._send_text(exchange, 404, "No object is stored under this key")
-            return
-        headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"deleted"))
-        exchange.start(
-            204, headers.without(b"content-type"), length=None, outcome=Outcome.OBJECT_API
-        )
+        self._store.delete(key)
+        if await self._make_durable(exchange):
+            outcome = WriteOutcome.DELETED if current else WriteOutcome.NOT_FOUND
+            self._send_written(exchange, Written(outcome), b"deleted", [])
 
     async def _make_durable(self, exchange: ClientExchange) -> bool:
         """Sync so that no older object survives a crash. On failure, send 500 and return False."""
@@ -381,24 +394,6 @@ class ObjectApi:
             )
             return False
         return True
-
-    # -------------------------------------------------------- preconditions
-
-    def _check_preconditions(self, exchange: ClientExchange, etag: bytes | None) -> bool:
-        """Check If-Match, and If-None-Match for writes. On failure, send 412 and return False.
-
-        If-None-Match on GET and HEAD is handled later, with a 304.
-
-        Source: RFC 9110 sections 13.1.1, 13.1.2 and 13.2.2.
-        """
-        match = exchange.headers.combined(b"if-match")
-        none_match = exchange.headers.combined(b"if-none-match")
-        holds = match is None or _matches_etag(match, etag, is_strong=True)
-        if exchange.request.method in (b"PUT", b"DELETE") and none_match is not None:
-            holds = holds and not _matches_etag(none_match, etag, is_strong=False)
-        if not holds:
-            self._send_text(exchange, 412, "The stored object does not meet the precondition")
-        return holds
 
     def _send_restarting(self, exchange: ClientExchange) -> None:
         """Reject a request that reached the old process after a restart took the cache from it."""
@@ -418,7 +413,17 @@ class ObjectApi:
         )
 
 
-async def _relay(exchange: ClientExchange, response: UpstreamResponse) -> None:
+async def _relay(exchange: ClientExchange, node: int, response: UpstreamResponse) -> None:
+    exchange.reason = f"peer-{node}"
+    with response:
+        try:
+            await _send_verified(exchange, response)
+        except UpstreamError as error:
+            _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
+            exchange.abort()
+
+
+async def _send_verified(exchange: ClientExchange, response: UpstreamResponse) -> None:
     """Send a peer's response. The end of a complete object is withheld unless it matches its ETag.
 
     Raises:
@@ -437,22 +442,19 @@ async def _relay(exchange: ClientExchange, response: UpstreamResponse) -> None:
         digest.update(block)
         length -= len(block)
         is_complete = status == HTTPStatus.OK and not length
-        if is_complete and _format_etag(digest.digest()) != headers.get_single(b"etag"):
+        if is_complete and format_etag(digest.digest()) != headers.get_single(b"etag"):
             raise UpstreamError("the object does not match its ETag")
         await exchange.write(block)
     exchange.finish()
 
 
-def _format_etag(sha256: bytes) -> bytes:
-    return b'"sha256-' + base64.urlsafe_b64encode(sha256).rstrip(b"=") + b'"'
-
-
-def _matches_etag(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
-    """Whether a list of entity tags, or "*", matches the current ETag."""
-    if etag is None:
-        return False
-    compare = strongly_equal if is_strong else weakly_equal
-    return any(member == b"*" or compare(member, etag) for member in split_list(value))
+def _read_preconditions(exchange: ClientExchange) -> Preconditions:
+    """Parse If-Match and If-None-Match. Only the latter compares weakly (RFC 9110 section 13.1)."""
+    match, none_match = map(exchange.headers.combined, (b"if-match", b"if-none-match"))
+    return Preconditions(
+        None if match is None else list(split_list(match)),
+        None if none_match is None else [tag.removeprefix(b"W/") for tag in split_list(none_match)],
+    )
 
 
 def _content_type(exchange: ClientExchange) -> bytes:
@@ -506,14 +508,9 @@ class Upload:
         self.length = 0
 
     @property
-    def digest(self) -> bytes:
-        """SHA-256 digest of the bytes received so far."""
-        return self._hash.digest()
-
-    @property
     def etag(self) -> bytes:
         """Strong ETag derived from the body's SHA-256 digest."""
-        return _format_etag(self.digest)
+        return format_etag(self._hash.digest())
 
     async def receive(self, body: AsyncIterator[bytes]) -> None:
         """Read the complete request body into the buffer.

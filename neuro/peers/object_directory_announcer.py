@@ -3,9 +3,9 @@
 The announcer polls the slab's change ring, hashes bodies on a worker thread and sends batches. It
 rescans the whole cache when a new epoch begins.
 
-Cached responses are listed according to `announce_policy`. Objects of the object API are always
-listed immediately, because they exist only where they were written. Vary markers and partial
-responses (206) are never listed, since peers cannot request them.
+Cached responses are listed according to `announce_policy`. Files for other nodes, such as models,
+are always listed immediately. Vary markers and partial responses (206) are never listed, since
+peers cannot request them, and uploaded objects have their own table.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro import native
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, hash_key
-from neuro.engine.cache.key import OBJECT_PREFIX
+from neuro.engine.cache.key import OBJECT_PREFIX, is_blob_key
 from neuro.errors import NativeError, SlabError
 from neuro.peers.object_announcement_policy import (
     LARGE_BYTES,
@@ -54,7 +54,7 @@ ResultT = TypeVar("ResultT")
 HashTask = tuple[bytes, int]
 """Key hash and object handle."""
 Listing = tuple[bytes, int, bool]
-"""Key hash, object handle, and whether the object belongs to the object API."""
+"""Key hash, object handle, and whether the object is a file for other nodes."""
 
 
 class Announcer:
@@ -65,7 +65,7 @@ class Announcer:
         self._metadata = metadata
         self._membership = membership
         self._popular = PopularKeys()
-        self._listed: dict[bytes, bool] = {}  # True for objects of the object API.
+        self._listed: dict[bytes, bool] = {}  # True for files for other nodes.
         self._gone: set[bytes] = set()  # This and `_refreshed` wait for the next batch.
         self._refreshed: dict[bytes, int] = {}
         self._unhashed: dict[bytes, int] = {}
@@ -163,7 +163,7 @@ class Announcer:
             if key in self._gone:
                 self._withdraw_if_alike(key, pinned)
             if _is_always_listed(pinned):
-                self._list(key, handle, _is_object(pinned))
+                self._list(key, handle, is_blob_key(pinned.key))
         finally:
             pinned.release()
 
@@ -173,10 +173,10 @@ class Announcer:
         if entry and (entry.size_bytes, entry.expires_at) == (pinned.body_length, pinned.expires):
             self._metadata.withdraw(key)
 
-    def _list(self, key: bytes, handle: int, is_object: bool) -> None:
-        self._listed[key] = is_object
+    def _list(self, key: bytes, handle: int, is_blob: bool) -> None:
+        self._listed[key] = is_blob
         self._queue(key, handle)
-        if is_object:
+        if is_blob:
             self._wakes_hasher.set()
 
     def _unlist(self, key: bytes) -> None:
@@ -290,7 +290,7 @@ class Announcer:
                 if pinned is None:
                     return found, None
                 if _is_always_listed(pinned):
-                    found.append((hash_key(pinned.key), pinned.handle, _is_object(pinned)))
+                    found.append((hash_key(pinned.key), pinned.handle, is_blob_key(pinned.key)))
                 pinned.release()
         except SlabError:  # The slab was closed.
             return [], None
@@ -315,14 +315,10 @@ class Announcer:
         return found
 
 
-def _is_object(pinned: Object) -> bool:
-    return pinned.key.startswith(OBJECT_PREFIX)
-
-
 def _is_always_listed(pinned: Object) -> bool:
-    if (pinned.body_length or 0) >= LARGE_BYTES and pinned.status != PARTIAL:
-        return True
-    return _is_object(pinned)
+    if pinned.key.startswith(OBJECT_PREFIX):
+        return is_blob_key(pinned.key)
+    return (pinned.body_length or 0) >= LARGE_BYTES and pinned.status != PARTIAL
 
 
 def _describe(key: bytes, pinned: Object) -> Announcement | None:

@@ -33,7 +33,7 @@ from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
     from pathlib import Path
 
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
@@ -112,6 +112,8 @@ class PeerService:
         """Returns the recently hit keys, for the cache warming of a peer."""
         self.serve_log: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
         """Yields the reply to a request for the access log; see `access_log_relay`."""
+        self.handlers: dict[bytes, Callable[[ClientExchange], Awaitable[None]]] = {}
+        """The handlers that other packages have for requests of peers, by path."""
         queries.register("directory", self._look_up_directory)
         queries.register("peer-response", self._record_response)
         queries.register("peer-failed", self._record_failure)
@@ -187,6 +189,18 @@ class PeerService:
         """Return the peers that the object directory lists for a key."""
         entry = self._control.metadata.find(hash_key(key))
         return [] if entry is None else [n for n in entry.nodes if n != self._parts.node]
+
+    def rank(self, key: bytes, nodes: Iterable[int]) -> list[int]:
+        """Return the other nodes among `nodes`: near ones in rendezvous order, then far ones."""
+        route = self._topology.route((), is_cluster_wide=False)
+        distances = {node: rank for rank, node in enumerate(route.fallbacks) if node in route.far}
+        others = rank_nodes(key, [node for node in nodes if node != self._parts.node])
+        return sorted(others, key=lambda node: distances.get(node, -1))
+
+    def should_copy(self, key: bytes, size_bytes: int, node: int) -> bool:
+        """Count a read of a peer's object, and return whether `SharingRules` call for a copy."""
+        is_far = node in self._topology.route((), is_cluster_wide=False).far
+        return self._engine.control(Control.SHOULD_COPY, encode((key, size_bytes, is_far))) > 0
 
     # ---------------------------------------------------------- publishing
 
@@ -298,6 +312,8 @@ class PeerService:
         path, _, query = exchange.request.target.partition(b"?")
         if not exchange.request.is_object_api:  # The request is for an unknown site.
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
+        elif path in self.handlers:
+            await self.handlers[path](exchange)
         elif path == POPULAR_KEYS_PATH:
             exchange.send_bytes(200, Headers(), self.list_popular_keys(), outcome=Outcome.BYPASS)
         elif path != ACCESS_LOG_PATH or self.serve_log is None:
@@ -329,14 +345,16 @@ class PeerService:
         target: bytes,
         headers: Iterable[Header] = (),
         method: bytes = b"GET",
+        *,
+        position: int = 0,
     ) -> UpstreamResponse | None:
         """Send a request to a peer. Returns None if it is down, fails or declines.
 
-        The caller must close the response.
+        The caller must close the response. `position` is the last write of an object that the peer
+        must have applied.
         """
         if (address := self.list_peers().get(node)) is None:
             return None
-        position = self._find_known_position() if operation == "object" else 0
         value = format_peer_header(operation, self._parts.node, position)
         lines = [(b"Host", b"node"), (PEER_HEADER, value), *headers]
         try:

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
-from neuro.endpoints.cluster_read_write import ObjectCluster
 from neuro.endpoints.object_api import ObjectApi
+from neuro.endpoints.object_cluster import ObjectCluster
+from neuro.endpoints.object_repair import ObjectRepair
+from neuro.endpoints.object_replica import ObjectReplica
 from neuro.endpoints.router import Router
 from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
@@ -41,6 +43,7 @@ from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.overload.slot_queries import SlotQueries
 from neuro.peers.service import PeerService
 from neuro.peers.topology import Topology
+from neuro.purge.cluster_invalidation import ClusterInvalidation
 from neuro.purge.history import PurgeHistory
 from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.purger import Purger
@@ -51,12 +54,13 @@ from neuro.sites.site_origins import SiteOrigins
 from neuro.sites.site_policy_builder import make_policy
 from neuro.sites.site_table import SiteTable
 from neuro.telemetry.site_rollups import SiteCounts
-from neuro.util.tasks import wait_until
+from neuro.util.tasks import keep_running, wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
     from pathlib import Path
 
+    from neuro.cluster.control_plane.object_log import ObjectLog
     from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.cache.purge_rule import Selector
     from neuro.engine.settings import (
@@ -147,7 +151,9 @@ class EdgeService:
         self._slot_queries = self._make_slot_queries()
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
-        self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
+        self.files = ClusterBlobs(store, clock, lambda: self.peers)
+        self._cluster_work: dict[str, Callable[[], Coroutine[None, None, None]]] = {}
+        self._cluster_tasks: list[asyncio.Task[None]] = []
         self.explainer = Explainer(
             self._engine,
             self._handler,
@@ -216,8 +222,23 @@ class EdgeService:
         self._handler.handle_peer_request = self.peers.handle
         self.explainer.find_peers = self.peers.find_holders
         self.explainer.find_owner = self._find_owner
-        if self.purger is not None:
-            self._object_api.cluster = ObjectCluster(self.peers, self.purger)
+
+    def replicate_objects(self, log: ObjectLog) -> None:
+        """Store uploaded objects in the cluster. Call between `enable_peer_sharing` and `start`."""
+        assert self.peers is not None
+        store, peers, copies = self._store, self.peers, self._settings.object_api.config.copies
+        replica = ObjectReplica(store, self._engine, log, is_alone=peers.is_alone, copies=copies)
+        cluster = ObjectCluster(store, replica, log, peers, self._clock, copies)
+        self._object_api.cluster = cluster
+        self._cluster_work["check objects"] = replica.run
+        self._cluster_work["repair objects"] = ObjectRepair(store, cluster, log, peers).run
+
+    def replicate_invalidations(self, has_peers: Callable[[], bool]) -> None:
+        """Purge on all nodes what unsafe requests change. Call before `start`."""
+        assert self.purger is not None
+        queries = self._engine_fetches.queries
+        invalidation = ClusterInvalidation(self._engine, queries, self.purger, has_peers)
+        self._cluster_work["cluster invalidation"] = invalidation.run
 
     def make_background_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
         """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
@@ -239,6 +260,9 @@ class EdgeService:
         """
         if self.purger is not None:
             self.purger.start()  # Must run before the first hit is served.
+        if self._object_api.cluster is not None:
+            self._object_api.cluster.replica.start()  # The same holds for this.
+        self._cluster_tasks = [keep_running(run, name) for name, run in self._cluster_work.items()]
         if wait_for_cache is not None:
             await wait_for_cache()
         error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
@@ -328,6 +352,7 @@ class EdgeService:
 
         Call after `drain`. Returns the report of `ObjectStore.detach`.
         """
+        await self._stop_cluster_work()
         if self.prediction is not None:
             await self.prediction.stop()
         if self.purger is not None:
@@ -345,6 +370,7 @@ class EdgeService:
     async def stop(self) -> None:
         """Stop immediately, aborting requests and fills and releasing all pins. Idempotent."""
         self.access.stop()
+        await self._stop_cluster_work()
         await self._health.stop()
         if self._bridge is None:
             if self.purger is not None:
@@ -447,6 +473,15 @@ class EdgeService:
         return self._own_access.poll(count)
 
     # ------------------------------------------------------------- helpers
+
+    async def _stop_cluster_work(self) -> None:
+        tasks, self._cluster_tasks = self._cluster_tasks, []
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        if (cluster := self._object_api.cluster) is not None:
+            await cluster.stop()
+            cluster.replica.stop()
 
     def _make_prediction(self) -> PrefetchScheduler | None:
         settings = self._settings.prediction

@@ -443,10 +443,12 @@ class Node:
         if plane is None or purger is None:
             return
         shared = purger.use_cluster_log(plane.purges, may_have_missed=control.has_peers)
+        edge.replicate_invalidations(lambda: control.has_peers)
         pattern_recorder = self._make_pattern_recorder(plane.patterns, edge, store)
         warmer = None
         if listener is not None:
             edge.enable_peer_sharing(listener.detach(control, plane))
+            edge.replicate_objects(plane.objects)
             assert edge.peers is not None
             edge.peers.serve_log = partial(serve_log, follow_log=access_log.follow)
             warmer = WarmupGate(

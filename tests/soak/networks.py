@@ -80,6 +80,7 @@ class NamespaceNetwork:
         self._nodes: tuple[int, ...] = ()
         self._blocked: set[tuple[int, int]] = set()
         self._lossy: dict[int, int] = {}
+        self._without_servers: set[int] = set()
 
     async def start(self, nodes: tuple[int, ...], *, is_udp: bool) -> None:
         if os.geteuid() != 0:
@@ -139,6 +140,11 @@ class NamespaceNetwork:
         self._lossy[hearer] = percent
         self._filter(hearer)
 
+    def block_servers(self, node: int) -> None:
+        """Drop the replies to a member's own connections, such as those to etcd."""
+        self._without_servers.add(node)
+        self._filter(node)
+
     @property
     def clients_address(self) -> str:
         """Where clients and an origin are: never cut off."""
@@ -146,6 +152,8 @@ class NamespaceNetwork:
 
     def heal(self) -> None:
         touched = {hearer for hearer, _ in self._blocked} | set(self._lossy)
+        touched |= self._without_servers
+        self._without_servers.clear()
         self._blocked.clear()
         self._lossy.clear()
         for node in touched:
@@ -154,6 +162,8 @@ class NamespaceNetwork:
     def _filter(self, node: int) -> None:
         """The whole filter of a member, put in place in one step."""
         rules = [f"ip saddr {self._ip(s)} drop" for h, s in sorted(self._blocked) if h == node]
+        if node in self._without_servers:
+            rules.append("tcp dport >= 32768 drop")  # The ephemeral ports.
         if percent := self._lossy.get(node, 0):
             rules.append(
                 f"ip saddr != {self.clients_address} numgen random mod 100 < {percent} drop"

@@ -47,6 +47,9 @@ rules) # fuzz the site rules and origin responses with coverage feedback, FUZZ_R
 sharing) # test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
     $python -m tests.soak.sharing --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
     ;;
+objects) # check histories of PUT, DELETE and GET on 3 nodes under kills, pauses, partitions and lost disks for SOAK_MINUTES (10); needs root
+    $python -m tests.soak.objects --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
+    ;;
 join) # run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root
     $python -m tests.soak.join
     ;;

@@ -12,12 +12,11 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, hash_key
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.trust_store import TrustStore, revoke_file
 from neuro.endpoints.cluster_blob_transfer import blob_key
-from neuro.endpoints.cluster_read_write import ObjectCluster
 from neuro.engine.cache.key import BLOB_PATH_PREFIX
-from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.peers.listener import identify_node
 from neuro.peers.topology import PeerRoute
 from tests.engine.engine_driver import listen_settings
@@ -167,8 +166,8 @@ async def test_files_are_served_to_nodes_but_not_to_clients(start_edge: Any) -> 
     data = random.Random(1).randbytes(3_000_000)
     name = hashlib.sha256(data).hexdigest()
     async with run_cluster(start_edge, lambda _: None, count=2) as cluster:
-        holder, other = (cluster[node].edge for node in rank_nodes(blob_key(name), (1, 2)))
-        other.service._object_api.cluster = ObjectCluster(other.service.peers, other.service.purger)
+        holder, other, key = cluster[1].edge, cluster[2].edge, hash_key(blob_key(name))
+        cluster[2].control.metadata.entries[key] = CacheEntry(key, b"", len(data), (1,), 0, 0)
         assert await other.service.files.fetch(name, len(data)) is None
         assert await holder.service.files.offer(name, data)
         assert await other.service.files.fetch(name, len(data)) == data

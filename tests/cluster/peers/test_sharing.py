@@ -159,7 +159,8 @@ def test_objects_and_pages_of_one_node_are_had_from_any(
     read = functools.partial(request, group.nodes[3].edge, path="/cache/thing")
     _, headers, _ = read("HEAD", headers={"Host": "localhost"})
     assert headers["content-length"] == "6"
-    assert headers["cache-status"] == "NeuroCache; fwd=uri-miss; detail=peer-2"
+    other = request(group.nodes[1].edge, "HEAD", "/cache/thing", headers={"Host": "localhost"})[1]
+    assert headers["neurocache-version"] == other["neurocache-version"]
     assert read("GET", headers={"Host": "localhost", "Range": "bytes=1-3"})[::2] == (206, b"eco")
     assert read("GET", headers={"Host": "localhost", "If-None-Match": headers["etag"]})[0] == 304
     assert read("GET", headers={"Host": "localhost", "If-Match": '"other"'})[0] == 412
