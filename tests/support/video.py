@@ -29,6 +29,7 @@ class Video:
         self.length = length
         self.supports_ranges = True
         self.cache_control = b"max-age=600"
+        self.lines: list[bytes] = []  # Additional response headers.
         self.ranges: list[bytes | None] = []
         self.sent_bytes = 0
         self.gate = asyncio.Event()
@@ -49,7 +50,7 @@ class Video:
         await self.gate.wait()
         lines = [b"Cache-Control: " + self.cache_control, b"ETag: " + self.etag]
         lines.append(b"Accept-Ranges: bytes")
-        lines.append(b"Content-Type: video/x")
+        lines += [b"Content-Type: video/x", *self.lines]
         if request.get(b"if-none-match") == self.etag:
             await request.send(b"HTTP/1.1 304 Not Modified\r\nETag: " + self.etag + b"\r\n\r\n")
             return

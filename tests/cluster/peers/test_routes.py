@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import random
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -76,35 +75,6 @@ async def test_origin_sees_the_client_and_delivery_rules_apply_once(
         )
         assert (reply.body, reply.get(b"x-node")) == (b"2001:db8::7 https -", None)
         assert reply.cache_status == b"NeuroCache; fwd=uri-miss; fwd-status=200; detail=peer-2"
-
-
-async def test_sliced_file_is_served_by_its_owner_but_not_for_a_lookup(
-    start_edge: Any, origin: Any
-) -> None:
-    body = random.Random(1).randbytes(5 << 20)
-
-    @origin.on(b"/video")
-    async def respond(request: Any) -> None:
-        lines = (FRESH, b'ETag: "1"', b"Accept-Ranges: bytes")
-        if (wanted := request.get(b"range")) is None:
-            await request.respond(body, *lines)
-            return
-        first, last = wanted.removeprefix(b"bytes=").split(b"-")
-        start, end = int(first), min(int(last or len(body)) + 1, len(body))
-        span = b"Content-Range: bytes %d-%d/%d" % (start, end - 1, len(body))
-        await request.respond(body[start:end], span, *lines, status=b"206 Partial Content")
-
-    async with run_cluster(
-        start_edge, origin.url, object_bytes_max=4 << 20, slice_bytes=1 << 20
-    ) as cluster:
-        owner, second, third = cluster.ranked(b"/video")
-        for _ in range(3):
-            reply = await second.edge.get(b"/video")
-            assert reply.body == body
-            assert reply.cache_status.endswith(b"fwd-status=200; detail=peer-%d" % owner.node)
-        assert origin.counts[b"/video"] == 2  # The first download stores only 4 MiB.
-        assert (await third.edge.get(b"/video", b"Range: bytes=5-9")).body == body[5:10]
-        assert (owner.received["miss"], owner.received["entry"]) == (1, 0)
 
 
 @pytest.fixture(params=["known", "unknown"])

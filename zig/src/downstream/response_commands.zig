@@ -186,13 +186,13 @@ fn writeHead(
 ) void {
     const headers = command.data();
     const status = command.response.status;
-    if (command.object) |object| {
+    if (command.object orelse command.manifest) |object| {
         const is_written = peer_requests.writeEntryHead(
             &worker.loop,
             exchange,
             object,
             status,
-            length,
+            .{ .offset = command.response.offset, .length = length },
             is_chunked,
         );
         if (is_written) {

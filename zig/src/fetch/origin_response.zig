@@ -284,7 +284,7 @@ fn pass(
     is_hit_for_miss: bool,
 ) Error!void {
     if (miss.input.is_background) return background.reject(miss);
-    if (try slicing.tryRefetch(miss, scratch, response)) return;
+    if (try slicing.tryRefetch(miss, scratch, response, origin_request.send)) return;
     if (is_hit_for_miss) {
         miss.loop().shared.cache_locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
     }

@@ -13,7 +13,8 @@ pub const lowercase_name = "neurocache-peer";
 pub const Operation = enum {
     /// Send the response only if it is cached.
     lookup,
-    /// Send the response, and fetch it if necessary. The receiver owns the key.
+    /// Send the response, or the one range of it that is requested, and fetch it if necessary. The
+    /// receiver owns the key.
     fetch,
     /// Like `fetch`, from a node that has failed to reach the origin. It does not wait for other
     /// requests, because those may be waiting for the sender.
@@ -52,7 +53,8 @@ pub const Request = struct {
 pub const Result = enum {
     /// The request was not served, and has not reached an origin.
     declined,
-    /// A cached response with its stored headers. The words of an `Entry` follow.
+    /// A cached response with its stored headers, or a range of it as a 206. The words of an
+    /// `Entry` follow.
     entry,
     /// A response for one client.
     plain,
@@ -70,7 +72,7 @@ pub const Entry = struct {
     stale_while_revalidate_s: u32,
     stale_if_error_s: u32,
     flags: u32,
-    /// CRC-32C of the body as it was stored, or null during a fill.
+    /// CRC-32C of the body as it was stored, or null for a fill, a range or a sliced file.
     checksum: ?u32,
     /// The encoding of http/caching/metadata.zig, in Base64.
     metadata: []const u8,

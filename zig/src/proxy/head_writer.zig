@@ -159,6 +159,17 @@ pub const Writer = struct {
         self.text("\r\n");
     }
 
+    /// Write the Content-Range of the bytes from `first` to `last`, inclusive.
+    pub fn contentRange(self: *Writer, first: u64, last: u64, total_bytes: u64) void {
+        self.text("Content-Range: bytes ");
+        self.number(first);
+        self.text("-");
+        self.number(last);
+        self.text("/");
+        self.number(total_bytes);
+        self.text("\r\n");
+    }
+
     /// Apply the site's header rules, write Alt-Svc and Connection as needed, and end the head. The
     /// buffer must come from `LoopContext.reserve`.
     pub fn endHeadFor(self: *Writer, loop: *const LoopContext, exchange: *const Exchange) void {

@@ -262,8 +262,9 @@ pub fn serveHit(
     recordDecision(loop, &access, decision);
     const has_x_cache = site.flags & SiteFlag.x_cache != 0 and !request.is_object_api;
     const x_cache = if (has_x_cache) xCacheLine(access.outcome) else "";
+    const span = range.Span{ .offset = first, .length = end - first };
     if (!exchange.peer.is_node or
-        !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false))
+        !peer_requests.writeEntryHead(loop, exchange, object, access.status, span, false))
     {
         writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
     }
@@ -327,15 +328,7 @@ fn writeHitHead(
         writer.contentLength(end - first);
     }
     switch (decision) {
-        .partial => |part| {
-            writer.text("Content-Range: bytes ");
-            writer.number(part.first);
-            writer.text("-");
-            writer.number(part.last);
-            writer.text("/");
-            writer.number(total_bytes);
-            writer.text("\r\n");
-        },
+        .partial => |part| writer.contentRange(part.first, part.last, total_bytes),
         .unsatisfiable => {
             writer.text("Content-Range: bytes */");
             writer.number(total_bytes);

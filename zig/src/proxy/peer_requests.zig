@@ -8,6 +8,7 @@ const abi_types = @import("../shared/abi_types.zig");
 const char_scan = @import("../http/char_scan.zig");
 const peer_protocol = @import("../http/peer_protocol.zig");
 const date_rebase = @import("../http/proxying/date_rebase.zig");
+const range = @import("../http/caching/range.zig");
 const head_writer = @import("head_writer.zig");
 const synthetic = @import("synthetic.zig");
 const Address = @import("../net/remote_address.zig").Address;
@@ -140,44 +141,71 @@ pub fn writeResult(
     writer.text("\r\n");
 }
 
-/// If a peer can store a copy of the object, write the response head that allows it, and return
-/// true. `status` and `length` are those of the response.
+/// If a peer can store a copy of the object or of a range of it, write the response head that
+/// allows it, and return true. `status` and `body` are those of the response.
 pub fn writeEntryHead(
     loop: *LoopContext,
     exchange: *Exchange,
     object: *Object,
     status: u16,
-    length: u64,
+    body: range.Span,
     is_chunked: bool,
 ) bool {
     const operation = exchange.from_peer.operation orelse return false;
     exchange.from_peer.result = .plain;
     const headers = object.headers();
     const head_bytes = headers.len + base64.calcSize(object.meta().len);
-    const is_whole = status == object.status() and
-        status != 206 and
-        object.born() != 0 and
-        SliceLayout.of(object) == null;
+    const length = body.length;
+    const is_copyable = object.born() != 0 and
+        if (status == 206) object.status() == 200 else status == object.status();
     if (!operation.wantsEntry() or
         exchange.from_peer.has_own_headers or
-        !is_whole or
+        !is_copyable or
         head_bytes > entry_head_bytes_max)
     {
         return false;
     }
 
+    const layout = SliceLayout.of(object);
+    // A range that covers a complete object is sent as that object, with its checksum.
+    const is_whole = layout == null and (status != 206 or length == object.bodyLength());
+    const is_range = status == 206 and !is_whole;
     const is_complete = object.state() == .live;
     var writer = head_writer.Writer{
         .buffer = loop.reserve(exchange.link, head_bytes + head_writer.overhead_bytes_max),
     };
-    writer.statusLine(status);
+    writer.statusLine(if (is_range) 206 else object.status());
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
     if (length != abi_types.length_unknown and status != 204) writer.contentLength(length);
+    if (is_range) {
+        const total_bytes = if (layout) |sliced| sliced.total_bytes else object.bodyLength();
+        writer.contentRange(body.offset, body.end() - 1, total_bytes);
+    }
     const start = writer.length;
-    writer.text(headers);
+    if (is_range) {
+        writer.headersExcept(headers, range.omitted_from_partial);
+    } else {
+        writer.text(headers);
+    }
     if (is_complete and object.bodyLength() > date_rebase.moved_body_bytes) {
         date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
     }
+    writeEntryHeader(loop, &writer, object, is_complete and is_whole);
+    writer.endHead(exchange.disposition);
+    loop.commit(writer.length);
+    loop.shared.cluster.count(.received_entry, 1);
+    if (length != abi_types.length_unknown) {
+        loop.shared.cluster.count(.received_entry_bytes, length);
+    }
+    return true;
+}
+
+fn writeEntryHeader(
+    loop: *const LoopContext,
+    writer: *head_writer.Writer,
+    object: *Object,
+    has_checksum: bool,
+) void {
     writer.text(peer_protocol.header_name ++ ": entry");
     var words = std.Io.Writer.fixed(writer.buffer[writer.length..]);
     peer_protocol.write(peer_protocol.Entry{
@@ -187,17 +215,10 @@ pub fn writeEntryHead(
         .stale_while_revalidate_s = object.staleWhileRevalidate(),
         .stale_if_error_s = object.staleIfError(),
         .flags = object.flags(),
-        .checksum = if (is_complete) object.body_crc32c else null,
+        .checksum = if (has_checksum) object.body_crc32c else null,
         .metadata = "", // Encoded in place below.
     }, &words) catch unreachable;
     writer.length += words.end;
     writer.length += base64.encode(writer.buffer[writer.length..], object.meta()).len;
     writer.text("\r\n");
-    writer.endHead(exchange.disposition);
-    loop.commit(writer.length);
-    loop.shared.cluster.count(.received_entry, 1);
-    if (length != abi_types.length_unknown) {
-        loop.shared.cluster.count(.received_entry_bytes, length);
-    }
-    return true;
 }

@@ -52,6 +52,8 @@ pub const Command = struct {
     /// The body object of a response or write, pinned by the calling thread.
     object: ?*Object = null,
     handle: u64 = 0,
+    /// For a response whose body follows from slices: their manifest. The caller pins it.
+    manifest: ?*Object = null,
     /// For an object write: its start offset, and the bytes sent so far.
     offset: u64 = 0,
     taken: u64 = 0,

@@ -14,15 +14,18 @@ const peers_request = @import("../peers/request.zig");
 const peers_response = @import("../peers/response.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
+const slices = @import("../slices/slices.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
 const invalidation = @import("../storing/invalidation.zig");
 const tracing = @import("../tracing.zig");
+const slicing = @import("slicing.zig");
 const Error = @import("../miss.zig").Error;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
+const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
@@ -36,16 +39,21 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     try sendToFirst(miss, scratch, null);
 }
 
+/// Send the request of a slice transfer to a peer or to the origin.
+pub fn beginSlices(miss: *Miss, scratch: *Scratch, uses_owner: bool) Error!void {
+    const state, const input = .{ &miss.peer, &miss.input };
+    peers_request.chooseSliceSources(state, input, &miss.cache, &miss.slices, uses_owner);
+    try sendToNext(miss, scratch);
+}
+
 /// Try the peers that may reach an origin that this node does not. Without any, respond with the
 /// error.
 pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
-    if (!mayResend(miss.fetch) or miss.slices.transfer != null or
-        !peers_request.mayFallBack(&miss.peer, &miss.input, cause))
-    {
+    if (!mayResend(miss.fetch) or !peers_request.mayFallBack(&miss.peer, &miss.input, cause)) {
         return failure.respond(miss, scratch, cause);
     }
     miss.endFetch();
-    peers_request.chooseFallbacks(&miss.peer, &miss.input, &miss.cache, cause);
+    peers_request.chooseFallbacks(&miss.peer, &miss.input, &miss.cache, &miss.slices, cause);
     try sendToNext(miss, scratch);
 }
 
@@ -55,7 +63,7 @@ fn mayResend(previous: ?*const Fetch) bool {
 }
 
 fn sendToFirst(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!void {
-    try peers_request.chooseSources(&miss.peer, &miss.input, &miss.cache, listing, .{
+    try peers_request.chooseSources(&miss.peer, &miss.input, &miss.cache, &miss.slices, listing, .{
         .is_warming = miss.background.kind == .peer_copy,
         .is_body_streamed = miss.upload.inlineBody() == null,
     });
@@ -76,7 +84,15 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
         try input.context.fetches.create(&miss.memory.account, peer, phases.onFetchProgress);
     errdefer fetch.destroy();
     const trace_line = try tracing.beginAttempt(miss);
-    try fetch.write(try peers_request.serialize(state, input, scratch, method, trace_line));
+    try fetch.write(try peers_request.serialize(
+        state,
+        input,
+        &miss.cache,
+        &miss.slices,
+        scratch,
+        method,
+        trace_line,
+    ));
     try fetch.write(miss.upload.inlineBody() orelse "");
     origin_request.start(miss, fetch, method, false);
     fetch.setAlarm(findTimeLeftMs(miss, fetch));
@@ -91,12 +107,14 @@ fn findTimeLeftMs(miss: *const Miss, fetch: *const Fetch) u64 {
 /// Continue a miss that waits for a peer.
 pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
+    if (miss.slices.transfer) |transfer| _ = try transfer.send();
     try client_response.sendInterim(miss, scratch);
     if (fetch.phase == .failed and !miss.peer.progress.is_accepted) {
         return fail(miss, scratch, @tagName(fetch.failure));
     }
     fetch.alarm_ms = upstream_fetch.never;
     if (!fetch.hasHead()) return wait(miss, scratch);
+    if (miss.slices.transfer != null) return useSlices(miss, scratch);
     switch (try peers_response.evaluate(&miss.peer, &miss.input, &miss.cache, fetch, scratch)) {
         .incomplete => try wait(miss, scratch),
         .invalid => try fail(miss, scratch, "not a peer response"),
@@ -106,10 +124,11 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
             try failure.respond(miss, scratch, cause);
         },
         .without_client => |plain| {
-            // A cacheable response is plain if it is sliced, and must then come from the origin.
-            if (plain.is_cacheable and background.acceptsStatus(miss, fetch.reading.head.status)) {
-                return tryNext(miss, scratch);
-            }
+            // A cacheable response that is not sent as an entry must come from the origin.
+            const status = fetch.reading.head.status;
+            const is_expected =
+                background.acceptsStatus(miss, status) or (status == 206 and miss.peer.has_range);
+            if (plain.is_cacheable and is_expected) return tryNext(miss, scratch);
             background.reject(miss);
         },
         .plain => |plain| try usePlain(miss, scratch, plain),
@@ -134,9 +153,16 @@ fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
     if (miss.peer.is_body_streamed and miss.upload.state != .connecting) {
         return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
     }
+    if (miss.slices.transfer) |transfer| transfer.uses_owner = false;
     miss.body.deinit();
     miss.endFetch();
     try sendToNext(miss, scratch);
+}
+
+fn useSlices(miss: *Miss, scratch: *Scratch) Error!void {
+    const head = try peers_response.readHead(&miss.peer, &miss.input, miss.fetch.?, scratch) orelse
+        return fail(miss, scratch, "not a peer response");
+    if (!try slicing.tryUsePeerResponse(miss, scratch, head)) try tryNext(miss, scratch);
 }
 
 fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!void {
@@ -146,6 +172,11 @@ fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!v
         return long_lived.openTunnel(miss, scratch, plain.headers);
     }
     if (try failure.tryReplaceError(miss, scratch)) return;
+    if (miss.peer.has_range and
+        try slicing.tryRefetch(miss, scratch, &unchanged(plain.headers), sendToNext))
+    {
+        return;
+    }
     if (!miss.cache.is_used and !miss.cache.has_invalidated) {
         try invalidation.start(miss, scratch, plain.headers);
     }
@@ -158,42 +189,76 @@ fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!v
 
 fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!void {
     report.countClientResponse(miss);
-    if (miss.peer.progress.should_store and miss.cache.store_refusal == null) {
+    miss.slices.forgetResponse();
+    miss.slices.setLock(null);
+    const may_store = miss.cache.store_refusal == null;
+    const is_copied = miss.peer.progress.should_store and !copy.needs_slices;
+    if (may_store and (is_copied or try trySlice(miss, scratch, copy))) {
         return store(miss, scratch, copy);
     }
+    const head = &miss.fetch.?.reading.head;
+    if (head.status == 206) {
+        // This range cannot be combined with others, but the peer has the complete object.
+        if (may_store) miss.peer.sources.repeatAsLookup();
+        return tryNext(miss, scratch);
+    }
     if (!miss.hasClient()) return miss.finish();
-    if (peers_request.isForRange(&miss.input)) return tryNext(miss, scratch);
+    // A range of a body whose length is unknown is ignored, as on the node that has fetched it.
+    const is_range_ignored = miss.peer.has_range and head.content_length == null;
+    if (peers_request.isForRange(&miss.input) and !is_range_ignored) return tryNext(miss, scratch);
     miss.releaseLock(.retry_lookup);
     try pass(miss, scratch, try copy.headersWithAge(scratch, miss.loop().wall_s));
 }
 
-fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
-    try passthrough.begin(
-        miss,
+/// Decide whether a copy is stored as a manifest, whose transfer then reads the body.
+fn trySlice(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!bool {
+    if (!copy.needs_slices and !miss.peer.has_range) return false;
+    const is_sliced = try slices.interpretCopy(
+        &miss.slices,
+        &miss.input,
+        &miss.cache,
         scratch,
-        &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged },
-        .peer,
+        copy.content orelse return false,
+        copy.headers,
+        &copy.meta,
     );
+    if (!is_sliced) return false;
+    miss.slices.skips_slices = copy.needs_slices and !miss.peer.progress.should_store;
+    // A transfer can resume a body, so it need not wait as long as the origin may pause.
+    miss.fetch.?.body_timeout_ms = 0;
+    return true;
+}
+
+/// Describe a response to which the peer has already applied the site's rules.
+fn unchanged(headers: Headers) Transformed {
+    return .{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged };
+}
+
+fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
+    try passthrough.begin(miss, scratch, &unchanged(headers), .peer);
 }
 
 fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!void {
-    const status = miss.fetch.?.reading.head.status;
+    const layout = miss.slices.layout;
+    const status = if (layout != null) 200 else miss.fetch.?.reading.head.status;
+    const headers = try slices.ofCompleteFile(&miss.slices, scratch, copy.headers);
     var meta = copy.meta;
-    var objects = try cache_entry.place(&miss.input, scratch, &meta, copy.headers);
+    miss.slices.describe(&meta);
+    var objects = try cache_entry.place(&miss.input, scratch, &meta, headers);
     try cache_entry.describeHead(
         &miss.input,
         &miss.cache,
         scratch,
         &objects,
         status,
-        copy.headers,
+        headers,
         copy.audience(),
         &meta,
     );
     objects.restart = restart;
-    try miss.body.open(miss, .unchanged);
+    try miss.body.open(miss, if (layout != null) .{ .replaced = "" } else .unchanged);
     // The peer checks the origin's digest only at the end of its own fill.
-    if (copy.entry.checksum == null) try miss.body.verifyDigest(miss, scratch);
+    if (copy.entry.checksum == null and layout == null) try miss.body.verifyDigest(miss, scratch);
     const spec = &objects.response;
     spec.body_length = miss.body.length orelse abi_types.length_unknown;
     copy.setTimes(spec);
@@ -204,9 +269,9 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error
         .MISS,
         .{
             .status = status,
-            .headers = copy.headers,
+            .headers = headers,
             .born_s = spec.born,
-            .length = miss.body.length,
+            .length = if (layout) |sliced| sliced.total_bytes else miss.body.length,
         },
         parameters,
     );

@@ -13,12 +13,17 @@ const slices = @import("../slices/slices.zig");
 const slices_file = @import("../slices/file.zig");
 const client_limit = @import("../client_limit.zig");
 const control_plane = @import("../control_plane.zig");
+const peers_request = @import("../peers/request.zig");
+const peers_response = @import("../peers/response.zig");
+const peer_client = @import("peer_client.zig");
+const peering = @import("peering.zig");
 const phases = @import("../phases.zig");
 const Command = @import("../../shared/python_command.zig").Command;
 const Context = @import("../miss.zig").Context;
 const File = slices_file.File;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
+const Input = @import("../state/input.zig").Input;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
@@ -28,9 +33,14 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transfer = @import("../slices/transfer.zig").Transfer;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
-/// Handle a response that is not stored. If it is not what the client has requested, repeat the
-/// request in its original form, or without an unsafe range, and return true.
-pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!bool {
+/// Handle a response that is not stored. If it is not what the client has requested, let `send`
+/// repeat the request in its original form, or without an unsafe range, and return true.
+pub fn tryRefetch(
+    miss: *Miss,
+    scratch: *Scratch,
+    response: *const Transformed,
+    send: *const fn (*Miss, *Scratch) Error!void,
+) Error!bool {
     const loop = miss.loop();
     const is_unsafe = miss.fetch.?.reading.head.status == 206 and
         try origin_request.dropUnsafeRange(&miss.input, scratch, response.evaluated);
@@ -58,7 +68,7 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: *const Transformed) 
     miss.body.deinit();
     miss.image.reset(loop);
     miss.endFetch();
-    if (miss.hasClient()) try origin_request.send(miss, scratch) else miss.finish();
+    if (miss.hasClient()) try send(miss, scratch) else miss.finish();
     return true;
 }
 
@@ -130,12 +140,14 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
         .allocator = miss.allocator(),
         .file = .{ .loop = loop, .manifest = manifest, .layout = Layout.of(manifest).? },
         .head = head,
-        .budget_bytes = miss.input.snapshot.settings.policy.object_bytes_max,
+        .budget_bytes = if (miss.slices.skips_slices) 0 else findBudgetBytes(&miss.input),
         .started_ms = loop.now_ms,
         .used_ms = loop.now_ms,
     };
     std.debug.assert(miss.slices.transfer == null);
     miss.slices.transfer = transfer;
+    // Until the head is sent, an error must send a peer to its next source.
+    if (head != null) peer_client.setResult(miss, .declined);
     miss.dequeue();
     background.finish(miss);
     miss.releaseLock(.retry_lookup);
@@ -150,6 +162,14 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
         return abort(miss, transfer, "out-of-memory");
     };
     origin_request.keepRequest(&miss.input) catch abort(miss, transfer, "out-of-memory");
+}
+
+/// Return how many bytes of new slices one response may store. An owner stores them for all near
+/// nodes, so it has all their budgets, up to half of its cache.
+fn findBudgetBytes(input: *const Input) u64 {
+    const own_bytes: u64 = input.snapshot.settings.policy.object_bytes_max;
+    const all_bytes = own_bytes *| peers_request.countServedNodes(input);
+    return @max(own_bytes, @min(all_bytes, input.loop().slab.arena.bytes.len / 2));
 }
 
 /// Do as much as possible without waiting.
@@ -189,7 +209,7 @@ fn sleep(miss: *Miss, transfer: *Transfer) void {
 fn sendRequest(miss: *Miss, transfer: *const Transfer, scratch: *Scratch) Error!void {
     if (transfer.findHeadWaitMs()) |wait_ms| miss.setTimer(wait_ms);
     if (!try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, .rate_limited);
-    try origin_request.send(miss, scratch);
+    try peering.beginSlices(miss, scratch, transfer.uses_owner);
 }
 
 /// Continue after the client has drained most of its queue. The miss may be freed.
@@ -223,6 +243,31 @@ pub fn onResponse(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
             if (may_restart) restart(miss) else abort(miss, transfer, @tagName(cause));
         },
     }
+}
+
+/// Continue with a peer's response to a request for slices. Returns false if it does not have them,
+/// and the next source must be tried.
+pub fn tryUsePeerResponse(miss: *Miss, scratch: *Scratch, head: peers_response.Head) Error!bool {
+    const transfer = miss.slices.transfer.?;
+    const fetch = miss.fetch.?;
+    const result = if (head.isServed()) transfer.check(fetch, head.headers) else .failed;
+    peers_response.recordSlices(&miss.peer, &miss.input, fetch, head, result == .accepted);
+    // A peer may have an older version, so the origin decides whether the file has changed, unless
+    // this node cannot reach it.
+    const is_retired = result == .changed and
+        miss.peer.source.?.operation == .fallback and
+        transfer.head != null;
+    if (result != .accepted and !is_retired) return false;
+    miss.enter(.slicing);
+    if (is_retired) {
+        slices.retire(&miss.input, &miss.cache, transfer.file, result);
+        restart(miss);
+    } else {
+        report.countClientResponse(miss);
+        try transfer.openStream(scratch, result.accepted);
+        try advance(miss, transfer);
+    }
+    return true;
 }
 
 /// Handle a request that failed or was rejected. Returns false if the client must get the error.
@@ -261,6 +306,7 @@ fn restart(miss: *Miss) void {
     miss.endFetch();
     miss.cache.end(miss.loop());
     miss.origin.attempts = null;
+    miss.peer = .{};
     miss.enter(.looking_up);
     miss.setTimer(0);
 }

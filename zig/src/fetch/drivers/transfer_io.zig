@@ -1,15 +1,18 @@
 //! The I/O that a slice transfer may do through its miss: writing to the client, reading the
-//! origin's body, and running a job. The type is opaque, so the rest of the miss is out of reach.
+//! body from the origin or a peer, and running a job. The type is opaque, so the rest of the miss
+//! is out of reach.
 
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const phases = @import("../phases.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
+const peer_client = @import("peer_client.zig");
 const BodyFilter = @import("../body_filter.zig").BodyFilter;
 const Command = @import("../../shared/python_command.zig").Command;
 const Error = @import("../miss.zig").Error;
 const Exchange = @import("../../proxy/exchange.zig").Exchange;
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transfer = @import("../slices/transfer.zig").Transfer;
 
@@ -36,6 +39,14 @@ pub const TransferIo = opaque {
         self.owner().execute(command);
     }
 
+    /// Start the response. A peer also gets what is stored with the manifest.
+    pub fn sendHead(self: *TransferIo, head: *Command, manifest: *Object) void {
+        const miss = self.owner();
+        peer_client.setResult(miss, .plain);
+        if (miss.multipart.len == 0) head.manifest = manifest;
+        miss.execute(head);
+    }
+
     // ------------------------------------------------------------ the origin's body
 
     pub fn openBody(self: *TransferIo, scratch: *Scratch, length: u64) Error!void {
@@ -59,6 +70,10 @@ pub const TransferIo = opaque {
         miss.body.clearOutput();
         miss.body.read(miss);
         if (miss.body.state != .open) miss.releaseOriginSlot();
+    }
+
+    pub fn isBodyFromPeer(self: *TransferIo) bool {
+        return self.owner().peer.source != null;
     }
 
     pub fn isBodyIntact(self: *TransferIo) bool {

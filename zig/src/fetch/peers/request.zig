@@ -4,6 +4,8 @@
 //! A peer gets the client's own request and applies the site's rules itself. Requests whose
 //! response cannot be shared go to a peer only if this node cannot reach the origin.
 //!
+//! For a sliced file, the owner gets the range that the origin would get (slices/slices.zig).
+//!
 //! The peer also applies the site's timeouts, and sends heartbeats while it waits. This node gives
 //! up only on a peer that falls silent, because the origin would otherwise get the request twice.
 
@@ -22,6 +24,7 @@ const failure = @import("../failure.zig");
 const long_lived = @import("../long_lived.zig");
 const origin_request = @import("../origin_request.zig");
 const report = @import("../report.zig");
+const slices = @import("../slices/slices.zig");
 const upload = @import("../upload.zig");
 const response = @import("response.zig");
 const peers_sources = @import("sources.zig");
@@ -32,7 +35,6 @@ const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
 const Origin = @import("../../upstream/origin_state.zig").Origin;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
 
 /// A stale copy up to this size is replaced from its owner. For a larger one, the origin's 304 is
 /// cheaper.
@@ -61,6 +63,8 @@ pub const State = struct {
     name: []const u8 = "",
     attempt: origin_set.Attempts = undefined,
     is_body_streamed: bool = false,
+    /// Whether the request has the cache's own range.
+    has_range: bool = false,
     progress: response.Progress = .{},
 };
 
@@ -87,11 +91,12 @@ pub fn chooseFallbacks(
     self: *State,
     input: *const Input,
     cache: *const CacheUse,
+    slicing: *const slices.State,
     cause: failure.Cause,
 ) void {
     self.origin_failure = cause;
     self.sources = .{};
-    addFallbacks(self, input, cache);
+    addFallbacks(self, input, cache, slicing);
 }
 
 pub fn routeOf(input: *const Input) *const cluster.Route {
@@ -109,6 +114,13 @@ pub fn mayUsePeers(input: *const Input) bool {
     return loop.shared.cluster.known_position.load(.seq_cst) != cluster.position_unknown;
 }
 
+/// Return for how many nodes this one fetches the request's key, including itself.
+pub fn countServedNodes(input: *const Input) usize {
+    const route = routeOf(input);
+    const owner = peers_sources.findOwner(input.primaryKey(), route) orelse return 1;
+    return if (owner == input.loop().cluster.own) route.owners.len else 1;
+}
+
 /// Whether a peer's cached response could serve this request and be stored.
 fn isShareable(self: *const State, input: *const Input, cache: *const CacheUse) bool {
     if (!cache.is_used or input.request.message.headers.has("authorization")) return false;
@@ -120,8 +132,8 @@ fn isShareable(self: *const State, input: *const Input, cache: *const CacheUse) 
     };
     const is_without_origin = self.origin_failure != null or
         routeOf(input).is_origin_unreachable;
+    // A manifest has no body, so its size is no reason to go to the origin.
     return cache.may_collapse and
-        SliceLayout.of(stale) == null and
         (stale.bodyLength() <= revalidation_bytes_max or is_without_origin);
 }
 
@@ -143,6 +155,7 @@ pub fn chooseSources(
     self: *State,
     input: *Input,
     cache: *const CacheUse,
+    slicing: *const slices.State,
     listing: ?[]const u8,
     options: struct { is_warming: bool, is_body_streamed: bool },
 ) Error!void {
@@ -159,25 +172,52 @@ pub fn chooseSources(
         .route = route,
         .holders = self.listing.holders,
         .requester = input.from_peer.node,
-        // A range may be part of a huge file, which this node fetches in slices.
-        .may_fetch = !is_warming and !isForRange(input),
+        // Without a range of the cache's own, the owner would fetch all of a possibly huge file.
+        .may_fetch = !is_warming and (!isForRange(input) or slicing.range != null),
         .is_new = cache.stale == null and
             loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
         .accepts_slow = is_warming,
     });
-    const origins: *origin_set.OriginSet =
-        @ptrFromInt(origin_request.routeOf(input).origin_set);
-    // A streamed upload could not go to the origin after a peer has failed.
-    const prefers_peers = route.is_origin_unreachable or
-        (!options.is_body_streamed and origins.isCutOff(loop.now_ms));
-    if (prefers_peers and !is_warming and !input.isForPeer()) {
-        addFallbacks(self, input, cache);
+    if (!is_warming and !input.isForPeer() and prefersPeers(input, options.is_body_streamed)) {
+        addFallbacks(self, input, cache, slicing);
     }
 }
 
-fn addFallbacks(self: *State, input: *const Input, cache: *const CacheUse) void {
+/// Choose the peers to try for the missing slices of a file.
+pub fn chooseSliceSources(
+    self: *State,
+    input: *const Input,
+    cache: *const CacheUse,
+    slicing: *const slices.State,
+    uses_owner: bool,
+) void {
+    self.* = .{};
+    if (input.isForPeer() or input.has_passed_before or !mayUsePeers(input)) return;
+    if (uses_owner) self.sources = .choose(&.{
+        .key = input.primaryKey(),
+        .own = input.loop().cluster.own,
+        .route = routeOf(input),
+    });
+    if (prefersPeers(input, false)) addFallbacks(self, input, cache, slicing);
+}
+
+/// Whether the origin is probably unreachable, so that the fallbacks are tried before it.
+fn prefersPeers(input: *const Input, is_body_streamed: bool) bool {
+    const origins: *origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(input).origin_set);
+    // A streamed upload could not go to the origin after a peer has failed.
+    return routeOf(input).is_origin_unreachable or
+        (!is_body_streamed and origins.isCutOff(input.loop().now_ms));
+}
+
+fn addFallbacks(
+    self: *State,
+    input: *const Input,
+    cache: *const CacheUse,
+    slicing: *const slices.State,
+) void {
     self.has_used_fallbacks = true;
-    const wants_entry = isShareable(self, input, cache) and !isForRange(input);
+    const wants_entry = slicing.transfer != null or
+        (isShareable(self, input, cache) and !isForRange(input));
     const operation: peer_protocol.Operation = if (wants_entry) .fallback else .relay;
     if (operation == .fallback or !input.is_background) {
         self.sources.addFallbacks(routeOf(input), operation);
@@ -212,10 +252,24 @@ fn beginAttempt(self: *State, input: *const Input, source: peers_sources.Source)
     return origin;
 }
 
+/// Whether a peer gets the cache's own range.
+fn sendsRange(
+    operation: peer_protocol.Operation,
+    input: *const Input,
+    slicing: *const slices.State,
+) bool {
+    if (operation != .fetch and operation != .fallback) return false;
+    // The peer would ignore Accept-Encoding because of the range, and select another variant.
+    return slicing.transfer != null or
+        (slicing.range != null and !input.request.message.headers.has("accept-encoding"));
+}
+
 /// Return the request head for `source`. `trace_line` replaces the client's traceparent, if set.
 pub fn serialize(
     self: *State,
     input: *Input,
+    cache: *const CacheUse,
+    slicing: *const slices.State,
     scratch: *Scratch,
     method: []const u8,
     trace_line: []const u8,
@@ -224,6 +278,9 @@ pub fn serialize(
     const request = &input.snapshot.request;
     const settings = input.snapshot.settings;
     const loop = input.loop();
+    // These requests have been stripped of all that is specific to a client.
+    const is_anonymous = input.is_background or slicing.transfer != null;
+    self.has_range = sendsRange(operation, input, slicing);
     var value = std.Io.Writer.fixed(try scratch.alloc(u8, peer_header_bytes_max));
     var header = peer_protocol.Request{
         .operation = operation,
@@ -231,9 +288,9 @@ pub fn serialize(
         .position = loop.shared.cluster.known_position.load(.seq_cst),
         .digest = peer_protocol.digest(settings.rules_digest, input.primaryKey()),
         .scheme = request.scheme,
-        .is_relayed = !input.is_background and
+        .is_relayed = !is_anonymous and
             input.event.event.flags & abi_types.EventFlag.relayed != 0,
-        .client_address = if (input.is_background)
+        .client_address = if (is_anonymous)
             request_rules.anonymous_address
         else
             try origin_request.clientAddress(input, scratch),
@@ -241,7 +298,7 @@ pub fn serialize(
     writes.describe(&self.writes, input, &header);
     peer_protocol.write(header, &value) catch unreachable;
 
-    var headers = if (input.is_background)
+    var headers = if (is_anonymous)
         input.request.message.headers
     else
         try hop_by_hop.remove(scratch, try origin_request.clientHeaders(input, scratch));
@@ -250,8 +307,9 @@ pub fn serialize(
         headers = try content_coding.negotiate(scratch, input.request.method, headers);
         headers = try headers.without(scratch, .{origin_request.client_conditionals});
     }
+    if (self.has_range) headers = try slices.addRange(slicing, input, cache, scratch, headers);
     // The peer's origin may be this node, as its shield.
-    if (!input.is_background) {
+    if (!is_anonymous) {
         headers = try headers.extend(
             scratch,
             &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }},

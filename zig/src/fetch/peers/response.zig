@@ -4,6 +4,8 @@
 //! the times and the tags of the original, so it expires at the same moment and matches the same
 //! purges.
 //!
+//! A range, or the body of a sliced file, is stored as a manifest and slices. It has no checksum.
+//!
 //! A small body is verified before it is used, so that the next source can replace it. The end of a
 //! large body is withheld if it fails verification. A body that the peer is still fetching is
 //! streamed, because its pauses and failures are usually the origin's.
@@ -25,6 +27,7 @@ const sources = @import("sources.zig");
 const writes = @import("writes.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
+const Content = @import("../slices/range_fetch.zig").Content;
 const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
@@ -61,6 +64,10 @@ pub const Copy = struct {
     entry: peer_protocol.Entry,
     meta: metadata.Metadata,
     headers: Headers,
+    /// The position of the body in the file, if it is a 200 or a 206 of known length.
+    content: ?Content = null,
+    /// Whether the body can only be stored in slices.
+    needs_slices: bool = false,
     /// How far this node's clock is ahead of the peer's.
     skew_s: i64,
 
@@ -117,23 +124,11 @@ pub fn evaluate(
     fetch: *Fetch,
     scratch: *Scratch,
 ) Error!Verdict {
-    const received = try Headers.parse(scratch, fetch.reading.head.lines);
-    const peer_header = if (findLast(received, peer_protocol.lowercase_name)) |index|
-        received.lines[index].value
-    else
-        "";
-    const word, const rest = http_headers.partition(peer_header, ' ');
-    // The head of a tunnel has no peer header.
-    const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(
-        peer_protocol.Result,
-        word,
-    ) orelse return .invalid;
-    self.attempt.succeed(input.loop().now_ms);
-    const end_to_end = try hop_by_hop.remove(scratch, received);
-    const headers = try end_to_end.without(scratch, .{framing_headers});
+    const head = try readHead(self, input, fetch, scratch) orelse return .invalid;
+    const result, const headers = .{ head.result, head.headers };
     const operation = self.source.?.operation;
     if (result == .entry and operation.wantsEntry()) {
-        const entry = peer_protocol.parse(peer_protocol.Entry, rest orelse "");
+        const entry = peer_protocol.parse(peer_protocol.Entry, head.words);
         const is_complete = entry != null and entry.?.checksum != null;
         const length = fetch.reading.head.content_length orelse small_bytes_max + 1;
         if (fetch.phase == .exchanging and is_complete and length <= small_bytes_max) {
@@ -141,7 +136,7 @@ pub fn evaluate(
             fetch.window = small_bytes_max + 1;
             return .incomplete;
         }
-        const copy = try readCopy(input, fetch, scratch, entry, headers) orelse
+        const copy = try readCopy(self, input, fetch, scratch, entry, headers) orelse
             return discard(input, .sent_wrong);
         return evaluateCopy(self, input, cache, fetch, scratch, &copy);
     }
@@ -156,11 +151,71 @@ pub fn evaluate(
         return .{ .without_client = .{ .is_cacheable = result == .plain } };
     }
     const client_headers, const detail = try removeCacheStatus(scratch, headers);
+    // The peer has stored the file, but cannot send an entry. A range from the origin is storable.
+    if (self.has_range and fetch.reading.head.status == 206 and Reason.parse(detail) == null) {
+        return discard(input, .sent_plain);
+    }
     if (!self.progress.is_accepted) {
         try recordRefusal(self, input, fetch, scratch, detail);
         accept(self, input, fetch, 0);
     }
     return .{ .plain = .{ .headers = client_headers, .is_uncacheable = result == .uncacheable } };
+}
+
+pub const Head = struct {
+    result: peer_protocol.Result,
+    /// The rest of the peer header.
+    words: []const u8,
+    /// The end-to-end headers.
+    headers: Headers,
+
+    /// Whether the response is from the peer's cache or its origin.
+    pub fn isServed(self: Head) bool {
+        return self.result != .declined and self.result != .failed;
+    }
+};
+
+/// Parse the headers of a response. Returns null if the sender does not use the peer protocol.
+pub fn readHead(
+    self: *request.State,
+    input: *const Input,
+    fetch: *const Fetch,
+    scratch: *Scratch,
+) Error!?Head {
+    const received = try Headers.parse(scratch, fetch.reading.head.lines);
+    const peer_header = if (findLast(received, peer_protocol.lowercase_name)) |index|
+        received.lines[index].value
+    else
+        "";
+    const word, const rest = http_headers.partition(peer_header, ' ');
+    // The head of a tunnel has no peer header.
+    const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(
+        peer_protocol.Result,
+        word,
+    ) orelse return null;
+    self.attempt.succeed(input.loop().now_ms);
+    const end_to_end = try hop_by_hop.remove(scratch, received);
+    return .{
+        .result = result,
+        .words = rest orelse "",
+        .headers = try end_to_end.without(scratch, .{framing_headers}),
+    };
+}
+
+/// Count the response to a request for missing slices.
+pub fn recordSlices(
+    self: *request.State,
+    input: *const Input,
+    fetch: *const Fetch,
+    head: Head,
+    is_accepted: bool,
+) void {
+    const state = &input.loop().shared.cluster;
+    self.progress.is_accepted = is_accepted;
+    if (!is_accepted) return state.count(.sent_miss, 1);
+    if (head.result != .entry) return state.count(.sent_plain, 1);
+    state.count(.sent_entry, 1);
+    state.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
 }
 
 fn findLast(headers: Headers, name: []const u8) ?usize {
@@ -239,9 +294,9 @@ fn removeCacheStatus(scratch: *Scratch, received: Headers) Error!struct { Header
 
 // ---------------------------------------------------------------- cached responses
 
-/// Returns null if the entry is malformed, or is not a complete response that may serve this
-/// request.
+/// Returns null if the entry is malformed, or may not serve this request.
 fn readCopy(
+    self: *const request.State,
     input: *const Input,
     fetch: *const Fetch,
     scratch: *Scratch,
@@ -270,14 +325,8 @@ fn readCopy(
         meta.request_time_s -|= (input.loop().now_us -| fetch.started_us) / std.time.us_per_s;
     }
 
-    const status = fetch.reading.head.status;
     const message = &input.request.message;
-    if (status == 206 or
-        status == 304 or
-        meta.is_marker or
-        meta.complete_length != 0 or
-        meta.slice_bytes != 0)
-    {
+    if (fetch.reading.head.status == 304 or meta.is_marker or !readContent(self, fetch, &copy)) {
         return null;
     }
     if (!copy.audience().includes(false, message.has_session_cookie) or
@@ -298,6 +347,24 @@ fn readCopy(
         return copy;
     }
     return null;
+}
+
+/// Set `copy.content` and `copy.needs_slices`. Returns false if they contradict the request or the
+/// metadata.
+fn readContent(self: *const request.State, fetch: *const Fetch, copy: *Copy) bool {
+    const head = &fetch.reading.head;
+    if (head.status == 206) {
+        if (!self.has_range) return false;
+        copy.content = Content.ofPartial(copy.headers, head.content_length) orelse return false;
+    } else if (head.status == 200) {
+        const length = head.content_length orelse 0;
+        if (length > 0 and length <= Content.bytes_max) copy.content = .ofComplete(length);
+    }
+    const meta = &copy.meta;
+    copy.needs_slices = head.status == 206 or meta.slice_bytes != 0;
+    if (meta.slice_bytes == 0) return meta.complete_length == 0;
+    return meta.slice_bytes <= Content.bytes_max and
+        meta.complete_length == (copy.content orelse return false).total_bytes;
 }
 
 fn evaluateCopy(
@@ -327,7 +394,7 @@ fn evaluateCopy(
     // The body may also have ended while a fill was waiting for the disk.
     if (fetch.phase == .done and !verify(self, input, fetch)) return .unusable;
     if (!self.progress.is_accepted) {
-        self.progress.should_store = shouldStore(self, input, cache, fetch);
+        self.progress.should_store = shouldStore(self, input, cache, fetch, copy);
         accept(self, input, fetch, copy.entry.now_s);
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
@@ -335,16 +402,19 @@ fn evaluateCopy(
     return .{ .copy = copy.* };
 }
 
-/// Count the request, and decide whether a copy is worth its space.
+/// Count the request, and decide whether a copy is worth its space. A slice counts as an object.
 fn shouldStore(
     self: *const request.State,
     input: *const Input,
     cache: *const CacheUse,
     fetch: *const Fetch,
+    copy: *const Copy,
 ) bool {
     const loop = input.loop();
     const count = loop.shared.cluster.popularity.increment(input.event.event.hash[0]);
-    const size_bytes = if (fetch.phase == .done)
+    const size_bytes = if (copy.needs_slices)
+        copy.meta.slice_bytes
+    else if (fetch.phase == .done)
         fetch.reading.body.items.len
     else
         fetch.reading.head.content_length;

@@ -46,7 +46,7 @@ pub const Sources = struct {
     are_previous_owners: bool = false,
 
     pub fn choose(input: *const Input) Sources {
-        const owner = findBest(input.key, input.route.owners, &.{}) orelse input.own;
+        const owner = findOwner(input.key, input.route) orelse input.own;
         var self = Sources{ .is_owner = owner == input.own or input.requester != 0 };
         if (self.is_owner) {
             self.addLookups(input, input.holders, 0, lookups_max);
@@ -79,6 +79,12 @@ pub const Sources = struct {
         self.taken_count -= 1;
     }
 
+    /// Like `repeat`, but as a lookup.
+    pub fn repeatAsLookup(self: *Sources) void {
+        self.repeat();
+        self.items[self.taken_count].operation = .lookup;
+    }
+
     fn add(self: *Sources, node: NodeId, operation: Operation) void {
         self.items[self.count] = .{ .node = node, .operation = operation };
         self.count += 1;
@@ -105,6 +111,10 @@ pub const Sources = struct {
         }
     }
 };
+
+pub fn findOwner(key: []const u8, route: *const cluster.Route) ?NodeId {
+    return findBest(key, route.owners, &.{});
+}
 
 pub fn contains(nodes: []const NodeId, node: NodeId) bool {
     return std.mem.indexOfScalar(NodeId, nodes, node) != null;

@@ -15,9 +15,14 @@ pub fn makeNonce(counter: u64, member_index: u6) u64 {
     return (counter *% origin_set.members_max | member_index) & std.math.maxInt(u63);
 }
 
+/// Return the member of the origin set that a manifest nonce records.
+pub fn sourceOf(nonce: u64) u6 {
+    return @intCast(nonce % origin_set.members_max);
+}
+
 /// Return the origins to avoid for a version: all except its source and those of a preferred tier.
 pub fn otherOrigins(set: *const origin_set.OriginSet, nonce: u64) origin_set.Mask {
-    const source = nonce % origin_set.members_max;
+    const source = sourceOf(nonce);
     if (source >= set.members.len) return 0;
     var others: origin_set.Mask = 0;
     for (set.members, 0..) |*member, index| {

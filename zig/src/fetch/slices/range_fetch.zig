@@ -31,6 +31,10 @@ pub const Content = struct {
     /// No file is longer, so sums of positions cannot overflow.
     pub const bytes_max = 1 << 60;
 
+    pub fn ofComplete(length: u64) Content {
+        return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
+    }
+
     /// Returns null for a multipart body, an unknown length, or lengths that disagree.
     pub fn ofPartial(headers: Headers, body_length: ?u64) ?Content {
         const content_range = headers.single("content-range") orelse return null;

@@ -9,6 +9,7 @@
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
+const metadata = @import("../../http/caching/metadata.zig");
 const range = @import("../../http/caching/range.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const char_scan = @import("../../http/char_scan.zig");
@@ -54,6 +55,8 @@ pub const State = struct {
     content: ?Content = null,
     /// Set if it is stored as a manifest.
     layout: ?Layout = null,
+    /// Whether a peer's file is so rarely requested here that only its manifest is stored.
+    skips_slices: bool = false,
     lock: ?SliceLock = null,
     transfer: ?*Transfer = null,
 
@@ -62,6 +65,21 @@ pub const State = struct {
         if (self.transfer) |transfer| transfer.deinit();
         self.setLock(null);
         self.* = .{};
+    }
+
+    /// Forget what has been decided about a response.
+    pub fn forgetResponse(self: *State) void {
+        self.content, self.layout, self.skips_slices = .{ null, null, false };
+    }
+
+    /// Record `layout`, if any, in the metadata of the response.
+    pub fn describe(self: *const State, meta: *metadata.Metadata) void {
+        const layout = self.layout orelse return;
+        meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{
+            layout.total_bytes,
+            layout.slice_bytes,
+            layout.nonce,
+        };
     }
 
     /// Release the slice lock, and try to take another one.
@@ -152,7 +170,7 @@ fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.E
     return scratch.print("bytes={d}-{d}", .{ first, (last / slice_bytes + 1) * slice_bytes - 1 });
 }
 
-/// Add the cache's own Range to the headers of an origin request.
+/// Add the cache's own Range to the headers of a request to an origin or a peer.
 pub fn addRange(
     self: *const State,
     input: *const Input,
@@ -223,23 +241,71 @@ pub fn interpret(
     response: *Transformed,
 ) Error!void {
     const settings = input.snapshot.settings;
-    self.content, self.layout = .{ null, null };
+    self.forgetResponse();
     const content = findContent(self, input, origin, fetch, response) orelse return;
     const is_complete = content.span.length == content.total_bytes;
     const version = Version.of(response.evaluated, content.total_bytes, input.loop().wall_s);
     const is_sliceable = self.is_allowed and
         (version.is_strong or (settings.combines_without_validator and !is_complete));
     if (is_sliceable and !(is_complete and content.total_bytes <= settings.slice_bytes)) {
-        self.layout = try chooseLayout(input, cache, origin, scratch, content, version);
-        try adoptOriginsRange(self, input, scratch, content);
-        // Waiting requests must find the first slice locked as soon as they find the manifest.
-        const slice_number = content.span.offset / self.layout.?.slice_bytes;
-        self.setLock(.of(input.loop().shared, self.layout.?.nonce, slice_number));
+        try beginManifest(self, input, cache, scratch, content, .{
+            .version = version,
+            .slice_bytes = chooseSliceBytes(input, content),
+            .source = if (origin.attempts) |*attempts| attempts.index else 0,
+        });
     } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) {
         return;
     }
     self.content = content;
     response.evaluated = try ofCompleteFile(self, scratch, response.evaluated);
+}
+
+/// Like `interpret`, for `content` from a peer's cache, which stores it with `meta`. Returns
+/// whether it becomes a manifest.
+pub fn interpretCopy(
+    self: *State,
+    input: *Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+    content: Content,
+    headers: Headers,
+    meta: *const metadata.Metadata,
+) Error!bool {
+    const version = Version.of(headers, content.total_bytes, input.loop().wall_s);
+    const is_sliced = meta.slice_bytes > 0;
+    // The rest of the file may have to come from the origin.
+    if (!self.is_allowed or !(is_sliced or (version.is_strong and acceptsRanges(headers)))) {
+        return false;
+    }
+    try beginManifest(self, input, cache, scratch, content, .{
+        .version = version,
+        .slice_bytes = if (is_sliced) meta.slice_bytes else input.snapshot.settings.slice_bytes,
+        .source = slices_file.sourceOf(meta.slice_nonce),
+    });
+    self.content = content;
+    return true;
+}
+
+const NewFile = struct {
+    version: Version,
+    slice_bytes: u64,
+    /// The member of the origin set that has this version.
+    source: u6,
+};
+
+fn beginManifest(
+    self: *State,
+    input: *Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+    content: Content,
+    file: NewFile,
+) Error!void {
+    const layout = try chooseLayout(input, cache, scratch, file);
+    self.layout = layout;
+    try adoptOriginsRange(self, input, scratch, content);
+    // Waiting requests must find the first slice locked as soon as they find the manifest.
+    self.setLock(.of(input.loop().shared, layout.nonce, content.span.offset / layout.slice_bytes));
 }
 
 /// Return the content of a requested 206, or of a 200 that only slices can hold.
@@ -269,13 +335,15 @@ fn findContent(
     if (range.ContentRange.parse(headers.first("content-range") orelse "")) |declared| {
         if (declared.isIncomplete(length)) return null;
     }
-    var units = char_scan.TokenList{ .rest = headers.first("accept-ranges") orelse return null };
+    return if (acceptsRanges(headers)) .ofComplete(length) else null;
+}
+
+fn acceptsRanges(headers: Headers) bool {
+    var units = char_scan.TokenList{ .rest = headers.first("accept-ranges") orelse return false };
     while (units.next()) |unit| {
-        if (char_scan.equalsIgnoringCase(unit, "bytes")) {
-            return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
-        }
+        if (char_scan.equalsIgnoringCase(unit, "bytes")) return true;
     }
-    return null;
+    return false;
 }
 
 /// If the origin has returned other bytes for the client's own range, the client gets those, as it
@@ -309,24 +377,24 @@ pub fn isRangeIgnored(self: *const State, input: *const Input, fetch: *const Fet
         !input.request.message.headers.has("if-range");
 }
 
+fn chooseSliceBytes(input: *const Input, content: Content) u64 {
+    const slice_bytes = input.snapshot.settings.slice_bytes;
+    const span = content.span;
+    const is_short = span.offset == 0 and
+        span.length < slice_bytes and
+        content.total_bytes / span.length < short_slices_max;
+    return if (is_short) span.length else slice_bytes;
+}
+
 fn chooseLayout(
     input: *Input,
     cache: *const CacheUse,
-    origin: *const OriginRequest,
     scratch: *Scratch,
-    content: Content,
-    version: Version,
+    file: NewFile,
 ) Error!Layout {
-    var slice_bytes = input.snapshot.settings.slice_bytes;
-    const span = content.span;
-    if (span.offset == 0 and
-        span.length < slice_bytes and
-        content.total_bytes / span.length < short_slices_max)
-    {
-        slice_bytes = span.length;
-    }
-    // If the origin has ignored the preconditions but the version is the same, its slices stay
-    // valid.
+    const version, const slice_bytes = .{ file.version, file.slice_bytes };
+    // A peer gets no preconditions, and an origin may ignore them. If the version is the same, its
+    // slices stay valid.
     if (cache.stale) |stale| {
         if (Layout.of(stale)) |previous| {
             if (version.is_strong and previous.slice_bytes == slice_bytes) {
@@ -338,11 +406,10 @@ fn chooseLayout(
         }
     }
     input.context.nonce += 1;
-    const source = if (origin.attempts) |*attempts| attempts.index else 0;
     return .{
-        .total_bytes = content.total_bytes,
+        .total_bytes = version.total_bytes,
         .slice_bytes = slice_bytes,
-        .nonce = slices_file.makeNonce(input.context.nonce, source),
+        .nonce = slices_file.makeNonce(input.context.nonce, file.source),
     };
 }
 

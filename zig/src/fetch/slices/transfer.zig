@@ -10,6 +10,9 @@
 //! requests for that slice wait for the lock, which makes the holder read on even if its own client
 //! is slow or has left.
 //!
+//! In a cluster, the file's owner takes the place of the origin for as long as it supplies the
+//! requested bytes. Its responses pass the same checks.
+//!
 //! drivers/slicing.zig calls the steps, and changes the stage according to their results.
 
 const std = @import("std");
@@ -71,7 +74,7 @@ const poll_interval_ms = 500;
 pub const Step = enum {
     blocked,
     progressed,
-    /// `Transfer.request` must be sent to the origin.
+    /// `Transfer.request` must be sent to a peer or the origin.
     needs_request,
     /// The origin's body has no more bytes, and `endStream` must be called.
     exhausted,
@@ -110,6 +113,8 @@ pub const Transfer = struct {
     /// Set after a failure. The next request is then sent only when the client needs its bytes.
     is_read_ahead_paused: bool = false,
     broken_count: u8 = 0,
+    /// Whether requests go to the file's owner before the origin.
+    uses_owner: bool = true,
 
     /// The request in progress, or the one to repeat at `retry_at_ms`.
     request: ?range_fetch.RangeRequest = null,
@@ -135,11 +140,10 @@ pub const Transfer = struct {
         const meta = try lookup.readMetadata(scratch, manifest);
         self.has_started = true;
         self.tags = try self.input.keepAll(meta.tags);
-        self.version = .of(
-            try .parse(scratch, manifest.headers()),
-            self.file.layout.total_bytes,
-            self.file.loop.wall_s,
-        );
+        const headers = try Headers.parse(scratch, manifest.headers());
+        self.version = .of(headers, self.file.layout.total_bytes, self.file.loop.wall_s);
+        // A peer would return a range of the uncompressed file.
+        self.uses_owner = !headers.has("content-encoding");
         self.version.validator = try self.input.keep(self.version.validator);
         const is_impersonal = !self.input.request.message.isPersonal() and
             self.input.request.unkeyed.len == 0;
@@ -297,7 +301,7 @@ pub const Transfer = struct {
             }
         }
         self.head = null;
-        self.io.execute(head);
+        self.io.sendHead(head, self.file.manifest);
         return true;
     }
 
@@ -382,7 +386,11 @@ pub const Transfer = struct {
     /// Take one step toward filling the next gap.
     pub fn receive(self: *Transfer, scratch: *Scratch) Error!Step {
         self.awaited = null;
-        if (self.fill != null) return self.continueFill();
+        if (self.fill != null) {
+            if (self.stream != null) return self.continueFill();
+            // `endStream` has kept the fill, and has set the request for its remaining bytes.
+            return if (self.file.loop.now_ms < self.retry_at_ms) .blocked else .needs_request;
+        }
         if (self.stream) |*stream| {
             if (stream.isExhausted(self.io)) return .exhausted;
         }
@@ -523,7 +531,14 @@ pub const Transfer = struct {
         return status == 200 and self.accepts_replacement and self.head != null;
     }
 
-    /// Check the response to `request`, and open it if it has the right bytes.
+    /// Check whether the response to `request` has the right bytes.
+    pub fn check(self: *const Transfer, fetch: *const Fetch, headers: Headers) range_fetch.Check {
+        const head = &fetch.reading.head;
+        const request = &self.request.?;
+        return request.check(self.file, self.version, head.status, headers, head.content_length);
+    }
+
+    /// Check the origin's response to `request`, and open it if it has the right bytes.
     pub fn onResponse(
         self: *Transfer,
         cache: *const CacheUse,
@@ -534,9 +549,7 @@ pub const Transfer = struct {
     ) Error!union(enum) { opened, retry, failed, retired: range_fetch.Check } {
         const loop = self.file.loop;
         const request = &self.request.?;
-        const head = &fetch.reading.head;
-        const result =
-            request.check(self.file, self.version, head.status, headers, head.content_length);
+        const result = self.check(fetch, headers);
         if (result == .accepted) {
             // One address has two versions, so no further range request can be relied on.
             if (request.conflicting >> attempts.index & 1 != 0) {
@@ -569,7 +582,8 @@ pub const Transfer = struct {
         return .proceed;
     }
 
-    fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Error!void {
+    /// Start reading a response that has `span`.
+    pub fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Error!void {
         try self.io.openBody(scratch, span.length);
         self.stream = .{ .at = span.offset, .end = span.end() };
         self.request = null;
@@ -579,8 +593,26 @@ pub const Transfer = struct {
 
     /// Close a response that has ended or broken. Returns false if too many have broken.
     pub fn endStream(self: *Transfer) bool {
-        if (self.io.body().state == .failed) self.broken_count += 1;
-        self.closeStream();
+        const stream = self.stream.?;
+        const is_from_peer = self.io.isBodyFromPeer();
+        if (self.io.body().state == .failed) {
+            // The owner may only have closed a paused response, so it gets a second request. The
+            // last one goes to the origin.
+            const is_last = self.broken_count + 1 == broken_responses_max;
+            if (is_from_peer and self.uses_owner and is_last) {
+                self.uses_owner = false;
+            } else {
+                self.broken_count += 1;
+            }
+        }
+        if (is_from_peer and self.fill != null and stream.at < stream.end) {
+            // Aborting the fill would abort the other responses that are reading it.
+            self.request = .{ .span = .{ .offset = stream.at, .length = stream.end - stream.at } };
+            self.stream = null;
+            self.io.closeBody();
+        } else {
+            self.closeStream();
+        }
         return self.broken_count < broken_responses_max;
     }
 

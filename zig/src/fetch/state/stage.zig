@@ -36,7 +36,7 @@ pub const Stage = union(enum) {
     passing,
     /// Counting toward the limits while downstream/tunnel.zig relays a WebSocket connection.
     tunneling,
-    /// Sending a sliced file. Each request for missing slices goes through `fetching`.
+    /// Sending a sliced file. Each request for missing slices goes through `peering` or `fetching`.
     slicing,
     finished,
 
@@ -61,7 +61,7 @@ pub const Stage = union(enum) {
             .buffering => &(sources ++ [_]Tag{ .buffering, .converting, .filling, .passing }),
             .converting => &.{.buffering},
             .filling => &.{ .buffering, .passing, .slicing },
-            .slicing => &.{ .queued, .fetching, .slicing, .looking_up },
+            .slicing => &(sources ++ [_]Tag{.looking_up}),
             .passing, .tunneling, .finished => &.{},
         };
     }
@@ -82,7 +82,7 @@ pub const Stage = union(enum) {
             // A waiter that is promoted holds the lock during its next lookup.
             .looking_up, .verifying => has == Resources{ .cache_lock = has.cache_lock },
             .queued, .tunneling => !has.fetch and !has.origin_slot,
-            .peering => has.fetch and !has.origin_slot and !has.transfer,
+            .peering => has.fetch and !has.origin_slot,
             .fetching => has.fetch and has.origin_slot,
             .invalidating, .buffering, .converting, .filling => has.fetch and !has.transfer,
             .passing => has.fetch and !has.cache_lock and !has.stale_pin and !has.transfer,

@@ -76,13 +76,7 @@ pub fn create(
         response,
         entry,
     );
-    if (miss.slices.layout) |layout| {
-        meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{
-            layout.total_bytes,
-            layout.slice_bytes,
-            layout.nonce,
-        };
-    }
+    miss.slices.describe(&meta);
     var objects = try place(&miss.input, scratch, &meta, entry.headers);
     try describe(&miss.input, &miss.cache, scratch, &objects, response.status, entry, &meta);
     return objects;
