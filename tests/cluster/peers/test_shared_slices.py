@@ -230,6 +230,7 @@ async def test_downloads_continue_from_the_origin_when_the_owner_fails(
 ) -> None:
     owner, other, _ = cluster.ranked(b"/clip")
     await owner.edge.get(b"/clip")
+    begun = 3 * SLICE + 1
     relay = Relay(cluster.addresses[owner.node], after_bytes=SLICE * 7 // 2)
     async with await asyncio.start_server(relay.run, "127.0.0.1", 0) as server:
         cluster.addresses[owner.node] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -240,11 +241,10 @@ async def test_downloads_continue_from_the_origin_when_the_owner_fails(
                 for client in clients:
                     client.send(b"GET", b"/clip", lines)
                     await client.read_head()
-                    begun = await client.reader.readexactly(3 * SLICE + 1)
-                    assert begun == video.body[: len(begun)]
+                    assert await client.reader.readexactly(begun) == video.body[:begun]
                 relay.cut.set()
-                rests = [client.reader.readexactly(LENGTH - len(begun)) for client in clients]
-                assert set(await asyncio.gather(*rests)) == {video.body[len(begun) :]}
+                rests = [client.reader.readexactly(LENGTH - begun) for client in clients]
+                assert set(await asyncio.gather(*rests)) == {video.body[begun:]}
         finally:
             relay.cut.set()
             for client in clients:

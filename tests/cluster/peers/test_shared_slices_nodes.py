@@ -61,7 +61,12 @@ def cluster(
             stack.callback(server.kill)
             words = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
         made = SharingCluster(tmp_path, origin, *words)
-        stack.callback(lambda: [made.kill(node) for node in list(made.nodes)])
+
+        @stack.callback
+        def kill_all() -> None:
+            for node in list(made.nodes):
+                made.kill(node)
+
         start(made, *NODES)
         for node in NODES:
             made.nodes[node].wait_until_ready()

@@ -81,6 +81,7 @@ fn warnOfUntrustedProxy(input: *const Input) void {
     const kept_flags = abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed;
     const flags = input.event.event.flags & kept_flags;
     if (flags != abi_types.EventFlag.peer_loopback or
+        input.isForPeer() or
         input.context.has_warned_of_proxy or
         !input.snapshot.request.hasNamed("x-forwarded-proto"))
     {
