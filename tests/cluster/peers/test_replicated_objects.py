@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from neuro.util.units import parse_address
 from tests.support.node_process import ServedNode, request, served, wait_until
-from tests.support.ports import reserve_port
 from tests.support.recording_origin import RecordingOrigin
 from tests.support.sharing_cluster import (
     NODES,
@@ -146,9 +146,9 @@ def test_objects_survive_a_lost_disk_and_do_not_return_with_a_node(
         cluster.kill(3)
         assert send(first, "DELETE", "deleted")[1]["neurocache-pending-nodes"].endswith("3")
         send(first, "PUT", "replaced", b"new")
-        back = cluster.spawn(3, "--edge", f"127.0.0.1:{(port := reserve_port())}")
-        back.edge = back.edge._replace(port=port)
+        back = cluster.spawn(3)
         wait_until(lambda: back.find("ready"), "node 3 accepts requests")
+        back.edge = parse_address(back.find_all("ready")[0]["edge"])
         assert (send(back, "GET", "deleted")[0], send(back, "GET", "replaced")[2]) == (404, b"new")
         wait_until_joined(cluster)
         assert 3 in list_holders(cluster, kept[0])
@@ -172,8 +172,12 @@ def test_objects_survive_a_lost_disk_and_do_not_return_with_a_node(
 
 def test_single_node_brings_its_objects_into_a_cluster(tmp_path: Path) -> None:
     (tmp_path / "1").mkdir()
-    with served(tmp_path / "1", "--id", "1", "--no-cluster") as alone:
-        assert send(alone, "PUT", "early", b"content")[0] == 201
-    with RecordingOrigin() as origin, running_cluster(tmp_path, origin, "raft") as cluster:
-        wait_until(lambda: len(list_holders(cluster, "early")) == 2, "a second copy")
-        assert {send(node, "GET", "early")[2] for node in cluster.nodes.values()} == {b"content"}
+    with RecordingOrigin() as origin:
+        args = ("--origin", origin.url, "--local-writes", "--no-cluster")
+        with served(tmp_path / "1", "--id", "1", *args) as alone:
+            assert send(alone, "PUT", "early", b"content")[0] == 201
+        with running_cluster(tmp_path, origin, "raft") as cluster:
+            wait_until(lambda: len(list_holders(cluster, "early")) == 2, "a second copy")
+            assert {send(node, "GET", "early")[2] for node in cluster.nodes.values()} == {
+                b"content"
+            }
