@@ -71,10 +71,19 @@ cdef bytes packed_list(parts):
     return len(items).to_bytes(4, "little") + b"".join(items)
 
 
-cdef bytes packed_certificate(certificate, names):
-    return (packed_list(packed_text(name.encode("ascii")) for name in names)
-            + packed_text(certificate.chain_pem) + packed_text(certificate.key_pem)
-            + packed_text(certificate.kind))
+cdef list certificate_parts(list named):
+    """Pack a list of (certificate, names) into parts that the caller joins.
+
+    The PEM texts are not copied, because thousands of them take tens of megabytes.
+    """
+    cdef list parts = [len(named).to_bytes(4, "little")]
+    cdef bytes text
+    for certificate, names in named:
+        parts.append(packed_list([packed_text(name.encode("ascii")) for name in names]))
+        for text in (certificate.chain_pem, certificate.key_pem, certificate.kind):
+            parts.append(len(text).to_bytes(4, "little"))
+            parts.append(text)
+    return parts
 
 
 cdef bytes packed_clients(clients):
@@ -91,25 +100,25 @@ cdef class _Credentials:
     mix.
     """
 
-    # Kept packed: there may be thousands, and the other members change more often.
-    cdef bytes certificates
+    # Kept as packed parts: there may be thousands, and the other members change more often.
+    cdef list certificates
     cdef list ticket_keys
     cdef dict challenges
     cdef object clients
 
     def __cinit__(self):
-        self.certificates = packed_list(())
+        self.certificates = certificate_parts([])
         self.ticket_keys = [os.urandom(48)]
         self.challenges = {}
         self.clients = None
 
     cdef bytes pack(self):
-        return b"".join((
+        return b"".join([
             CREDENTIALS_VERSION.to_bytes(4, "little"),
             packed_list(map(packed_text, self.ticket_keys)),
             packed_clients(self.clients),
-            self.certificates,
-            packed_list(packed_certificate(one, (name,)) for name, one in self.challenges.items())))
+            *self.certificates,
+            *certificate_parts([(one, (name,)) for name, one in self.challenges.items()])])
 
 
 include "parts/engine_events.pxi"
@@ -300,8 +309,8 @@ cdef class Engine:
             InvalidArgument: A certificate is not PEM, or its key is too weak or does not match. The
                 old certificates stay active.
         """
-        packed = packed_list([packed_certificate(one, one.names) for one in certificates])
-        self.put_credentials("certificates", (packed, clients))
+        parts = certificate_parts([(one, one.names) for one in certificates])
+        self.put_credentials("certificates", (parts, clients))
 
     def set_ticket_keys(self, keys):
         """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""

@@ -10,14 +10,28 @@ from __future__ import annotations
 import marshal
 import os
 import stat
-from pathlib import Path
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
+    from pathlib import Path
 
 _Files = dict[str, tuple[bytes, int]]
 """Content and `st_mode` by path."""
+
+
+@dataclass(frozen=True, slots=True)
+class BundledFiles:
+    """A file or directory of a cluster configuration revision that is read from memory."""
+
+    name: str
+    """The path as it is written in the configuration."""
+    files: Mapping[str, bytes] = field(repr=False, hash=False)
+    """Content by path: either `name` itself, or the files below it."""
+
+    def __str__(self) -> str:
+        return self.name
 
 
 class ConfigFiles:
@@ -32,11 +46,18 @@ class ConfigFiles:
 
     def read(self, file: Path, bytes_max: int = -1) -> bytes:
         """Return up to `bytes_max` bytes of a file, or raise `OSError`."""
-        if (entry := self._replayed.get(str(file))) is None:
-            with file.open("rb") as stream:
-                entry = stream.read(bytes_max), os.fstat(stream.fileno()).st_mode
-        self._latest[str(file)] = entry
-        return entry[0]
+        return self.read_with_mode(str(file), bytes_max)[0]
+
+    def read_with_mode(self, file: str, bytes_max: int) -> tuple[bytes, int]:
+        """Return up to `bytes_max` bytes of a file and its `st_mode`, or raise `OSError`."""
+        if (entry := self._replayed.get(file)) is None:
+            with open(file, "rb") as stream:  # noqa: PTH123 (avoids a `Path` for each file)
+                status = os.fstat(stream.fileno())
+                # A read with a limit first allocates that much memory.
+                is_small = stat.S_ISREG(status.st_mode) and 0 < status.st_size < bytes_max
+                entry = stream.read(-1 if is_small else bytes_max), status.st_mode
+        self._latest[file] = entry
+        return entry
 
     def read_mode(self, file: Path) -> int:
         """Return a file's `st_mode`, or raise `OSError`."""
@@ -52,12 +73,13 @@ class ConfigFiles:
         except OSError:
             return False
 
-    def list_replayed(self, group: str, path: Path) -> list[Path]:
+    def list_replayed(self, group: str, path: Path) -> list[str]:
         """Return a group's files at or below `path` during a replay, and otherwise none."""
         names = self._kept.get(group, ()) if self.is_replaying else ()
-        return [Path(name) for name in names if f"{name}/".startswith(f"{path}/")]
+        prefix = f"{path}/"
+        return [name for name in names if f"{name}/".startswith(prefix)]
 
-    def keep(self, group: str, files: Iterable[Path]) -> None:
+    def keep(self, group: str, files: Iterable[Path | str]) -> None:
         """Replace one group of the snapshot with the content last read from `files`."""
         before = self._kept.get(group, {})
         self._kept[group] = {

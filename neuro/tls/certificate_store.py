@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from dataclasses import dataclass, replace
+import os
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
@@ -25,14 +25,16 @@ from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import ACME, OFF, REQUIRED, certificate_names
 from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
-from neuro.tls import internal_ca
-from neuro.tls.pem import FILE_BYTES_MAX, SNAPSHOT_GROUP, list_files, read_certificates
+from neuro.tls import internal_ca, pem_index
+from neuro.tls.pem import FILE_BYTES_MAX, SNAPSHOT_GROUP, CertificateReader, list_files
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
+    from pathlib import Path
 
     from neuro.config import Config
+    from neuro.config.file_snapshot import BundledFiles
     from neuro.config.sections.https import HttpsConfig, Source
     from neuro.engine.settings import TlsEngine
     from neuro.telemetry.schemas.status import Certificate as CertificateDocument
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
 POLL_S: Final = 10.0
 LOCAL_DAYS_MIN: Final = internal_ca.DAYS / 3
 """Remaining validity, in days, at which the internal CA's certificate is renewed."""
+REMARKS_LOGGED_MAX: Final = 100
+"""Warnings that are logged for one set of certificates. The status document lists all of them."""
 _log = logging.getLogger("neuro.server")
 _Stamp = tuple[tuple[str, int, int, int], ...]
 
@@ -55,6 +59,8 @@ class PreparedCertificates:
     certificates: tuple[ServerCertificate, ...]
     clients: ClientVerification | None = None
     stamp: _Stamp = ()
+    reader: CertificateReader = field(default_factory=CertificateReader)
+    """Passed on to the next read, so that it parses only new certificates."""
 
     @property
     def source(self) -> Source:
@@ -63,24 +69,29 @@ class PreparedCertificates:
 
 
 def preload_certificates(config: Config) -> PreparedCertificates | None:
-    """Load the certificates without the data directory, or return None unless they are files.
+    """Load the certificates without locking the data directory; return None unless they are files.
 
     Raises:
         ConfigError: They are unusable.
     """
     https = config.https
     if isinstance(https.certificates, tuple):
-        return _read_files(https, https.certificates, certificate_names(https.names, config.sites))
+        names = certificate_names(https.names, config.sites)
+        reader = CertificateReader(config.node.data_dir / pem_index.FILE_NAME)
+        return _read_files(https, https.certificates, names, reader)
     if https.certificates != OFF:
         load_client_verification(https)
     return None
 
 
 def _read_files(
-    config: HttpsConfig, paths: Sequence[Path], names: tuple[str, ...]
+    config: HttpsConfig,
+    paths: Sequence[Path | BundledFiles],
+    names: tuple[str, ...],
+    reader: CertificateReader,
 ) -> PreparedCertificates:
     stamp, clients = _stamp(config), load_client_verification(config)
-    return PreparedCertificates(config, names, tuple(read_certificates(paths)), clients, stamp)
+    return PreparedCertificates(config, names, tuple(reader.read(paths)), clients, stamp, reader)
 
 
 def create_ca_early(config: Config) -> None:
@@ -102,7 +113,8 @@ class CertificateStore:
         self._engine = engine
         self._data_dir = data_dir
         self._poll_s = poll_s
-        self._current = self._checked = PreparedCertificates(None, (), ())
+        reader = CertificateReader(data_dir / pem_index.FILE_NAME)
+        self._current = self._checked = PreparedCertificates(None, (), (), reader=reader)
         self._acme: tuple[ServerCertificate, ...] = ()
         self._error = ""  # Why the latest files were rejected.
         self._http3_error: str | None = None
@@ -115,6 +127,11 @@ class CertificateStore:
         """All server certificates. The first is the default if no name matches."""
         acme = self._acme if self._current.source == ACME else ()
         return (*acme, *self._current.certificates)
+
+    @property
+    def parsed_count(self) -> int:
+        """Number of server certificates that have been parsed from files."""
+        return self._current.reader.parsed_count
 
     @property
     def has_acme(self) -> bool:
@@ -147,12 +164,15 @@ class CertificateStore:
             raise
         self._error, self._rejected_stamp = "", ()
         client_cas = prepared.config and prepared.config.client_ca_file
-        files = [Path(name) for name, *_ in prepared.stamp]
-        config_files.keep(SNAPSHOT_GROUP, [file for file in files if file != client_cas])
+        other = str(client_cas or "")
+        config_files.keep(SNAPSHOT_GROUP, [name for name, *_ in prepared.stamp if name != other])
         config_files.keep("client CAs", [client_cas] if client_cas else [])
-        for certificate in prepared.certificates:
-            for remark in certificate.remarks:
-                _log.warning("clients may reject certificate", extra={"reason": remark})
+        remarks = [remark for each in prepared.certificates for remark in each.remarks]
+        for remark in remarks[:REMARKS_LOGGED_MAX]:
+            _log.warning("clients may reject certificate", extra={"reason": remark})
+        if (suppressed := len(remarks) - REMARKS_LOGGED_MAX) > 0:
+            extra = {"suppressed": suppressed, "fix": "see `neurocache ctl status -o json`"}
+            _log.warning("more certificate warnings not logged", extra=extra)
 
     def set_acme_certificates(self, certificates: Sequence[ServerCertificate]) -> None:
         """Replace the ACME certificates, which take precedence over all others."""
@@ -220,23 +240,23 @@ class CertificateStore:
             stamp = _stamp(https)
             for known in (self._current, self._checked):
                 if known.config == https and known.stamp == stamp:
-                    return replace(known, names=names)
+                    return replace(known, config=https, names=names)
         self._checked = self._read(https, names)
         return self._checked
 
     def _read(self, config: HttpsConfig, names: tuple[str, ...]) -> PreparedCertificates:
-        source = config.certificates
+        source, reader = config.certificates, self._current.reader
         if source == OFF:
-            return PreparedCertificates(config, names, ())
+            return PreparedCertificates(config, names, (), reader=reader)
         if isinstance(source, tuple):
-            return _read_files(config, source, names)
+            return _read_files(config, source, names, reader)
         stamp, clients = _stamp(config), load_client_verification(config)
         try:
             # With ACME, this serves until the first issuance, and for local names afterward.
             own = internal_ca.issue_local(self._data_dir, names)
         except CertificateError as error:
             raise ConfigError(error.message, faults=(error.message,)) from error
-        return PreparedCertificates(config, names, (own,), clients, stamp)
+        return PreparedCertificates(config, names, (own,), clients, stamp, reader)
 
     async def _run(self) -> None:
         while True:
@@ -327,16 +347,16 @@ def _stamp(config: HttpsConfig) -> _Stamp:
     source, client_cas = config.certificates, config.client_ca_file
     files = list_files(source) if isinstance(source, tuple) else []
     stamps = []
-    for file in files if client_cas is None else [*files, client_cas]:
+    for file in files if client_cas is None else [*files, str(client_cas)]:
         if config_files.is_replaying:  # The next poll then reads the files on disk.
-            stamps.append((str(file), 0, 0, 0))
+            stamps.append((file, 0, 0, 0))
             continue
         try:
-            stat = file.stat()
+            stat = os.stat(file)  # noqa: PTH116 (a `Path` for each file doubles the time)
         except OSError:
             continue
         # Use ctime, because a change of mode may have made the file readable.
-        stamps.append((str(file), stat.st_ctime_ns, stat.st_ino, stat.st_size))
+        stamps.append((file, stat.st_ctime_ns, stat.st_ino, stat.st_size))
     return tuple(stamps)
 
 

@@ -2,32 +2,35 @@
 
 Keys are matched to certificates by public key, not by file name or order. `CERT,KEY`, a Let's
 Encrypt directory and a combined file therefore all work. Errors name the file and line, and suggest
-a fix.
+a fix. Parsing takes most of the time, so a reader parses only the PEM blocks that are new to it.
 
 Source: RFC 7468 (PEM), RFC 5280 section 4.2, RFC 6125 section 6.4.
 """
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.x509.oid import AuthorityInformationAccessOID, ExtensionOID, SignatureAlgorithmOID
+from cryptography.x509.oid import AuthorityInformationAccessOID, SignatureAlgorithmOID
 
-from neuro.config.file_snapshot import config_files
+from neuro.config.file_snapshot import BundledFiles, config_files
 from neuro.engine.settings import Certificate
 from neuro.errors import ConfigError
+from neuro.tls.pem_index import Rows, read_index, write_index
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
-    from pathlib import Path
 
     from cryptography.hazmat.primitives.asymmetric.types import (
         CertificatePublicKeyTypes,
@@ -37,7 +40,10 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 1 << 20
 """Size limit of a PEM file: several hundred certificates, or four bundles of all public CAs."""
 SNAPSHOT_GROUP: Final = "certificates"
-FILE_COUNT_MAX: Final = 10_000
+FILE_COUNT_MAX: Final = 100_000
+"""Files in one directory of certificates. Certbot keeps 5 for each certificate."""
+INDEX_CERTIFICATES_MIN: Final = 100
+"""Fewer certificates need no index file: parsing them takes less than 0.1 s."""
 CHAIN_LENGTH_MAX: Final = 10
 RSA_BITS_MIN: Final = 2_048  # The minimum at OpenSSL's usual security level.
 _ENDINGS: Final = (".pem", ".crt", ".cer", ".cert", ".key")
@@ -66,53 +72,116 @@ class ServerCertificate:
         return (self.not_after - now).total_seconds() / 86_400
 
 
-@dataclass(frozen=True, slots=True)
-class _Block:
-    location: str
+class _Block(NamedTuple):
+    file: str
+    line: int
     label: str
     pem: bytes
     is_public: bool  # Whether its file is world-readable.
 
     @property
-    def file(self) -> str:
-        return self.location.rpartition(":")[0]
+    def location(self) -> str:
+        return f"{self.file}:{self.line}"
+
+
+class _Certificate(NamedTuple):
+    """The attributes of a certificate that are needed to match and serve it.
+
+    All except `pem` are stored in the index, so a change needs a new format version there.
+    """
+
+    pem: bytes
+    names: tuple[str, ...]
+    not_before: datetime
+    not_after: datetime
+    public_key: bytes
+    subject: bytes
+    issuer: bytes
+    key_id: bytes | None
+    issuer_key_id: bytes | None
+    is_ca: bool
+    has_issuer_url: bool
+    strength: bytes
+    """Everything that OpenSSL's security level check depends on; empty if that is unknown."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Key:
+    pem: bytes = field(repr=False)
+    public_key: bytes
+
+
+_Parsed = dict[bytes, _Certificate | _Key]
+"""Parsed PEM blocks by the digest of their text."""
 
 
 @dataclass(slots=True)
 class _Found:
-    leaves: list[tuple[_Block, x509.Certificate]] = field(default_factory=list)
-    issuers: dict[x509.Name, list[x509.Certificate]] = field(default_factory=dict)  # By subject.
-    issuers_by_file: dict[str, list[x509.Certificate]] = field(default_factory=dict)
-    seen: dict[bytes, x509.Certificate | None] = field(default_factory=dict)
-    """Parsed certificates by PEM text, because each chain repeats its issuers; None for a leaf."""
-    keys: list[tuple[_Block, ServerKey]] = field(default_factory=list)
+    known: _Parsed  # From the previous read.
+    index: Rows  # From the previous process.
+    parsed: _Parsed = field(default_factory=dict)
+    new: list[_Certificate | _Key] = field(default_factory=list)  # In neither of the two.
+    leaves: list[tuple[_Block, _Certificate]] = field(default_factory=list)
+    issuers: dict[bytes, list[_Certificate]] = field(default_factory=dict)  # By subject.
+    issuers_by_file: dict[str, list[_Certificate]] = field(default_factory=dict)
+    keys: list[tuple[_Block, _Key]] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
 
 
-def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
-    """Load the server certificates from PEM files and directories, in the order of `paths`.
+class CertificateReader:
+    """Loader of server certificates that reuses the work of its last successful read.
 
-    Raises:
-        ConfigError: Some input is unusable. The error lists every problem with its fix.
+    With an `index_file`, it also reuses the work of an earlier process.
     """
-    found = _Found()
-    for path in paths:
-        for file in _list_files(path, found.errors):
-            _read_file(file, found)
-    served = _join(found) if not found.errors else []
-    if not served and not found.errors:
-        found.errors.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
-    if found.errors:
-        raise ConfigError(
-            "cannot load the certificates: " + "; ".join(found.errors),
-            faults=tuple(found.errors),
+
+    def __init__(self, index_file: Path | None = None) -> None:
+        self._index_file = index_file
+        self._known: _Parsed = {}
+        self.parsed_count = 0
+        """Number of server certificates that had to be parsed, in all successful reads."""
+
+    def read(self, paths: Sequence[Path | BundledFiles]) -> list[ServerCertificate]:
+        """Load the server certificates from PEM files and directories, in the order of `paths`.
+
+        Raises:
+            ConfigError: Some input is unusable. The error lists every problem with its fix.
+        """
+        index_file = self._index_file
+        found = _Found(
+            self._known, read_index(index_file) if index_file and not self._known else {}
         )
-    return served
+        for path in paths:
+            if isinstance(path, BundledFiles):
+                for file in _list_bundled(path):
+                    _read_blocks(file, path.files[file], found, is_public=False)
+            else:
+                for file in _list_files(path, found.errors):
+                    _read_file(file, found)
+        served = _join(found) if not found.errors else []
+        if not served and not found.errors:
+            found.errors.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
+        if found.errors:
+            raise ConfigError(
+                "cannot load the certificates: " + "; ".join(found.errors),
+                faults=tuple(found.errors),
+            )
+        count = sum(isinstance(each, _Certificate) and not each.is_ca for each in found.new)
+        self.parsed_count += count
+        self._known = found.parsed
+        if index_file and count and len(served) >= INDEX_CERTIFICATES_MIN:
+            write_index(index_file, _make_index(found.parsed))
+        return served
 
 
-def list_files(paths: Sequence[Path]) -> list[Path]:
-    """Return the files that `read_certificates` would read, skipping unreadable directories."""
-    return [file for path in paths for file in _list_files(path, [])]
+def read_certificates(paths: Sequence[Path | BundledFiles]) -> list[ServerCertificate]:
+    """Load certificates once, with a new `CertificateReader`."""
+    return CertificateReader().read(paths)
+
+
+def list_files(paths: Sequence[Path | BundledFiles]) -> list[str]:
+    """Return the files on disk that a reader would read, skipping unreadable directories."""
+    on_disk = (path for path in paths if not isinstance(path, BundledFiles))
+    return [file for path in on_disk for file in _list_files(path, [])]
 
 
 def make_server_certificate(
@@ -122,64 +191,87 @@ def make_server_certificate(
 
     `location` says where it came from, for messages.
     """
-    leaf = chain[0]
-    names = find_names(leaf)
-    pem = serialization.Encoding.PEM
-    issuers_pem = b"".join(issuer.public_bytes(pem) for issuer in chain[1:])
+    return _assemble([*map(_summarize, chain)], _summarize_key(key), location)
+
+
+def _assemble(
+    chain: Sequence[_Certificate], key: _Key, location: str, *remarks: str
+) -> ServerCertificate:
+    leaf, strengths = chain[0], [each.strength for each in chain]
+    is_checked = all(strengths) and leaf.public_key == key.public_key
     return ServerCertificate(
         Certificate(
-            names,
-            leaf.public_bytes(pem) + issuers_pem,
-            key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
-            kind=_compute_strength_digest(leaf, key, issuers_pem),
+            leaf.names,
+            b"".join([each.pem for each in chain]),
+            key.pem,
+            kind=b"".join(strengths) if is_checked else b"",
         ),
         location,
-        leaf.not_valid_before_utc,
-        leaf.not_valid_after_utc,
-        tuple(_find_remarks(chain, names, location)),
+        leaf.not_before,
+        leaf.not_after,
+        (*_find_remarks(chain, location), *remarks),
     )
-
-
-def find_names(certificate: x509.Certificate) -> tuple[str, ...]:
-    """Return the DNS names and IP addresses in subjectAltName. The common name is ignored."""
-    try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (x509.ExtensionNotFound, ValueError):
-        return ()
-    hosts = [name.lower() for name in names.get_values_for_type(x509.DNSName)]
-    return (*hosts, *map(str, names.get_values_for_type(x509.IPAddress)))
 
 
 # ----------------------------------------------------------------------------- reading
 
 
-def _list_files(path: Path, errors: list[str]) -> list[Path]:
+def _list_files(path: Path, errors: list[str]) -> list[str]:
     """Return `path` if it is a file, or else the PEM files in it and its direct subdirectories."""
     if replayed := config_files.list_replayed(SNAPSHOT_GROUP, path):
         return replayed
     try:
         if not path.is_dir():
-            return [path]
-        inside = sorted(path.iterdir())
-        files = [file for file in inside if file.is_file()]
-        files += [file for each in inside if each.is_dir() for file in sorted(each.iterdir())]
+            return [str(path)]
+        inside = _scan(path)
+        entries = [entry for entry in inside if _is_file(entry)]
+        directories = (each for each in inside if not _is_file(each) and Path(each).is_dir())
+        entries += [entry for each in directories for entry in _scan(each)]
     except OSError as error:
         errors.append(f"cannot read `{error.filename or path}`: {error.strerror}")
         return []
-    if len(files) > FILE_COUNT_MAX:
-        errors.append(f"`{path}` contains {len(files)} files: the limit is {FILE_COUNT_MAX}")
+    if len(entries) > FILE_COUNT_MAX:
+        errors.append(f"`{path}` contains {len(entries)} files: the limit is {FILE_COUNT_MAX}")
         return []
-    return [file for file in files if file.suffix in _ENDINGS and file.is_file()]
+    return [entry.path for entry in entries if _is_pem_name(entry.name) and _is_file(entry)]
 
 
-def _read_file(file: Path, found: _Found) -> None:
+def _scan(directory: os.PathLike[str]) -> list[os.DirEntry[str]]:
+    with os.scandir(directory) as entries:
+        return sorted(entries, key=lambda entry: entry.name)
+
+
+def _is_file(entry: os.DirEntry[str]) -> bool:
+    """Whether this is a file. A link to an inaccessible target counts, so that it is reported."""
     try:
-        data = config_files.read(file, FILE_BYTES_MAX + 1)
-        is_public = bool(config_files.read_mode(file) & 0o004)
+        return entry.is_file()
+    except OSError as error:
+        return isinstance(error, PermissionError)
+
+
+def _is_pem_name(name: str) -> bool:
+    return name.endswith(_ENDINGS) and name not in _ENDINGS
+
+
+def _list_bundled(bundle: BundledFiles) -> list[str]:
+    """Return the files that `_list_files` would return for the same files on disk."""
+    if bundle.name in bundle.files:
+        return [bundle.name]
+    files = (file for file in bundle.files if _is_pem_name(file.rpartition("/")[2]))
+    return sorted(files, key=lambda file: (file.count("/"), file.split("/")))
+
+
+def _read_file(file: str, found: _Found) -> None:
+    try:
+        data, mode = config_files.read_with_mode(file, FILE_BYTES_MAX + 1)
     except OSError as error:
         hint = "; give the node's user read access" if isinstance(error, PermissionError) else ""
         found.errors.append(f"cannot read `{file}`: {error.strerror}{hint}")
         return
+    _read_blocks(file, data, found, is_public=bool(mode & 0o004))
+
+
+def _read_blocks(file: str, data: bytes, found: _Found, *, is_public: bool) -> None:
     if len(data) > FILE_BYTES_MAX:
         found.errors.append(f"`{file}` is larger than 1 MiB: expected a PEM certificate or key")
         return
@@ -194,61 +286,82 @@ def _read_file(file: Path, found: _Found) -> None:
         )
 
 
-def _split(file: Path, data: bytes, errors: list[str], *, is_public: bool) -> Iterator[_Block]:
+def _split(file: str, data: bytes, errors: list[str], *, is_public: bool) -> Iterator[_Block]:
+    line, counted = 1, 0
     for match in _BEGIN.finditer(data):
-        line = data.count(b"\n", 0, match.start()) + 1
-        end = b"-----END %b-----" % match[1]
-        stop = data.find(end, match.end())
-        location = f"{file}:{line}"
-        if stop < 0:
-            errors.append(f"`{location}`: truncated PEM block: `{end.decode()}` is missing")
+        start, end = match.start(), b"-----END %b-----" % match[1]
+        line, counted = line + data.count(b"\n", counted, start), start
+        if (stop := data.find(end, match.end())) < 0:
+            errors.append(f"`{file}:{line}`: truncated PEM block: `{end.decode()}` is missing")
             return
-        pem = data[match.start() : stop + len(end)] + b"\n"
-        yield _Block(location, match[1].decode(), pem, is_public)
+        pem = data[start : stop + len(end)] + b"\n"
+        yield _Block(file, line, match[1].decode(), pem, is_public)
 
 
 def _read_block(block: _Block, found: _Found) -> None:
+    digest = _hash_pem(block.pem)
+    is_repeated = digest in found.parsed  # Each chain repeats its issuers.
+    parsed = found.parsed.get(digest) or found.known.get(digest)
+    if parsed is None and (row := found.index.get(digest)) is not None:
+        parsed = _Key(block.pem, *row) if len(row) == 1 else _Certificate(block.pem, *row)
+    if parsed is None:
+        if (parsed := _parse(block, found.errors)) is None:
+            return
+        found.new.append(parsed)
+    found.parsed[digest] = parsed
+    if isinstance(parsed, _Key):
+        found.keys.append((block, parsed))
+    elif parsed.is_ca:
+        found.issuers_by_file.setdefault(block.file, []).append(parsed)
+        if not is_repeated:
+            found.issuers.setdefault(parsed.subject, []).append(parsed)
+    elif not is_repeated:
+        found.leaves.append((block, parsed))
+
+
+def _hash_pem(pem: bytes) -> bytes:
+    return blake2b(pem, digest_size=32).digest()
+
+
+def _make_index(parsed: _Parsed) -> Rows:
+    """Return the rows of the blocks that are in canonical form, whose text can be served as is."""
+    return {
+        digest: (each.public_key,) if isinstance(each, _Key) else each[1:]
+        for digest, each in parsed.items()
+        if _hash_pem(each.pem) == digest
+    }
+
+
+def _parse(block: _Block, errors: list[str]) -> _Certificate | _Key | None:
+    """Parse a PEM block. Return None for another kind of block, or after adding an error."""
     try:
         if block.label in ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"):
-            _read_certificate(block, found)
-        elif "PRIVATE KEY" in block.label:
-            if b"ENCRYPTED" in block.pem:
-                found.errors.append(
-                    f"`{block.location}`: encrypted private keys are not supported; remove the "
-                    "passphrase with `openssl pkey -in OLD.key -out NEW.key`"
-                )
-                return
-            key = _load_key(block.pem)
-            if isinstance(key, rsa.RSAPrivateKey) and key.key_size < RSA_BITS_MIN:
-                found.errors.append(
-                    f"`{block.location}`: an RSA key of {key.key_size} bits is too weak: get a new "
-                    f"certificate with a key of at least {RSA_BITS_MIN} bits"
-                )
-            elif not isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey):
-                found.errors.append(
-                    f"`{block.location}`: unsupported key type: browsers accept only RSA and ECDSA "
-                    "keys"
-                )
-            else:
-                found.keys.append((block, key))
+            return _summarize(x509.load_pem_x509_certificate(block.pem))
+        if "PRIVATE KEY" in block.label:
+            return _parse_key(block, errors)
     except (ValueError, TypeError) as error:
         reason = str(error).partition("\n")[0][:200]
-        found.errors.append(
-            f"`{block.location}`: cannot parse this {block.label.lower()}: {reason}"
+        errors.append(f"`{block.location}`: cannot parse this {block.label.lower()}: {reason}")
+    return None
+
+
+def _parse_key(block: _Block, errors: list[str]) -> _Key | None:
+    if b"ENCRYPTED" in block.pem:
+        reason = (
+            "encrypted private keys are not supported; remove the passphrase with "
+            "`openssl pkey -in OLD.key -out NEW.key`"
         )
-
-
-def _read_certificate(block: _Block, found: _Found) -> None:
-    if block.pem not in found.seen:
-        certificate = x509.load_pem_x509_certificate(block.pem)
-        if _is_ca(certificate):
-            found.seen[block.pem] = certificate
-            found.issuers.setdefault(certificate.subject, []).append(certificate)
-        else:
-            found.seen[block.pem] = None
-            found.leaves.append((block, certificate))
-    if (issuer := found.seen[block.pem]) is not None:
-        found.issuers_by_file.setdefault(block.file, []).append(issuer)
+    elif not isinstance(key := _load_key(block.pem), ServerKey):
+        reason = "unsupported key type: browsers accept only RSA and ECDSA keys"
+    elif isinstance(key, rsa.RSAPrivateKey) and key.key_size < RSA_BITS_MIN:
+        reason = (
+            f"an RSA key of {key.key_size} bits is too weak: get a new certificate with a key of "
+            f"at least {RSA_BITS_MIN} bits"
+        )
+    else:
+        return _summarize_key(key)
+    errors.append(f"`{block.location}`: {reason}")
+    return None
 
 
 def _load_key(pem: bytes) -> PrivateKeyTypes:
@@ -275,14 +388,69 @@ def _is_rsa_key_consistent(key: rsa.RSAPrivateNumbers) -> bool:
     )
 
 
-def _is_ca(certificate: x509.Certificate) -> bool:
-    """Whether this is a CA certificate, as opposed to a possibly self-signed server certificate."""
-    try:
-        basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
-    except x509.ExtensionNotFound:
-        return False
-    # `openssl req -x509` sets the CA flag even on server certificates.
-    return basic.value.ca and not find_names(certificate)
+def _summarize_key(key: ServerKey) -> _Key:
+    pem = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return _Key(pem, _encode_public_key(key.public_key()))
+
+
+def _summarize(certificate: x509.Certificate) -> _Certificate:
+    extensions: dict[type, Any] = {type(each.value): each.value for each in certificate.extensions}
+    names = _list_names(extensions.get(x509.SubjectAlternativeName))
+    basic = extensions.get(x509.BasicConstraints)
+    own_id = extensions.get(x509.SubjectKeyIdentifier)
+    issuer_id = extensions.get(x509.AuthorityKeyIdentifier)
+    subject, issuer = certificate.subject.public_bytes(), certificate.issuer.public_bytes()
+    public_key = strength = b""
+    with contextlib.suppress(ValueError, UnsupportedAlgorithm):
+        key = certificate.public_key()
+        public_key = _encode_public_key(key)
+        strength = _describe_strength(certificate, key, signs_itself=subject == issuer)
+    return _Certificate(
+        pem=certificate.public_bytes(serialization.Encoding.PEM),
+        names=names,
+        not_before=certificate.not_valid_before_utc,
+        not_after=certificate.not_valid_after_utc,
+        public_key=public_key,
+        subject=subject,
+        issuer=issuer,
+        key_id=None if own_id is None else own_id.digest,
+        issuer_key_id=None if issuer_id is None else issuer_id.key_identifier,
+        # `openssl req -x509` sets the CA flag even on server certificates.
+        is_ca=basic is not None and basic.ca and not names,
+        has_issuer_url=any(
+            item.access_method == AuthorityInformationAccessOID.CA_ISSUERS
+            for item in extensions.get(x509.AuthorityInformationAccess, ())
+        ),
+        strength=strength,
+    )
+
+
+def _list_names(names: x509.SubjectAlternativeName | None) -> tuple[str, ...]:
+    """Return the DNS names and IP addresses in subjectAltName. The common name is ignored."""
+    if names is None:
+        return ()
+    hosts = [name.lower() for name in names.get_values_for_type(x509.DNSName)]
+    return (*hosts, *map(str, names.get_values_for_type(x509.IPAddress)))
+
+
+def _describe_strength(
+    certificate: x509.Certificate, key: CertificatePublicKeyTypes, *, signs_itself: bool
+) -> bytes:
+    signature = certificate.signature_algorithm_oid
+    # The OID of an RSASSA-PSS signature does not identify its hash.
+    is_pss = signature == SignatureAlgorithmOID.RSASSA_PSS
+    digest = certificate.signature_hash_algorithm if is_pss else None
+    return b"%a" % [
+        certificate.public_key_algorithm_oid.dotted_string,
+        key.curve.name
+        if isinstance(key, ec.EllipticCurvePublicKey)
+        else getattr(key, "key_size", 0),
+        signature.dotted_string,
+        digest and digest.name,
+        signs_itself,
+    ]
 
 
 # ----------------------------------------------------------------------- matching
@@ -292,22 +460,22 @@ def _join(found: _Found) -> list[ServerCertificate]:
     """Match each leaf with its key and chain, keeping only the newest for a key and host."""
     served: dict[bytes, list[ServerCertificate]] = {}
     hosts: dict[bytes, set[str]] = {}
-    keys = {_encode_public_key(key.public_key()): (block, key) for block, key in found.keys}
+    keys = {key.public_key: (block, key) for block, key in found.keys}
     for block, leaf in found.leaves:
-        name = _encode_public_key(leaf.public_key())
+        name = leaf.public_key
         if name not in keys:
             found.errors.append(_explain_missing_key(block, leaf, found))
             continue
         chain = _find_chain(leaf, found.issuers_by_file.get(block.file, ()), found.issuers)
         key_block, key = keys[name]
-        one = make_server_certificate(chain, key, block.location)
+        remarks = []
         if key_block.is_public:
             file = key_block.file
-            text = f"the private key in `{file}` is world-readable: run `chmod 600 {file}`"
-            one = replace(one, remarks=(*one.remarks, text))
+            remarks.append(f"the private key in `{file}` is world-readable: run `chmod 600 {file}`")
+        one = _assemble(chain, key, block.location, *remarks)
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
     for block, key in found.keys:
-        if _encode_public_key(key.public_key()) not in served and not found.errors:
+        if key.public_key not in served and not found.errors:
             found.errors.append(f"`{block.location}`: no certificate matches this private key")
     return [each for certificates in served.values() for each in certificates]
 
@@ -328,8 +496,9 @@ def _add_newer(known: list[ServerCertificate], hosts: set[str], one: ServerCerti
     known.append(one)
 
 
-def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -> str:
-    title = ", ".join(find_names(leaf)[:3]) or leaf.subject.rfc4514_string()
+def _explain_missing_key(block: _Block, leaf: _Certificate, found: _Found) -> str:
+    title = ", ".join(leaf.names[:3])
+    title = title or x509.load_pem_x509_certificate(leaf.pem).subject.rfc4514_string()
     if len(found.keys) == 1:
         return (
             f"the private key in `{found.keys[0][0].location}` does not match the certificate in "
@@ -341,24 +510,6 @@ def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -
     )
 
 
-def _compute_strength_digest(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> bytes:
-    """Return a digest of everything that OpenSSL's security level check depends on.
-
-    Returns empty bytes if OpenSSL must check this certificate individually.
-    """
-    signature = leaf.signature_algorithm_oid
-    try:
-        # The OID of an RSASSA-PSS signature does not identify its hash.
-        if signature == SignatureAlgorithmOID.RSASSA_PSS or leaf.public_key() != key.public_key():
-            return b""
-        signs_itself = leaf.subject == leaf.issuer
-    except (ValueError, UnsupportedAlgorithm):
-        return b""
-    size = key.key_size if isinstance(key, rsa.RSAPrivateKey) else key.curve.name
-    attributes = (leaf.public_key_algorithm_oid.dotted_string, size, signature.dotted_string)
-    return blake2b(repr((attributes, signs_itself)).encode() + issuers_pem, digest_size=16).digest()
-
-
 def _encode_public_key(key: CertificatePublicKeyTypes) -> bytes:
     return key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -366,10 +517,10 @@ def _encode_public_key(key: CertificatePublicKeyTypes) -> bytes:
 
 
 def _find_chain(
-    leaf: x509.Certificate,
-    same_file: Sequence[x509.Certificate],
-    issuers: Mapping[x509.Name, Sequence[x509.Certificate]],
-) -> list[x509.Certificate]:
+    leaf: _Certificate,
+    same_file: Sequence[_Certificate],
+    issuers: Mapping[bytes, Sequence[_Certificate]],
+) -> list[_Certificate]:
     """Return the leaf and its intermediates, without roots.
 
     An issuer can have several certificates (renewed or cross-signed). All of them are sent, in
@@ -388,51 +539,39 @@ def _find_chain(
     return chain
 
 
-def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+def _has_issued(issuer: _Certificate, certificate: _Certificate) -> bool:
     if certificate.subject == certificate.issuer or issuer.subject != certificate.issuer:
         return False
+    # Key identifiers exist to build chains (RFC 5280 section 4.2.1.1). Clients verify signatures.
+    if issuer.key_id is not None and issuer.key_id == certificate.issuer_key_id:
+        return True
+    signed, signer = (x509.load_pem_x509_certificate(each.pem) for each in (certificate, issuer))
     try:
-        certificate.verify_directly_issued_by(issuer)
+        signed.verify_directly_issued_by(signer)
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
 
 
-def _find_remarks(
-    chain: Sequence[x509.Certificate], names: Sequence[str], location: str
-) -> Iterator[str]:
+def _find_remarks(chain: Sequence[_Certificate], location: str) -> Iterator[str]:
     """Yield warnings about why browsers may reject a certificate that can still be served."""
-    leaf, last, now = chain[0], chain[-1], datetime.now(UTC)
-    if leaf.not_valid_after_utc <= now:
-        yield (
-            f"the certificate in `{location}` expired on {leaf.not_valid_after_utc:%Y-%m-%d}: "
-            "renew it"
-        )
-    elif leaf.not_valid_before_utc > now:
-        begin = f"{leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+    leaf, now = chain[0], datetime.now(UTC)
+    if leaf.not_after <= now:
+        yield (f"the certificate in `{location}` expired on {leaf.not_after:%Y-%m-%d}: renew it")
+    elif leaf.not_before > now:
+        begin = f"{leaf.not_before:%Y-%m-%d %H:%M} UTC"
         yield (
             f"the certificate in `{location}` is not valid before {begin}: check this host's clock"
         )
-    if not names:
+    if not leaf.names:
         yield (
             f"the certificate in `{location}` has no host name in subjectAltName, which browsers "
             "require"
         )
     # Public CAs issue from intermediates, and link to them in the AIA extension.
-    if len(chain) == 1 and _has_issuer_url(last):
+    if len(chain) == 1 and leaf.has_issuer_url:
         yield (
             f"the certificate in `{location}` lacks its intermediate chain, which some clients "
             "need: "
             "use the file with the full chain, often called `fullchain.pem`"
         )
-
-
-def _has_issuer_url(certificate: x509.Certificate) -> bool:
-    try:
-        access = certificate.extensions.get_extension_for_oid(
-            ExtensionOID.AUTHORITY_INFORMATION_ACCESS
-        ).value
-    except x509.ExtensionNotFound:
-        return False
-    assert isinstance(access, x509.AuthorityInformationAccess)
-    return any(item.access_method == AuthorityInformationAccessOID.CA_ISSUERS for item in access)

@@ -81,6 +81,11 @@ class HttpsService:
         self._order: asyncio.Task[None] | None = None  # Left by an issuer that a reload replaced.
         self._acme_lock = asyncio.Lock()  # Startup and a revision may race.
 
+    @property
+    def parsed_count(self) -> int:
+        """Number of server certificates that have been parsed from files."""
+        return self._certificates.parsed_count
+
     async def prepare(self, config: Config) -> PreparedCertificates:
         """Load and validate the configured certificates, without serving them yet.
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
+from neuro.config.file_snapshot import BundledFiles
 from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, DURATION, PATH, ValueType, choice
 from neuro.errors import UnitError
@@ -33,7 +34,7 @@ _PATHS_MAX: Final = 64  # A directory can hold any number of certificates.
 _NAMES_MAX: Final = 100  # The limit of Let's Encrypt for one certificate.
 _YEAR_MS: Final = 365 * 86_400_000
 
-Source = Literal["auto", "off", "acme"] | tuple[Path, ...]
+Source = Literal["auto", "off", "acme"] | tuple[Path | BundledFiles, ...]
 """Source of certificates: a keyword, or the files and directories that contain them and their keys.
 """
 

@@ -57,7 +57,7 @@ def test_a_key_that_does_not_fit_is_rejected_behind_good_ones_of_its_kind() -> N
 
 
 def test_what_may_be_too_weak_is_of_another_kind() -> None:
-    middles = [issue("middle", ROOT, is_authority=True) for _ in "12"]
+    middles = [issue("middle", ROOT, is_authority=True, key=key) for key in (None, RSA_KEY)]
     of_rsa = issue("a", issue("root", is_authority=True, key=RSA_KEY))
     alone = issue("a")
     others = [
@@ -71,6 +71,13 @@ def test_what_may_be_too_weak_is_of_another_kind() -> None:
         ),
     ]
     assert len({each.kind for each in others} - {b""}) == len(others)
+
+
+def test_issuers_of_equal_strength_are_of_one_kind() -> None:
+    """The engine loads one certificate of each kind on the event loop."""
+    middles = [issue(name, ROOT, is_authority=True) for name in "12"]
+    first, second = (make("a.test", None, middle).kind for middle in middles)
+    assert first == second != b""
 
 
 def test_clients_that_come_at_once_get_their_own_while_tables_change() -> None:

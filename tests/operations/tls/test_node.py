@@ -12,7 +12,6 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from neuro.tls.pem import find_names
 from neuro.util.units import Address
 from tests.support.certificate_files import issue, write
 from tests.support.https import get
@@ -52,7 +51,9 @@ def find_served_names(node: ServedNode, name: str) -> tuple[str, ...]:
         context.wrap_socket(plain, server_hostname=name) as tls,
     ):
         der = tls.getpeercert(binary_form=True)
-    return find_names(x509.load_der_x509_certificate(der or b""))
+    extensions = x509.load_der_x509_certificate(der or b"").extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return tuple(str(name.value) for name in names)
 
 
 def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> None:

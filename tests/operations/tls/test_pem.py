@@ -11,8 +11,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from neuro.config.file_snapshot import BundledFiles
 from neuro.errors import ConfigError
-from neuro.tls.pem import read_certificates
+from neuro.tls import pem
+from neuro.tls.pem import CertificateReader, read_certificates
 from tests.support.certificate_files import Issued, issue, write
 
 ROOT = issue("Root", is_authority=True)
@@ -27,8 +29,8 @@ def fault_of(*paths: Path) -> str:
     return caught.value.faults[0]
 
 
-def chain_of(pem: bytes) -> list[x509.Certificate]:
-    return x509.load_pem_x509_certificates(pem)
+def chain_of(text: bytes) -> list[x509.Certificate]:
+    return x509.load_pem_x509_certificates(text)
 
 
 def test_a_certificate_and_its_key_are_served_with_the_chain_in_order(tmp_path: Path) -> None:
@@ -128,6 +130,61 @@ def test_certificate_that_clients_will_reject_is_served_with_a_warning(tmp_path:
     assert "chmod 600" in remarks_of(SERVER.pem, MIDDLE.pem, SERVER.key_pem(), mode=0o644)
 
 
+def test_a_reader_parses_only_new_certificates_and_still_finds_errors(tmp_path: Path) -> None:
+    reader, other = CertificateReader(), issue("b.example", MIDDLE, names=("b.example",))
+    write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem, SERVER.key_pem())
+    first = reader.read([tmp_path])
+    write(tmp_path / "b.pem", other.pem, other.key_pem())
+    assert reader.read([tmp_path]) == [*first, read_certificates([tmp_path])[1]]
+    assert reader.parsed_count == 2
+    write(tmp_path / "b.pem", other.pem)
+    with pytest.raises(ConfigError, match="does not match"):
+        reader.read([tmp_path])
+
+
+def test_the_index_replaces_parsing_unless_it_is_damaged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pem, "INDEX_CERTIFICATES_MIN", 1)
+    index, other = tmp_path / "index", issue("b.example", MIDDLE, names=("b.example",), days=-1)
+    sec1 = other.key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem, SERVER.key_pem())
+    write(tmp_path / "b.pem", other.pem.replace(b"\n", b"\r\n"), sec1)
+
+    def count_parsed() -> int:
+        reader = CertificateReader(index)
+        assert reader.read([tmp_path]) == read_certificates([tmp_path])
+        return reader.parsed_count
+
+    assert [count_parsed(), count_parsed()] == [2, 1]  # `b.pem` is not in canonical form.
+    assert SERVER.key_pem().splitlines()[1] not in index.read_bytes()
+    index.write_bytes(index.read_bytes().replace(b"a.example", b"x.example"))
+    assert [count_parsed(), count_parsed()] == [2, 1]
+    write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem, other.key_pem())
+    with pytest.raises(ConfigError, match="no private key matches"):
+        CertificateReader(index).read([tmp_path])
+
+
+def test_an_issuer_with_the_right_name_and_another_key_is_not_sent(tmp_path: Path) -> None:
+    namesake = issue("Middle", ROOT, is_authority=True)
+    file = write(tmp_path / "a.pem", SERVER.pem, namesake.pem, SERVER.key_pem())
+    assert read_certificates([file])[0].served.chain_pem == SERVER.pem
+
+
+def test_bundled_files_are_read_like_a_directory(tmp_path: Path) -> None:
+    other = issue("b.example", MIDDLE, names=("b.example",))
+    files = {
+        f"{tmp_path}/a/fullchain.pem": SERVER.pem + MIDDLE.pem,
+        f"{tmp_path}/a/privkey.pem": SERVER.key_pem(),
+        f"{tmp_path}/b.pem": other.pem + other.key_pem(),
+        f"{tmp_path}/README": b"not PEM",
+    }
+    bundled = read_certificates([BundledFiles(str(tmp_path), files)])
+    for name, data in files.items():
+        write(Path(name), data)
+    assert bundled == read_certificates([tmp_path])
+
+
 def test_twice_the_certificates_are_twice_the_work(tmp_path: Path) -> None:
     def count_calls(count: int) -> int:
         for number in range(count):  # one key for all, and two issuers of which each has a copy
@@ -147,8 +204,8 @@ def test_an_rsa_key_is_rejected_whichever_of_its_numbers_is_corrupt(tmp_path: Pa
     der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
 
     def write_key(data: bytes) -> Path:
-        pem = b"-----BEGIN PRIVATE KEY-----\n%b-----END PRIVATE KEY-----\n"
-        return write(tmp_path / "a.key", pem % base64.encodebytes(data))
+        text = b"-----BEGIN PRIVATE KEY-----\n%b-----END PRIVATE KEY-----\n"
+        return write(tmp_path / "a.key", text % base64.encodebytes(data))
 
     assert read_certificates([certificate, write_key(der)])
     own = key.private_numbers()
