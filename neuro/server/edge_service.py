@@ -169,6 +169,7 @@ class EdgeService:
         self._own_access: AccessSubscription | None = None
         self._text_every = settings.access_text_every
         self._checked = self._handler.sites
+        self.compiled_site_count = 0
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.stale_budget = self._make_stale_registry()
@@ -268,6 +269,7 @@ class EdgeService:
         error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
         self._health.start()
         self._install(self._settings, self._make_table(self._settings))
+        self._release_unused(self.sites.open())
         if self.peers is not None:
             self.peers.start()
         self._bridge = Dispatcher(
@@ -296,10 +298,14 @@ class EdgeService:
             OSError: An error page is no longer readable.
         """
         table = await asyncio.to_thread(self._make_table, settings)
+        await asyncio.to_thread(table.encode, self._text_every)
         if self._bridge is None:
             self._settings = settings  # Applied by `start`.
             return
         self._install(settings, table)
+        for _ in table.open_gradually():
+            await asyncio.sleep(0)
+        self._release_unused(self.sites.open())
         while not self._engine.are_sites_settled():
             await asyncio.sleep(_SETTLE_POLL_S)
 
@@ -513,6 +519,7 @@ class EdgeService:
         """Compile the site table. This is the only step of a reload that can fail. Thread-safe."""
         table = SiteTable(self._open_site, settings, self._handler.sites, self._checked)
         self._checked = table
+        self.compiled_site_count += table.compiled_count
         return table
 
     def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
@@ -523,16 +530,6 @@ class EdgeService:
         if table.has_changed_sites:
             self.decisions.clear()
         self._publish_fetch_settings()
-        handlers = table.open()
-        self.overload.install((handler.rules, handler.origins.urls) for handler in handlers)
-        self.stale_budget.retain({handler.rules.title for handler in handlers})
-        used = {id(each) for handler in handlers for each in handler.origins.sets}
-        for gone in [each for each in self._origins.values() if id(each) not in used]:
-            self._origins.pop(gone.settings).stop_probes()
-            self._health.detach(gone)
-        pools = {id(member.pool) for each in self._origins.values() for member in each.members}
-        for pool in [each for each in self._pools.values() if id(each) not in pools]:
-            self._pools.pop(pool.settings).retire()
         self.explainer.knows_schemes = settings.is_tls_enabled or bool(settings.trusted_proxies)
         self._object_api.serves_sites = bool(settings.sites)
         if self._purge_method is not None:
@@ -544,6 +541,18 @@ class EdgeService:
             )
         self._engine_fetches.publish_routing()
         self._handler.objects_require_https = settings.requires_client_certificates
+
+    def _release_unused(self, handlers: Sequence[Site]) -> None:
+        """Drop the origins and other state that none of the open sites uses."""
+        self.overload.install((handler.rules, handler.origins.urls) for handler in handlers)
+        self.stale_budget.retain({handler.rules.title for handler in handlers})
+        used = {id(each) for handler in handlers for each in handler.origins.sets}
+        for gone in [each for each in self._origins.values() if id(each) not in used]:
+            self._origins.pop(gone.settings).stop_probes()
+            self._health.detach(gone)
+        pools = {id(member.pool) for each in self._origins.values() for member in each.members}
+        for pool in [each for each in self._pools.values() if id(each) not in pools]:
+            self._pools.pop(pool.settings).retire()
 
     def _publish_fetch_settings(self) -> None:
         """Complete the engine's new site table. `_open_site` adds the sites that open later."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import weakref
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
@@ -102,6 +103,9 @@ class EngineFetches:
         self._router = router
         self._decisions = decisions
         self._costs = costs
+        # Each reload publishes all open sites on the event loop, and encoding takes 0.2 ms each.
+        self._encoded = weakref.WeakKeyDictionary["Site", bytes]()
+        self._encoded_inputs: object = None
         self.on_response: Callable[[RequestEvent, int], None] | None = None
         router.register(self.queries)
         self.queries.register(
@@ -137,8 +141,13 @@ class EngineFetches:
 
     def publish_site(self, site: Site, settings: EdgeSettings) -> None:
         """Let the engine fetch for a site. Must be repeated for each new site table."""
-        members = build_fetch_settings(site, settings).values()
-        encoded = encode((list(site.rules.hosts), *members))
+        inputs = (settings.limits, settings.listen, settings.trusted_proxies, get_recorder())
+        if inputs != self._encoded_inputs:
+            self._encoded.clear()
+        self._encoded_inputs = inputs
+        if (encoded := self._encoded.get(site)) is None:
+            members = build_fetch_settings(site, settings).values()
+            encoded = self._encoded[site] = encode((list(site.rules.hosts), *members))
         if self._engine.control(Control.SET_FETCH_SETTINGS, encoded) < 0:
             _log.error(
                 "cannot publish the fetch settings of a site", extra={"site": site.rules.title}

@@ -52,7 +52,7 @@ from neuro.server.supervisor.inherited_sockets import InheritedSockets
 from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
-from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
+from neuro.telemetry.site_metrics import ConfigLoadCollector, DnsCollector, SiteCollector
 from neuro.telemetry.supervisor_metrics import SupervisorCollector
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.tls.certificate_store import create_ca_early
@@ -630,9 +630,10 @@ class Node:
         )
         if self.policy is not None:
             metrics.registry.register(PolicyCollector(self.policy.describe))
-        if self.https is not None:
-            certificates = CertificateCollector(self.https.describe, lambda: self.control)
-            metrics.registry.register(certificates)
+        if (https := self.https) is not None:
+            metrics.registry.register(CertificateCollector(https.describe, lambda: self.control))
+            loads = ConfigLoadCollector(lambda: (edge.compiled_site_count, https.parsed_count))
+            metrics.registry.register(loads)
         return metrics
 
     def _find_store_stats(self) -> StoreStats | None:

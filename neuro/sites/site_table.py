@@ -7,10 +7,13 @@ unchanged sites. Everything that can fail happens when the table is built, not d
 
 from __future__ import annotations
 
+import functools
 from dataclasses import dataclass, fields, replace
+from hashlib import blake2b
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, target_of_key
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
@@ -20,7 +23,8 @@ from neuro.sites.site_policy_builder import make_rules
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
+    from pathlib import Path
 
     from neuro.engine.settings import SiteSettings
     from neuro.sites.site import Site
@@ -29,6 +33,10 @@ if TYPE_CHECKING:
 
 EAGER_SITES_MAX: Final = 64
 """Number of sites opened eagerly (about 1 ms each), so that their origins appear in the status."""
+OPEN_STEP_SITES: Final = 16
+"""Sites opened per event loop iteration. All sites with files or health checks are opened eagerly,
+and thousands at once would delay Raft heartbeats.
+"""
 _PER_SITE_SETTINGS: Final[dict[str, Any]] = {
     "hosts": (),
     "origin_host": None,
@@ -51,6 +59,8 @@ class _Site:
     shared_rules: SiteRules
     """The rules that the engine gets, which other sites may share."""
     handler: Site | None = None
+    files: tuple[object, ...] = ()
+    """Fingerprints of the files that the rules were compiled from."""
 
     @property
     def title(self) -> str:
@@ -89,13 +99,19 @@ class SiteTable:
         self._sites: list[_Site] = []
         self.has_changed_sites = False
         """Whether a site is new or has other settings than in `active`."""
+        self.compiled_count = 0
+        """Number of sites that could not be reused."""
+        fingerprint = functools.cache(_fingerprint_file)  # Thousands of sites may share a file.
         for index, wanted in enumerate(settings.sites):
             site = known.get(wanted.hosts)
             if site is None or (site.settings is not wanted and site.settings != wanted):
                 self.has_changed_sites = True
                 site = unused.get(id(wanted)) if is_same else None
-            if site is None or _reads_files(wanted):
-                site = self._make(wanted, is_eager=index < EAGER_SITES_MAX)
+            files = tuple(map(fingerprint, _list_files(wanted)))
+            if site is None or site.files != files:
+                site = self._make(wanted, is_eager=index < EAGER_SITES_MAX or bool(files))
+                site.files = files
+                self.compiled_count += 1
             self._sites.append(site)
         self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
         self._titled = {site.title: site for site in self._sites}
@@ -108,6 +124,7 @@ class SiteTable:
             if len(self.rows) < ENGINE_ROWS_MAX:
                 self.rows.setdefault(title, len(self.rows))
         self._groups = _group_by_rules(self._sites)
+        self._encoded: tuple[int, bytes] | None = None
 
     def find(self, authority: bytes) -> Site | None:
         """Return the handler of the site for a normalized authority, opening it if necessary; or
@@ -160,6 +177,14 @@ class SiteTable:
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]
 
+    def open_gradually(self) -> Iterator[None]:
+        """Create the same handlers as `open`, and yield after every `OPEN_STEP_SITES` of them."""
+        missing = (site for site in self._sites if site.rules and not site.handler)
+        for count, site in enumerate(missing, start=1):
+            self._open(site)
+            if count % OPEN_STEP_SITES == 0:
+                yield
+
     def list_open(self) -> list[Site]:
         """Return the request handlers that have been created so far."""
         return [site.handler for site in self._sites if site.handler]
@@ -168,7 +193,13 @@ class SiteTable:
         """Serialize the site table in the engine's binary format.
 
         The engine then records one in `text_every` requests for the access log, or none if it is 0.
+        The last result is cached, so that a thread can prepare it for the event loop.
         """
+        if self._encoded is None or self._encoded[0] != text_every:
+            self._encoded = text_every, self._encode(text_every)
+        return self._encoded[1]
+
+    def _encode(self, text_every: int) -> bytes:
         return encode_sites(
             groups=self._groups,
             text_every=text_every,
@@ -185,7 +216,7 @@ class SiteTable:
     def _make(self, settings: SiteSettings, *, is_eager: bool) -> _Site:
         config = settings.rules
         has_probes = any(each.health is not None for each in settings.origin_sets)
-        is_eager = is_eager or has_probes or _reads_files(settings)
+        is_eager = is_eager or has_probes
         if config is None or is_eager:
             rules = make_rules(settings)
             return _Site(settings, rules.hosts, rules, rules)
@@ -197,13 +228,26 @@ class SiteTable:
         return _Site(settings, config.hosts, None, shared_rules)
 
 
-def _reads_files(site: SiteSettings) -> bool:
-    """Whether a site refers to files, which must be read again on each reload."""
+def _list_files(site: SiteSettings) -> list[Path]:
+    """Return the files whose content is compiled into a site's rules."""
     rules = site.rules
-    if rules is None:
-        return False
-    has_password = any(rule.password_file for rule in rules.access)
-    return bool(rules.error_page or rules.signed.key or has_password)
+    if rules is None or not (rules.error_page or rules.signed.key or rules.access):
+        return []
+    files = (
+        *(page.file for page in rules.error_page),
+        *(key.file for key in rules.signed.key),
+        *(rule.password_file for rule in rules.access),
+    )
+    return [file for file in files if file is not None]
+
+
+def _fingerprint_file(file: Path) -> object:
+    """Return a value that changes with a file's content or mode."""
+    try:
+        content, mode = config_files.read_with_mode(str(file), -1)
+    except OSError:
+        return object()  # Equal to no other value, so the compiler reports the error.
+    return blake2b(content).digest(), mode
 
 
 def _group_by_rules(sites: Sequence[_Site]) -> list[tuple[SiteRules, list[str]]]:

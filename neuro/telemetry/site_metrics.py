@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from neuro.telemetry import site_rollups as numbers
-from neuro.telemetry.metric_families import gauge, histogram, labeled_counter
+from neuro.telemetry.metric_families import counter, gauge, histogram, labeled_counter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -80,6 +80,31 @@ class SiteCollector(Collector):
                 for site, row in sites.items()
             ],
             labels=("site",),
+        )
+
+
+class ConfigLoadCollector(Collector):
+    """Prometheus collector for the work of loading configurations.
+
+    Args:
+        read: Returns the number of compiled sites and the number of parsed certificates.
+    """
+
+    def __init__(self, read: Callable[[], tuple[int, int]]) -> None:
+        self._read = read
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield both counters."""
+        sites, certificates = self._read()
+        yield counter(
+            "config_sites_compiled",
+            "Sites compiled at the start, or because a reload or revision has changed them",
+            sites,
+        )
+        yield counter(
+            "config_certificates_parsed",
+            "Server certificates parsed from files at the start, or because they were new",
+            certificates,
         )
 
 

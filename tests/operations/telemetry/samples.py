@@ -25,7 +25,7 @@ from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
-from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
+from neuro.telemetry.site_metrics import ConfigLoadCollector, DnsCollector, SiteCollector
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.telemetry.supervisor_metrics import SupervisorCollector
 from neuro.tls.metrics import CertificateCollector
@@ -203,6 +203,7 @@ def collect_all() -> list[Metric]:
     registry.register(EtcdCollector(etcd_stats))
     registry.register(CertificateCollector(https_state, ClusterCertificates))
     registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
+    registry.register(ConfigLoadCollector(lambda: (1, 1)))
     dns: Any = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
     registry.register(DnsCollector(lambda: dns))
     supervisor: Any = {"crashes": 0, "restart_error": None}
