@@ -3,6 +3,7 @@
 Reading the text of a revision requires the admin token, because it can contain origin credentials.
 """
 
+import asyncio
 import base64
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,7 +29,7 @@ from neuro.telemetry.schemas.revisions import Difference, Pushed, Revisions, Rev
 if TYPE_CHECKING:
     from neuro.rollout.revision_admin_commands import RevisionCommands
 
-BODY_BYTES_MAX: Final = 32 << 20
+BODY_BYTES_MAX: Final = 112 << 20
 """Size limit of a push: the largest configuration text plus its files in Base64."""
 NOTE_LENGTH_MAX: Final = 200
 CANARY_S_MAX: Final = 3_600
@@ -131,7 +132,7 @@ async def compare_revisions(
 async def push_revision(body: PushRequest, services: Services, by: Actor) -> Json[Pushed]:
     """Roll out a new revision to all nodes, like `neurocache ctl config push`."""
     try:
-        files = {name: base64.b64decode(data, validate=True) for name, data in body.files.items()}
+        files = await asyncio.to_thread(_decode_files, body.files)
     except ValueError:
         text = "invalid field `files`: expected the content of each file in Base64"
         raise ApiError(400, text) from None
@@ -160,6 +161,10 @@ async def roll_back(body: RollbackRequest, services: Services, by: Actor) -> Jso
         if body.stop is not None:
             return Json(await revisions.abort(body.stop, by=by))
         return Json(await revisions.roll_back(body.to, keeps_cache=body.keep_cache, by=by))
+
+
+def _decode_files(files: dict[str, str]) -> dict[str, bytes]:
+    return {name: base64.b64decode(data, validate=True) for name, data in files.items()}
 
 
 @contextmanager

@@ -25,7 +25,13 @@ from neuro.config.overrides import (
     render_sites,
     resolve_arguments,
 )
-from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
+from neuro.config.revision import (
+    CERTIFICATES_KEY,
+    SharedText,
+    is_shared,
+    load_saved_revision,
+    read_text,
+)
 from neuro.config.rule_sources import RuleLocator, SitesText
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
@@ -235,6 +241,8 @@ def _add_shared(state: _LoadState, shared: SharedText) -> None:
     """Merge the cluster configuration into the node's local settings, and report overlaps."""
     cluster_state = _LoadState(errors=state.errors)
     _read_document(cluster_state, shared.name, shared.text, shared.locate)
+    if isinstance(paths := cluster_state.values.get(CERTIFICATES_KEY), tuple):
+        cluster_state.values[CERTIFICATES_KEY] = shared.attach_certificates(paths)
     state.invalid_paths |= cluster_state.invalid_paths
     twice = (
         "also set in {}; a setting can be in the cluster configuration or on the node, not both: "

@@ -2,11 +2,13 @@
 
 This module defines their serialization, the options that they may set, and their layout in a node's
 data directory. Values are validated by `load`. A revision can reference only the files that it
-contains, never other files on the node that runs it.
+contains, never other files on the node that runs it. Certificates, of which there may be thousands,
+are read from the revision itself. The other files are written to the data directory.
 """
 
 from __future__ import annotations
 
+import functools
 import re
 import shutil
 import tomllib
@@ -18,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from neuro.config.file_snapshot import config_files
+from neuro.config.file_snapshot import BundledFiles, config_files
 from neuro.config.sections.https import ACME, AUTO, OFF
 from neuro.config.sites.site_loader import FILE_KEY_PATTERN, split_sites
 from neuro.errors import ConfigError
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 SHARED_SECTIONS: Final = ("site", "https", "zone", "origin", "cache", "policy")
+CERTIFICATES_KEY: Final = "https.certificates"
 FILE_KEYS: Final = {
     "site.tls_ca_file": False,
     "site.route.tls_ca_file": False,
@@ -35,7 +38,7 @@ FILE_KEYS: Final = {
     "site.error_page.file": False,
     "site.signed.key.file": True,
     "site.access.password_file": True,
-    "https.certificates": True,
+    CERTIFICATES_KEY: True,
     "https.acme_ca_file": False,
     "https.acme_eab_file": True,
     "https.client_ca_file": False,
@@ -44,7 +47,8 @@ FILE_KEYS: Final = {
 """Keys whose values are file paths, each mapped to whether the file contains a secret."""
 TEXT_BYTES_MAX: Final = 16 << 20
 """Size limit of a configuration file, enough for 50,000 sites with a few rules each."""
-FILES_BYTES_MAX: Final = 8 << 20
+FILES_BYTES_MAX: Final = 64 << 20
+"""Size limit of all referenced files. A certificate with its chain and key takes 3 to 6 KiB."""
 DIRECTORY_NAME: Final = "config"
 """Subdirectory of the data directory that holds the saved revision and its files."""
 SAVED_FILE_NAME: Final = "revision"
@@ -75,12 +79,20 @@ class SharedText:
     """
     number: int = 0
     digest: str = ""
+    bundled: Mapping[str, BundledFiles] = field(default_factory=dict)
+    """The referenced certificate files and directories, which have no local path."""
 
     def locate(self, named: Path) -> Path:
         """Return the path on this node of a file that the configuration references."""
         if self.local_paths is None:
             return (self.directory / named.expanduser()).absolute()
+        if str(named) in self.bundled:
+            return named  # To be replaced by `attach_certificates`.
         return self.local_paths.get(str(named), self.directory / "missing" / named.name)
+
+    def attach_certificates(self, paths: tuple[Path, ...]) -> tuple[Path | BundledFiles, ...]:
+        """Replace each result of `locate` that names bundled certificates with their content."""
+        return tuple(self.bundled.get(str(path), path) for path in paths)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,14 +152,17 @@ class Revision:
             number: The revision's number in the cluster's history.
         """
         root = data_dir / DIRECTORY_NAME / _FILES_NAME
-        local_paths = {
-            named: root
-            / hash_bytes(msgpack.packb(sorted(inside.items())))
-            / _local_file_name(named)
-            for named in find_referenced_files(self.text)
-            if (inside := self.files_under(named))
-        }
-        return SharedText(name, self.text, root, local_paths, number, digest)
+        local_paths, bundled = {}, {}
+        for named, keys in _find_uses(self.text).items():
+            if not (inside := self.files_under(named)):
+                continue
+            if keys == {CERTIFICATES_KEY}:
+                files = {named + rest: data for rest, data in inside.items()}
+                bundled[named] = BundledFiles(named, files)
+            else:
+                content_hash = hash_bytes(msgpack.packb(sorted(inside.items())))
+                local_paths[named] = root / content_hash / _local_file_name(named)
+        return SharedText(name, self.text, root, local_paths, number, digest, bundled)
 
 
 def hash_bytes(data: bytes) -> str:
@@ -176,7 +191,8 @@ def find_referenced_files(text: str) -> dict[str, bool]:
     return {name: any(map(FILE_KEYS.get, keys)) for name, keys in _find_uses(text).items()}
 
 
-def _find_uses(text: str) -> dict[str, set[str]]:
+@functools.lru_cache(maxsize=2)  # A push needs it several times for the old and the new text.
+def _find_uses(text: str) -> Mapping[str, set[str]]:
     """Return the file paths referenced in `text`, each with the keys that reference it."""
     naming = (
         piece
@@ -193,7 +209,7 @@ def _find_uses(text: str) -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
     for key in FILE_KEYS:
         for value in _find_values(documents, key.split(".")):
-            if key == "https.certificates":
+            if key == CERTIFICATES_KEY:
                 names = [] if value in (ACME, AUTO, OFF) else map(str.strip, value.split(","))
             else:
                 names = [value]
@@ -293,7 +309,7 @@ def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> R
 
 def _list_files(path: Path) -> list[Path]:
     """List `path` itself or, for a directory of certificates, its files up to two levels deep."""
-    found = sorted((*path.glob("*"), *path.glob("*/*"))) if path.is_dir() else [path]
+    found = sorted((*path.glob("*"), *path.glob("*/*")), key=str) if path.is_dir() else [path]
     return [file for file in found if file.is_file()]
 
 

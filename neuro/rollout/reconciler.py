@@ -16,7 +16,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.config import revision as revisions
-from neuro.config.revision import Revision
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary_cache_isolation, state_machine
@@ -28,7 +27,7 @@ from neuro.rollout.state_machine import Counts, Report
 
 if TYPE_CHECKING:
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
-    from neuro.config.revision import SharedText
+    from neuro.config.revision import Revision, SharedText
     from neuro.engine.settings import EdgeSettings
     from neuro.engine.storage import ObjectStore
     from neuro.purge.purger import Purger
@@ -312,7 +311,7 @@ class Reconciler:
         changes: list[HandlingChange] = []
         problem = ""
         try:
-            revision = await asyncio.to_thread(Revision.from_bytes, packed)
+            revision = await self.revision_store.decode(entry, packed)
             # Rollbacks and the first revision have no canary phase, and no origin may block them.
             name, has_canary = f"revision {entry.number}", entry.canary_s > 0
             result = await self.check(revision, name, probes_origins=has_canary)
@@ -449,9 +448,8 @@ class Reconciler:
                 f"revision {entry.number} is incomplete: push it again"
             )
         name = f"revision {entry.number}"
-        shared = await asyncio.to_thread(
-            lambda: write_files(Revision.from_bytes(packed), self._data_dir, name)
-        )
+        revision = await self.revision_store.decode(entry, packed)
+        shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
         return replace(shared, number=entry.number, digest=entry.digest), packed
 
 

@@ -35,6 +35,7 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping
 
+    from neuro.config.revision import SharedText
     from neuro.telemetry.schemas.revisions import (
         Difference,
         Pushed,
@@ -103,15 +104,7 @@ class RevisionCommands:
             version, state = self._revision_store.read()
             try:
                 if not state.next:
-                    saved = (
-                        read_saved_revision(loaded.config.node.data_dir) if shared.number else None
-                    )
-                    revision = (
-                        Revision.from_bytes(saved[1])
-                        if saved
-                        else gather_files(shared.text, shared.directory)
-                    )
-                    packed = self._pack(revision)
+                    packed = await asyncio.to_thread(self._pack_initial, shared)
                     entry = self._make_entry(packed, number=shared.number, note="initial revision")
                     await self._begin(version, state, entry, packed)
                     return
@@ -258,6 +251,12 @@ class RevisionCommands:
             digest=digest, size_bytes=len(packed), at_s=at_s, node=self._node, **attributes
         )
 
+    def _pack_initial(self, shared: SharedText) -> bytes:
+        data_dir = self._parts.reloader.loaded.config.node.data_dir
+        if shared.number and (saved := read_saved_revision(data_dir)):
+            return self._pack(Revision.from_bytes(saved[1]))
+        return self._pack(gather_files(shared.text, shared.directory))
+
     def _pack(self, revision: Revision) -> bytes:
         secret = [
             name for name, is_secret in find_referenced_files(revision.text).items() if is_secret
@@ -337,12 +336,11 @@ class RevisionCommands:
         """Load a revision. Number 0 is the empty revision that precedes the first."""
         if not number:
             return Revision("")
-        packed = await self._revision_store.wait_for_packed(
-            self._find(state, number), CURRENT_WAIT_S
-        )
+        entry = self._find(state, number)
+        packed = await self._revision_store.wait_for_packed(entry, CURRENT_WAIT_S)
         if packed is None:
             raise RevisionRejected(f"revision {number} has not been fully replicated", status=404)
-        return await asyncio.to_thread(Revision.from_bytes, packed)
+        return await self._revision_store.decode(entry, packed)
 
 
 def _make_unconfirmed_error(error: NeuroCacheError) -> RevisionRejected:

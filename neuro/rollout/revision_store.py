@@ -27,7 +27,7 @@ from neuro.rollout.state_machine import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 _STATE: Final = "config/state"
 _NODES: Final = "config/node/"
 _PARTS: Final = "config/part/"
+_PARTS_IN_FLIGHT_MAX: Final = 8
+"""Concurrent writes. The largest revision then takes 32 round trips, 512 KiB at a time."""
 
 
 class RevisionStore:
@@ -43,6 +45,7 @@ class RevisionStore:
 
     def __init__(self, secrets: ClusterSecrets) -> None:
         self._secrets = secrets
+        self._decoded = "", Revision("")
 
     def read(self) -> tuple[int, State]:
         """Return the version to pass to `swap`, and the rollout state from the local replica."""
@@ -57,15 +60,36 @@ class RevisionStore:
         """Return a revision's packed data, or None until all of it has been replicated here."""
         return _join_parts(self._secrets.items(f"{_PARTS}{entry.number}/"), entry)
 
+    async def decode(self, entry: Entry, packed: bytes) -> Revision:
+        """Deserialize the result of `read_packed`, unless it is the one that was last decoded.
+
+        Raises:
+            ConfigError: The data is corrupt.
+        """
+        digest, revision = self._decoded
+        if digest != entry.digest:
+            revision = await asyncio.to_thread(Revision.from_bytes, packed)
+            self._decoded = entry.digest, revision
+        return revision
+
     async def write_packed(self, number: int, packed: bytes) -> None:
         """Write the data of a revision listed in the state, after deleting unlisted revisions."""
         kept = tuple(f"{_PARTS}{entry.number}/" for entry in self.read()[1].entries)
         old = [name for name in self._secrets.items(_PARTS) if not name.startswith(kept)]
-        for name in old:
-            await self._secrets.put(name, None)
-        for index, at in enumerate(range(0, len(packed), SECRET_BYTES_MAX)):
-            part = packed[at : at + SECRET_BYTES_MAX]
-            await self._secrets.put(f"{_PARTS}{number}/{index:03}", part)
+        await self._put_all([(name, None) for name in old])
+        await self._put_all(
+            [
+                (f"{_PARTS}{number}/{index:03}", packed[at : at + SECRET_BYTES_MAX])
+                for index, at in enumerate(range(0, len(packed), SECRET_BYTES_MAX))
+            ]
+        )
+
+    async def _put_all(self, values: Sequence[tuple[str, bytes | None]]) -> None:
+        for at in range(0, len(values), _PARTS_IN_FLIGHT_MAX):
+            puts = (self._secrets.put(*each) for each in values[at : at + _PARTS_IN_FLIGHT_MAX])
+            for result in await asyncio.gather(*puts, return_exceptions=True):
+                if result is not None:
+                    raise result
 
     def read_reports(self) -> dict[int, Report]:
         """Return the last report of each node that has published one, unless it is malformed."""
@@ -107,7 +131,7 @@ def read_stable_revision(secrets: Mapping[str, bytes]) -> Revision | None:
 
 
 def write_files(revision: Revision, data_dir: Path, name: str) -> SharedText:
-    """Write a revision's bundled files to a data directory, and return its text."""
+    """Write the files of a revision that need a local path, and return its text."""
     shared = revision.to_shared_text(data_dir, name)
     for name_in_config, directory in (shared.local_paths or {}).items():
         for rest, data in revision.files_under(name_in_config).items():
@@ -133,7 +157,10 @@ def _parse_state(data: bytes) -> State:
 
 def _join_parts(secrets: Mapping[str, bytes], entry: Entry) -> bytes | None:
     prefix = f"{_PARTS}{entry.number}/"
-    data = b"".join(part for name, part in sorted(secrets.items()) if name.startswith(prefix))
+    parts = [part for name, part in sorted(secrets.items()) if name.startswith(prefix)]
+    if sum(map(len, parts)) < entry.size_bytes:
+        return None  # This runs for each part that arrives, so avoid hashing them again.
+    data = b"".join(parts)
     return data if hash_bytes(data) == entry.digest else None
 
 

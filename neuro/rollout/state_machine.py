@@ -31,10 +31,10 @@ FINAL_P_VALUE_MAX: Final = 0.02
 ALL_CHANGED: Final = ""
 """Title of the sample that sums all changed sites."""
 KEPT_COUNT_MAX: Final = 20
-KEPT_BYTES_MAX: Final = 6 << 20
+KEPT_BYTES_MAX: Final = 48 << 20
 PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
 """Size limit of one packed revision, so that the active, previous and next ones always fit. The
-rest of the secret store is for certificates.
+rest of the secret store is for ACME certificates.
 """
 
 

@@ -251,8 +251,9 @@ class EtcdMaintenance:
     async def _store_state(self) -> None:
         log = self._replicated_log
         # Wait until the log is as large as the state, so snapshots at most double the writes.
-        object_bytes = len(log.machine.objects) * 100 + log.machine.objects.key_bytes
-        limit = max(self._log_bytes_min, len(log.machine.entries) * 80 + object_bytes)
+        objects, secrets = log.machine.objects, log.machine.secrets
+        state_bytes = len(log.machine.entries) * 80 + len(objects) * 100 + objects.key_bytes
+        limit = max(self._log_bytes_min, state_bytes + secrets.size_bytes)
         if log.head is None or log.log_bytes < limit:
             return
         state = log.machine, log.revision

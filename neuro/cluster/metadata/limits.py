@@ -40,5 +40,7 @@ PATTERNS_AGE_S_MAX: Final = 7 * 24 * 3_600
 """Maximum age of access patterns. One week covers daily and weekly cycles."""
 SECRET_BYTES_MAX: Final = 64 << 10
 SECRETS_COUNT_MAX: Final = 4_096
-SECRETS_BYTES_MAX: Final = 16 << 20
-"""Total size of all secrets: about 3,000 certificates with their chains and keys."""
+SECRETS_BYTES_MAX: Final = 64 << 20
+"""Total size of all secrets. Configuration revisions take up to 48 MiB. The rest is enough for
+about 3,000 ACME certificates with their chains and keys.
+"""
