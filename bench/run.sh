@@ -42,6 +42,9 @@ purge) # measure purge latency in a full cache under hit load
 purge-traffic) # measure URL purges on 3 nodes with 1 million objects each: CPU time, sharing, a burst, catching up (3 minutes)
     $python -m bench.purge_traffic ${BENCH_ARGS:-}
     ;;
+sites) # measure a start, a reload and a push on 3 nodes with 10,000 sites and certificates (2 minutes)
+    $python -m bench.many_sites --check ${BENCH_ARGS:-}
+    ;;
 list)
     awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make bench NAME=%-12s %s\n", $1, $2 }' "$0"
     ;;

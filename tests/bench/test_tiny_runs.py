@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from bench import many_sites
 from bench.hits import protocols
 from bench.prediction import learned_policy, report, run
 from tests.engine.engine_driver import HOST, EngineDriver
@@ -38,6 +39,11 @@ def test_prediction_pays_within_its_budget(tmp_path: Path) -> None:
             assert row["extra_requests"] <= budget + 0.02
             assert row["wasted_bytes"] <= 0.15 + 0.02
     assert rows[300, 0.1, "ours", 0.1]["hit_ratio"] > rows[300, 0.1, "none", None]["hit_ratio"]
+
+
+def test_many_sites_are_started_and_reloaded(capsys: pytest.CaptureFixture[str]) -> None:
+    assert many_sites.main(["--tiny", "--only", "node"]) == 0
+    assert "reload of one certificate: " in capsys.readouterr().out
 
 
 def test_report_keeps_results_that_were_not_measured_again() -> None:
