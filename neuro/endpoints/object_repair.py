@@ -8,6 +8,7 @@ that was evicted is not restored, or a full cache could never evict an object.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from neuro.endpoints.object_cluster import ObjectCluster
     from neuro.engine.storage import ObjectStore
     from neuro.peers.service import PeerService
+
+_log = logging.getLogger("neuro.edge")
 
 POLL_S: Final = 1.0
 PAUSE_FACTOR: Final = 200
@@ -75,6 +78,7 @@ class ObjectRepair:
         """Correct all records, and return the seconds until that is due again."""
         previous_count, self._eviction_count = self._eviction_count, self._count_evictions()
         keys, busy_s, is_settled = self._log.table.list_keys(), 0.0, True
+        results: list[bool] = []
         for at in range(0, len(keys), KEYS_PER_STEP):
             started_s, table = time.thread_time(), self._log.table
             step = keys[at : at + KEYS_PER_STEP]
@@ -92,8 +96,11 @@ class ObjectRepair:
             is_settled &= not messages and not wanted
             busy_s += time.thread_time() - started_s
             await self._log.try_commit(messages)
-            await self._restore(iter(wanted))
+            results += await self._restore(iter(wanted))
             await asyncio.sleep(0)
+        if results:
+            counts = {"restored": sum(results), "failed": results.count(False)}
+            _log.warning("objects had too few copies", extra=counts)
         return busy_s * (PAUSE_FACTOR if is_settled else UNSETTLED_PAUSE_FACTOR)
 
     def _count_evictions(self) -> int:
@@ -124,12 +131,16 @@ class ObjectRepair:
         candidates = [node for node in live if node not in record.holders]
         return self._log.node in rank_nodes(key, candidates)[:count]
 
-    async def _restore(self, wanted: Iterator[tuple[bytes, ObjectRecord]]) -> None:
+    async def _restore(self, wanted: Iterator[tuple[bytes, ObjectRecord]]) -> list[bool]:
+        """Copy objects to this node, and return for each whether that has succeeded."""
+        results = []
+
         async def copy_next() -> None:
             for key, record in wanted:
-                await self._cluster.copy(key, record)
+                results.append(await self._cluster.copy(key, record))  # noqa: PERF401
 
         await asyncio.gather(*(copy_next() for _ in range(COPIES_AT_ONCE)))
+        return results
 
 
 def _count_missing(record: ObjectRecord, live: Collection[int], lost: Collection[int]) -> int:

@@ -23,6 +23,7 @@ from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata
+from neuro.cluster.metadata import object_table
 from neuro.cluster.transport import codec, frames
 from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
@@ -38,6 +39,19 @@ PURGE: Final = Purge(
     1, 1_800_000_000, True, "operator", (Selector(SelectorKind.URL, b"http://a/"),)
 )
 NOW_S: Final = 1_800_000_000
+
+
+def make_object_messages() -> list[bytes]:
+    record = object_table.ObjectRecord(b"1", b'"e"', 5, 1_900_000_000, 2, (1, 2))
+    absent = object_table.Preconditions(None, [b"*"])
+    return [
+        object_table.pack_imported(1),
+        object_table.pack_write(b"k", b"1", record, absent, NOW_S),
+        object_table.pack_write(b"k", b"2", None, absent, NOW_S),
+        object_table.pack_cancel(b"3"),
+        object_table.pack_add_holder(b"k", b"1", 3),
+        object_table.pack_drop_holder(b"k", b"1", 1, is_evicted=True),
+    ]
 
 
 def make_commands() -> list[bytes]:
@@ -64,6 +78,8 @@ def make_commands() -> list[bytes]:
         says(told.APPLIED, 1, 11, metadata.POSITION.pack(1)),
         says(told.PATTERNS, 1, 0, metadata.STARTED.pack(NOW_S) + b"patterns"),
         says(told.SECRET, 1, 0, metadata.pack_secret("name", b"secret", 0)),
+        says(told.OBJECTS, 1, 0, b"".join(make_object_messages())),
+        says(told.PURGE, 1, 0, PURGE.to_bytes() * 2),
         says(told.JOIN, 2, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"b:3"),
         says(told.LEAVE, 2, 19),
         key(op.LEASE_REVOKE, 2),

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from neuro.errors import NeuroCacheError
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 3
 
 
 class EtcdStateWrong(NeuroCacheError):

@@ -34,7 +34,7 @@ from neuro.framing import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEnco
 from neuro.raft import Message, NodeId
 from neuro.raft.messages import InstallSnapshot
 
-PROTOCOL_VERSION: Final = 3
+PROTOCOL_VERSION: Final = 4
 HELLO_BYTES_MAX: Final = 4_096
 """Size limit of the first frame from an unverified peer, far above what a hello needs."""
 TEXT_CHARS_MAX: Final = 512

@@ -273,7 +273,7 @@ async def test_another_version_of_the_format_is_rejected_by_name(group: EtcdClus
     await asyncio.to_thread(group.server.control, "put", "/neurocache/test/head", head)
     await group.start(1)
     await wait_for(
-        lambda: "has format 1, but this build supports format 2" in group.logs[1].last_error
+        lambda: "has format 1, but this build supports format 3" in group.logs[1].last_error
     )
     assert not group.planes[1].purges.is_current
 
