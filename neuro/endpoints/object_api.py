@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
 from neuro.endpoints.object_cluster import POSITION_HEADER, Written
+from neuro.endpoints.object_replica import make_staged_key
 from neuro.endpoints.stored_objects import (
     VERSION_HEADER,
     ObjectUnavailable,
@@ -42,7 +43,7 @@ from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
 from neuro.peers.node_requests import parse_peer_header
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator
 
     from neuro.endpoints.object_cluster import ObjectCluster
     from neuro.engine.client_exchange import ClientExchange
@@ -152,7 +153,7 @@ class ObjectApi:
     async def _read(self, exchange: ClientExchange) -> None:
         request, cluster = exchange.request, self.cluster
         if cluster is None or cluster.replica.is_standalone or is_blob_key(request.key):
-            if not await self._send_copy(exchange, lambda _: True):
+            if not await self._send_copy(exchange, self._find(request.key)):
                 self._send_text(exchange, 404, _NOT_FOUND)
             return
         replica = cluster.replica
@@ -160,7 +161,7 @@ class ObjectApi:
         await replica.wait(lambda: replica.is_current and replica.position >= position)
         if not request.is_from_node:
             await self._read_anywhere(exchange, cluster)
-        elif not await self._send_copy(exchange, replica.is_valid):
+        elif not await self._send_copy(exchange, replica.acquire(request.key, is_access=True)):
             # The recovery scan may not have reached the copy yet.
             status = 404 if replica.is_checked or not cluster.find_record(request.key) else 503
             self._send_text(exchange, status, "", (POSITION_HEADER, b"%d" % replica.position))
@@ -170,7 +171,7 @@ class ObjectApi:
         lines = [line for line in exchange.headers if line[0].lower() in _FORWARDED_HEADERS]
         for _ in range(READ_ATTEMPTS_MAX):
             record = cluster.find_record(key)
-            if await self._send_copy(exchange, cluster.replica.is_valid):
+            if await self._send_copy(exchange, cluster.replica.acquire(key, is_access=True)):
                 return
             if (found := await cluster.read(key, method, lines)) is not None:
                 await _relay(exchange, *found)
@@ -180,15 +181,13 @@ class ObjectApi:
                 return
         raise ObjectUnavailable("The object is being replaced too often")
 
-    async def _send_copy(
-        self, exchange: ClientExchange, is_valid: Callable[[Object], bool]
-    ) -> bool:
-        """Respond from this node's copy. Returns False if it has no usable one."""
-        found = self._find(exchange.request.key)
+    async def _send_copy(self, exchange: ClientExchange, found: Object | None) -> bool:
+        """Respond from a pinned copy, and release it. Returns False if there is no usable one."""
         if found is None:
             return False
         try:
-            if not is_valid(found) or not await self._store.transfers.verify(found):
+            is_fresh = found.expires > self._clock.wall_s()
+            if not is_fresh or not await self._store.transfers.verify(found):
                 return False
             # If-None-Match leads to a 304 below.
             if not Preconditions(_read_preconditions(exchange).match).hold(found.etag):
@@ -302,11 +301,15 @@ class ObjectApi:
         headers = self._build_headers(exchange, upload.etag, now_s).append(VERSION_HEADER, version)
         lifetime = explicit_lifetime_s(headers, response_directives(headers, ()), now_s)
         expires = TIME_NEVER if lifetime is None else min(now_s + lifetime, TIME_MAX_S)
-        fill = await self._store.begin_async(key, make_head(headers, now_s, expires), upload.length)
+        cluster = await self._find_cluster()
+        fill_key = key if cluster is None else make_staged_key(key, version)
+        head = make_head(headers, now_s, expires)
+        fill = await self._store.begin_async(fill_key, head, upload.length)
         try:
             await upload.copy_into(fill)
             upload.close()
-            cluster = await self._find_cluster()
+            if await self._find_cluster() is not cluster:
+                raise ObjectUnavailable("Nothing was changed: this node has just got a peer")
         except BaseException:
             fill.abort()
             raise

@@ -23,6 +23,7 @@ from urllib.parse import parse_qsl, urlencode
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord, WriteOutcome
 from neuro.cluster.replica_interfaces import OutcomeUnknown
+from neuro.endpoints.object_replica import make_staged_key
 from neuro.endpoints.stored_objects import (
     VERSION_HEADER,
     ObjectUnavailable,
@@ -37,7 +38,7 @@ from neuro.errors import NeuroCacheError, SlabError, UpstreamError
 from neuro.peers.node_requests import PEER_HEADER, parse_peer_header
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
 
     from neuro.cluster.control_plane.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import Decision, Preconditions
@@ -62,7 +63,7 @@ _TIMES_HEADER: Final = b"NeuroCache-Times"
 _STORED: Final = b"stored"
 HEARTBEAT_S: Final = 1.0
 BACKGROUND_MAX: Final = 16
-"""Copies of popular objects, and cancellations, that are in progress at once."""
+"""Popular objects that are being copied at once."""
 
 
 class Written(NamedTuple):
@@ -92,7 +93,7 @@ class ObjectCluster:
         self._peers = peers
         self._clock = clock
         self._copies = copies
-        self._background: dict[bytes, asyncio.Task[object]] = {}  # By version.
+        self._background: dict[bytes, asyncio.Task[bool]] = {}  # By version.
         peers.handlers[DOWNLOAD_PATH] = self._send_version
         peers.handlers[STORE_PATH] = self._store_for_peer
 
@@ -133,7 +134,7 @@ class ObjectCluster:
                 is_missing = False
             elif response.status != HTTPStatus.NOT_FOUND:
                 if method == b"GET" and self._peers.should_copy(key, record.size_bytes, node):
-                    self._start(record.version, self.copy(key, record))
+                    self._copy_in_background(key, record)
                 return node, response
             if response is not None:
                 response.close()
@@ -171,18 +172,21 @@ class ObjectCluster:
     async def put(
         self, key: bytes, record: ObjectRecord, fill: Fill, conditions: Preconditions
     ) -> Written:
-        """Write a new version, and take over its complete fill. `record` has no holders yet.
+        """Write a new version. `fill` is complete and has its staged key; `record` has no holders.
 
         Raises:
             ObjectUnavailable: The message says whether the write may have taken effect.
         """
         version, own = record.version, self._log.node
-        if not self.replica.add(key, version, fill, may_stage=True):
-            raise ObjectUnavailable("This node has not caught up with the cluster")
-        needed = min(self._copies, len(self._log.cache_nodes))
-        holders = await self._add_holders(key, version, [own], needed)
+        if not self.replica.stage(key, version, fill):
+            raise ObjectUnavailable("Nothing was changed: this node is stopping")
+        needed, holders = min(self._copies, len(self._log.cache_nodes)), []
+        try:
+            holders = await self._add_holders(key, version, [own], needed)
+        finally:
+            if len(holders) < needed:
+                self.replica.abandon(version)
         if len(holders) < needed:
-            self._cancel(version)
             raise ObjectUnavailable(
                 f"Nothing was changed: only {len(holders)} of {needed} nodes can store the object"
             )
@@ -191,7 +195,7 @@ class ObjectCluster:
         if not decision.key:
             return Written(decision.outcome)
         versions = await self._confirm(decision)
-        versions[own] = self.replica.find_version(key)
+        versions[own] = version if self.replica.has_version(key, version) else None
         holders = [node for node, found in versions.items() if found == version]
         await self._replace_lost_holders(key, version, holders, needed)
         return Written(decision.outcome, sorted({*self._log.cache_nodes} - versions.keys()))
@@ -215,16 +219,11 @@ class ObjectCluster:
                 f"The write may or may not have taken effect: {error.message}"
             ) from error
         except NeuroCacheError as error:
-            self._cancel(version)
+            self.replica.abandon(version)
             raise ObjectUnavailable(f"Nothing was changed: {error.message}") from error
         if decision.outcome == WriteOutcome.CANCELED:
             raise ObjectUnavailable("Nothing was changed: the write took too long")
         return decision
-
-    def _cancel(self, version: bytes) -> None:
-        """Free the staged copies of a version whose write has not been committed, and never is."""
-        self.replica.discard(version)
-        self._start(version, self._log.try_commit([object_table.pack_cancel(version)]))
 
     async def _confirm(self, decision: Decision) -> dict[int, bytes | None]:
         """Return the peers that have applied a write in time, each with the version of its copy."""
@@ -290,18 +289,18 @@ class ObjectCluster:
     async def copy(self, key: bytes, record: ObjectRecord) -> bool:
         """Store a copy of a current version from one of its holders, and become a holder too."""
         for node in self._peers.rank(key, record.holders):
-            if await self._download(node, key, record.version, may_stage=False):
+            if await self._download(node, key, record.version, is_staged=False):
                 return True
         return False
 
-    def _start(self, version: bytes, work: Coroutine[object, object, object]) -> None:
+    def _copy_in_background(self, key: bytes, record: ObjectRecord) -> None:
+        version = record.version
         if version in self._background or len(self._background) >= BACKGROUND_MAX:
-            work.close()
             return
-        task = self._background[version] = asyncio.create_task(work)
+        task = self._background[version] = asyncio.create_task(self.copy(key, record))
         task.add_done_callback(lambda _: self._background.pop(version))
 
-    async def _download(self, node: int, key: bytes, version: bytes, *, may_stage: bool) -> bool:
+    async def _download(self, node: int, key: bytes, version: bytes, *, is_staged: bool) -> bool:
         response = await self._peers.request(
             node, "control", _format_target(DOWNLOAD_PATH, key, version)
         )
@@ -311,11 +310,12 @@ class ObjectCluster:
             if response.status != HTTPStatus.OK:
                 return False
             try:
-                fill = await self._receive(key, response)
+                fill_key = make_staged_key(key, version) if is_staged else key
+                fill = await self._receive(fill_key, response)
             except (UpstreamError, SlabError) as error:
                 _log.info("cannot copy an object", extra={"peer": node, "reason": str(error)})
                 return False
-        if not self.replica.add(key, version, fill, may_stage=may_stage):
+        if not (self.replica.stage if is_staged else self.replica.publish)(key, version, fill):
             return False
         record, own = self._log.table.get(key), self._log.node
         if record is not None and record.version == version and own not in record.holders:
@@ -343,7 +343,7 @@ class ObjectCluster:
     # ------------------------------------------------------------- requests of peers
 
     async def _send_version(self, exchange: ClientExchange) -> None:
-        stored = self.replica.pin(*_parse_target(exchange.request.target))
+        stored = self.replica.acquire_version(*_parse_target(exchange.request.target))
         try:
             if stored is None or not await self._store.transfers.verify(stored):
                 exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
@@ -370,7 +370,7 @@ class ObjectCluster:
             return
         sender = parse_peer_header(exchange.headers).node
         exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)
-        download = asyncio.create_task(self._download(sender, key, version, may_stage=True))
+        download = asyncio.create_task(self._download(sender, key, version, is_staged=True))
         try:
             while not (await asyncio.wait([download], timeout=HEARTBEAT_S))[0]:
                 exchange.put(b" ")

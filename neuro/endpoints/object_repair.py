@@ -31,7 +31,7 @@ POLL_S: Final = 1.0
 PAUSE_FACTOR: Final = 200
 UNSETTLED_PAUSE_FACTOR: Final = 10
 """The pause after a comparison as a multiple of its CPU time, and the same if it has found work. A
-node that joins or is lost ends the pause.
+new node, a lost node or a lost copy ends the pause.
 """
 DOWN_S_MIN: Final = 10.0
 """How long a node is without a lease before its copies count as lost. A restart takes less."""
@@ -51,21 +51,21 @@ class ObjectRepair:
         self._peers = peers
         self._started_s = time.monotonic()
         self._seen_s: dict[int, float] = {}  # When each node last had a lease.
-        self._eviction_count = 0
+        self._eviction_count: int | None = None  # At the start of the last comparison.
 
     async def run(self) -> None:
-        """Cancel overdue writes, and compare the records whenever that is due."""
+        """Compare the records whenever that is due."""
         due_s, compared_with = 0.0, None
         while True:
             await asyncio.sleep(POLL_S)
-            await self._replica.cancel_overdue()
             now_s = time.monotonic()
             live = {self._log.node, *self._peers.list_peers()}
             self._seen_s.update(dict.fromkeys(live, now_s))
-            present = live, {n for n in self._log.cache_nodes if self._is_lost(n)}
-            is_due = now_s >= due_s or present != compared_with
+            lost = set(filter(self._is_lost, self._log.cache_nodes))
+            situation = live, lost, self._log.table.loss_count
+            is_due = now_s >= due_s or situation != compared_with
             if is_due and self._replica.is_checked and self._replica.is_imported:
-                compared_with = present
+                compared_with = situation
                 pause_s = await self._compare_all(live)
                 due_s = time.monotonic() + pause_s
 
@@ -86,7 +86,8 @@ class ObjectRepair:
             holders = {node for _, record in records for node in record.holders}
             lost = set(filter(self._is_lost, holders))
             removed = lost.difference(self._log.cache_nodes) if lost else lost
-            has_evicted = self._count_evictions() != previous_count
+            # What is missing at the first comparison was lost while the node was down.
+            has_evicted = previous_count not in (None, self._count_evictions())
             messages = [
                 message
                 for key, record in records
@@ -111,14 +112,12 @@ class ObjectRepair:
     ) -> Iterator[bytes]:
         """Yield the messages that correct this node's entry, and drop nodes that have left."""
         own, version = self._log.node, record.version
-        if self._cluster.find_record(key) is None:  # It has expired.
-            yield from (pack_drop_holder(key, version, n, is_evicted=True) for n in record.holders)
-            return
-        has_copy = self._replica.find_version(key) == version
+        is_expired = self._cluster.find_record(key) is None
+        has_copy = not is_expired and self._replica.has_version(key, version)
         if has_copy and own not in record.holders:
             yield pack_add_holder(key, version, own)
         elif own in record.holders and not has_copy:
-            yield pack_drop_holder(key, version, own, is_evicted=has_evicted)
+            yield pack_drop_holder(key, version, own, is_evicted=has_evicted or is_expired)
         for node in record.holders:
             if node in removed:
                 yield pack_drop_holder(key, version, node, is_evicted=False)
@@ -126,7 +125,8 @@ class ObjectRepair:
     def _should_restore(
         self, key: bytes, record: ObjectRecord, live: Collection[int], lost: Collection[int]
     ) -> bool:
-        if not (count := _count_missing(record, live, lost)):
+        count = _count_missing(record, live, lost)
+        if not count or self._cluster.find_record(key) is None:
             return False
         candidates = [node for node in live if node not in record.holders]
         return self._log.node in rank_nodes(key, candidates)[:count]
@@ -137,7 +137,7 @@ class ObjectRepair:
 
         async def copy_next() -> None:
             for key, record in wanted:
-                results.append(await self._cluster.copy(key, record))  # noqa: PERF401
+                results.append(await self._cluster.copy(key, record))
 
         await asyncio.gather(*(copy_next() for _ in range(COPIES_AT_ONCE)))
         return results

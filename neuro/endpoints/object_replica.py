@@ -1,8 +1,8 @@
 """Keeps this node's copies of uploaded objects in step with the replicated object table.
 
-A new version is first *staged*: it is complete in the cache, but not indexed. When the node applies
-the write, it publishes the staged copy in place of the old one, or else deletes the old one. The
-engine can therefore serve whatever is indexed, without consulting the table.
+A new version is first *staged*: it is stored under a key that no client can request, so it survives
+a restart. When the node applies the write, it deletes the old copy, and moves the staged one to the
+object's key. The engine can therefore serve whatever that key has, without consulting the table.
 
 That does not hold for the copies that a starting node finds on its disk, or after a node has missed
 more writes than the table retains. Until all copies have been compared with the table, the engine
@@ -27,6 +27,8 @@ from neuro.endpoints.stored_objects import ObjectUnavailable, read_version
 from neuro.engine.abi_constants import Control
 from neuro.engine.cache.key import OBJECT_PREFIX, is_blob_key
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_rules
+from neuro.engine.storage import StoredObject
+from neuro.errors import ObjectCorrupt, SlabFull
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
@@ -42,18 +44,27 @@ WAIT_S: Final = 2.0
 STAGED_S_MAX: Final = 30.0
 """After this time, a staged version whose write has not arrived is canceled through the log."""
 STAGED_SHARE_DIVISOR: Final = 4
-"""Staged versions cannot be evicted, so no further one begins once they take 1/4 of the cache."""
+"""Staged versions are pinned, so no further one begins once they take 1/4 of the cache."""
 KEYS_PER_STEP: Final = 256
 """Objects that are examined in one event loop iteration, which takes about 2 ms."""
 RETRY_S: Final = 0.25
+CANCEL_POLL_S: Final = 0.5
+ABANDONED_MAX: Final = 1_024
+"""Abandoned writes that wait for their cancellation. Peers cancel any others after a timeout."""
+_STAGED_PREFIX: Final = OBJECT_PREFIX + b"staged:"
 _KEY_LIST_BYTES_MIN: Final = 1 << 20
 
 
 @dataclass(slots=True)
 class _Staged:
     key: bytes
-    fill: Fill
+    pinned: Object
     deadline_s: float
+
+
+def make_staged_key(key: bytes, version: bytes) -> bytes:
+    """Return the cache key under which a version of an object is staged."""
+    return b"%b%b:%b" % (_STAGED_PREFIX, version, key)
 
 
 class ObjectReplica:
@@ -78,6 +89,8 @@ class ObjectReplica:
         self._is_alone = is_alone
         self._copies = copies
         self._staged: dict[bytes, _Staged] = {}  # By version.
+        self._committed: asyncio.Queue[bytes] = asyncio.Queue()  # Staged versions to move.
+        self._abandoned: set[bytes] = set()
         self._staged_bytes_max = store.arena_bytes // STAGED_SHARE_DIVISOR
         self._identity = b""
         self._gap_count = 0
@@ -89,7 +102,7 @@ class ObjectReplica:
         self.is_current = False
         """Whether the table has caught up with the cluster once since the start."""
         self.is_checked = False
-        """Whether every indexed copy is known to be current."""
+        """Whether every copy is known to be current."""
 
     @property
     def is_standalone(self) -> bool:
@@ -102,20 +115,20 @@ class ObjectReplica:
         return self.is_current and self._log.node in self._log.table.imported
 
     def start(self) -> None:
-        """Begin to follow the table. The caller also runs `run`."""
+        """Begin to follow the table. The caller also runs the three `run_*` methods."""
         self.is_checked = self._is_alone()
         self._publish_position()
         self._unsubscribe = self._log.watch(self._follow)
 
     def stop(self) -> None:
-        """Stop following the table, and discard the staged versions. Idempotent."""
+        """Stop following the table, and release all pins. Idempotent."""
         self._unsubscribe()
         self._unsubscribe = lambda: None
         self.is_current = False
-        for version in list(self._staged):
-            self.discard(version)
+        while self._staged:
+            self._staged.popitem()[1].pinned.release()
 
-    async def run(self) -> None:
+    async def run_checks(self) -> None:
         """Compare all copies with the table whenever that is necessary, until canceled."""
         await self._log.wait_current()
         if not self.is_current:
@@ -152,70 +165,127 @@ class ObjectReplica:
 
     # ------------------------------------------------------------- copies
 
-    def is_valid(self, stored: Object) -> bool:
-        """Whether a copy may be served."""
-        record = self._log.table.get(stored.key)
-        return read_version(stored) == record.version if record else not self.is_imported
+    def acquire(self, key: bytes, *, is_access: bool = False) -> Object | None:
+        """Pin and return this node's copy of the current version, if it has one."""
+        if (record := self._log.table.get(key)) is not None:
+            return self.acquire_version(key, record.version, is_access=is_access)
+        return None if self.is_imported else self._store.slab.acquire(key, is_access)
 
-    def find_version(self, key: bytes) -> bytes | None:
-        """Return the version of the indexed copy, or None if there is none."""
-        stored = self._store.slab.acquire(key, False)
-        if stored is None:
-            return None
-        try:
-            return read_version(stored) or b""
-        finally:
+    def acquire_version(
+        self, key: bytes, version: bytes, *, is_access: bool = False
+    ) -> Object | None:
+        """Pin and return the copy of a version, which may be only staged."""
+        slab = self._store.slab
+        stored = slab.acquire(key, is_access)
+        if stored is not None:
+            if read_version(stored) == version:
+                return stored
             stored.release()
+        return slab.acquire(make_staged_key(key, version), False)
 
-    def pin(self, key: bytes, version: bytes) -> Object | None:
-        """Return the staged or indexed copy of a version. The caller must release it."""
-        if (staged := self._staged.get(version)) is not None:
-            return self._store.slab.pin(staged.fill.handle)
-        return self._store.slab.acquire(key, False) if self.find_version(key) == version else None
+    def has_version(self, key: bytes, version: bytes) -> bool:
+        """Whether this node has a copy of a version."""
+        stored = self.acquire_version(key, version)
+        if stored is not None:
+            stored.release()
+        return stored is not None
 
     def check_capacity(self) -> None:
         """Raise `ObjectUnavailable` if too many bytes are staged."""
-        if sum(each.fill.filled for each in self._staged.values()) > self._staged_bytes_max:
-            raise ObjectUnavailable("Too many uploads are waiting for the cluster")
+        staged_bytes = sum(each.pinned.body_length or 0 for each in self._staged.values())
+        if staged_bytes > self._staged_bytes_max:
+            raise ObjectUnavailable("Nothing was changed: too many uploads are in progress")
 
-    def add(self, key: bytes, version: bytes, fill: Fill, *, may_stage: bool) -> bool:
-        """Take over a complete fill, and return whether the node now has that version.
-
-        A current version is published. One without an outcome is staged if `may_stage` is set.
-        """
-        table = self._log.table
-        record = table.get(key)
-        if self.is_imported and record is not None and record.version == version:
-            fill.publish().release()
-        elif self.is_imported and may_stage and table.find_decision(version) is None:
-            self.discard(version)
-            self._staged[version] = _Staged(key, fill, time.monotonic() + STAGED_S_MAX)
-        else:
+    def publish(self, key: bytes, version: bytes, fill: Fill) -> bool:
+        """End a complete fill under an object's key. Returns False if its version is outdated."""
+        if not (self.is_imported and self._is_current(key, version)):
             fill.abort()
             return False
+        fill.publish().release()
         return True
+
+    def stage(self, key: bytes, version: bytes, fill: Fill) -> bool:
+        """End a complete fill under `make_staged_key`. Returns False if it is not needed."""
+        if not self.is_imported:
+            fill.abort()
+            return False
+        self._track(key, version, fill.publish())
+        return version in self._staged
 
     def postpone_cancellation(self, version: bytes) -> None:
         """Give a staged version another `STAGED_S_MAX`."""
         if (staged := self._staged.get(version)) is not None:
             staged.deadline_s = time.monotonic() + STAGED_S_MAX
 
-    def discard(self, version: bytes) -> None:
-        """Free a staged version, if there is one."""
-        if (staged := self._staged.pop(version, None)) is not None:
-            staged.fill.abort()
+    def abandon(self, version: bytes) -> None:
+        """Free the staged copies of a version on all nodes. Its write must never be committed."""
+        self._discard(version)
+        if len(self._abandoned) < ABANDONED_MAX:
+            self._abandoned.add(version)
 
-    async def cancel_overdue(self) -> None:
-        """Cancel the staged versions whose write has not arrived.
+    async def run_cancellations(self) -> None:
+        """Cancel the writes that were abandoned or have not arrived in time, until canceled.
 
-        They cannot simply be freed: a write that arrived later would replace an object with one
-        that no node has.
+        A staged version cannot simply be freed: a write that arrived later would replace an object
+        with one that no node has.
         """
-        now_s = time.monotonic()
-        overdue = [version for version, staged in self._staged.items() if staged.deadline_s < now_s]
-        if await self._log.try_commit(map(object_table.pack_cancel, overdue)):
-            for version in overdue:
-                self.discard(version)
+        while True:
+            await asyncio.sleep(CANCEL_POLL_S)
+            now_s = time.monotonic()
+            overdue = {version for version, each in self._staged.items() if each.deadline_s < now_s}
+            versions = overdue | self._abandoned
+            if versions and await self._log.try_commit(map(object_table.pack_cancel, versions)):
+                self._abandoned -= versions
+                for version in overdue:
+                    self.postpone_cancellation(version)
+                    self._settle(version)
+
+    async def run_moves(self) -> None:
+        """Move committed versions from their staged keys to the object keys, until canceled."""
+        while True:
+            version = await self._committed.get()
+            staged = self._staged.get(version)
+            source = None if staged is None else self._store.slab.pin(staged.pinned.handle)
+            if staged is None or source is None:
+                continue
+            # Without free space, Python serves the staged copy until it is overdue and tried again.
+            with StoredObject(source) as stored, contextlib.suppress(SlabFull):
+                with contextlib.suppress(ObjectCorrupt):
+                    self.publish(staged.key, version, await self._copy(stored, staged.key))
+                self._discard(version)
+
+    async def _copy(self, source: StoredObject, key: bytes) -> Fill:
+        fill = await self._store.begin_async(key, source.head, source.body_length)
+        try:
+            await self._store.transfers.copy(source.pinned, 0, source.body_length or 0, fill)
+        except BaseException:
+            fill.abort()
+            raise
+        return fill
+
+    def _is_current(self, key: bytes, version: bytes | None) -> bool:
+        record = self._log.table.get(key)
+        return record is not None and record.version == version
+
+    def _track(self, key: bytes, version: bytes, pinned: Object) -> None:
+        if (previous := self._staged.get(version)) is not None:
+            previous.pinned.release()
+        self._staged[version] = _Staged(key, pinned, time.monotonic() + STAGED_S_MAX)
+        self._settle(version)
+
+    def _settle(self, version: bytes) -> None:
+        """Move or delete a staged version if its write has an outcome."""
+        if (staged := self._staged.get(version)) is None:
+            return
+        if self._is_current(staged.key, version):
+            self._committed.put_nowait(version)
+        elif self._log.table.find_decision(version) is not None:
+            self._discard(version)
+
+    def _discard(self, version: bytes) -> None:
+        if (staged := self._staged.pop(version, None)) is not None:
+            staged.pinned.release()
+            self._store.delete(make_staged_key(staged.key, version))
 
     # ------------------------------------------------------------- following the table
 
@@ -233,22 +303,23 @@ class ObjectReplica:
             self._gap_count += 1
             self.is_checked = False
             self._needs_check.set()
-            for staged in list(self._staged.values()):
-                self._update_copy(staged.key)
         for decision in decisions or ():
             if decision.key:
-                self._update_copy(decision.key)
-            self.discard(decision.version)
+                self._delete_if_outdated(decision.key)
+            self._settle(decision.version)
         self._publish_position()
 
-    def _update_copy(self, key: bytes) -> None:
-        """Publish the current version of a key if it is staged, and delete any other copy."""
-        record = self._log.table.get(key)
-        version = None if record is None else record.version
-        if version in self._staged:
-            self._staged.pop(version).fill.publish().release()
-        elif self.find_version(key) not in (None, version):
-            self._store.delete(key)
+    def _delete_if_outdated(self, key: bytes) -> None:
+        if (stored := self._store.slab.acquire(key, False)) is not None:
+            version = read_version(stored)
+            stored.release()
+            if not self._is_current(key, version):
+                self._store.delete(key)
+
+    def _restore_staged(self, staged_key: bytes) -> None:
+        if (pinned := self._store.slab.acquire(staged_key, False)) is not None:
+            version, _, key = staged_key.removeprefix(_STAGED_PREFIX).partition(b":")
+            self._track(key, version, pinned)
 
     def _publish_position(self) -> None:
         self._control(Control.SET_OBJECTS_END, number=self.position + 1 if self.is_checked else 0)
@@ -260,6 +331,10 @@ class ObjectReplica:
     async def _check_copies(self) -> bool:
         """Delete the copies that are not current. Returns False if the import has failed."""
         keys = await finish_in_thread(partial(_list_object_keys, self._store))
+        for key in keys:
+            if key.startswith(_STAGED_PREFIX):
+                self._restore_staged(key)
+        keys = [key for key in keys if not key.startswith(_STAGED_PREFIX)]
         steps = [keys[at : at + KEYS_PER_STEP] for at in range(0, len(keys), KEYS_PER_STEP)]
         if not self.is_imported:
             for step in steps:
@@ -269,7 +344,7 @@ class ObjectReplica:
                 return False
         for step in steps:
             for key in step:
-                self._update_copy(key)
+                self._delete_if_outdated(key)
             await asyncio.sleep(0)
         return True
 

@@ -42,6 +42,7 @@ class PurgeTarget(Protocol):
     def show(self) -> None: ...
     def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob: ...
     async def record_position(self, shared: tuple[bytes, int]) -> None: ...
+    async def wait_for_recovery_scan(self) -> None: ...
 
 
 class ClusterPurges:
@@ -133,7 +134,8 @@ class ClusterPurges:
                 is_current = self._shared.is_current
                 target = self._shared.last_sequence
                 while await self._apply_next(is_current=is_current) and self._position < target:
-                    pass
+                    # Until the scan ends, every purge is a rule, and each batch encodes all rules.
+                    await self._purger.wait_for_recovery_scan()
             except OSError as error:
                 _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
                 async with self._moved:

@@ -254,6 +254,11 @@ class Purger:
         async with self._log_lock:
             await finish_in_thread(partial(self._log.append, (), shared))
 
+    async def wait_for_recovery_scan(self) -> None:
+        """Wait until all objects from before the start are in the index."""
+        while self._store.restore_status().is_scanning:
+            await asyncio.sleep(ATTACH_POLL_S)
+
     def hide(self) -> None:
         """Stop serving all objects stored so far, including restored ones, until `show`."""
         everything = Purge(0, 0, False, "", (Selector(SelectorKind.ALL, b""),))
@@ -396,8 +401,7 @@ class Purger:
     async def _run_sweeper(self) -> None:
         while True:
             await self._wakes_sweeper.wait()
-            while self._store.restore_status().is_scanning:
-                await asyncio.sleep(ATTACH_POLL_S)
+            await self.wait_for_recovery_scan()
             # The event is cleared only at the end, so that a failure from here on is retried.
             sequence = self._in_effect_sequence
             sweep_s = await self._sweep_unswept() if self._unswept else 0.0

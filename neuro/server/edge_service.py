@@ -231,7 +231,9 @@ class EdgeService:
         replica = ObjectReplica(store, self._engine, log, is_alone=peers.is_alone, copies=copies)
         cluster = ObjectCluster(store, replica, log, peers, self._clock, copies)
         self._object_api.cluster = cluster
-        self._cluster_work["check objects"] = replica.run
+        self._cluster_work["check objects"] = replica.run_checks
+        self._cluster_work["move staged objects"] = replica.run_moves
+        self._cluster_work["cancel object writes"] = replica.run_cancellations
         self._cluster_work["repair objects"] = ObjectRepair(store, cluster, log, peers).run
 
     def replicate_invalidations(self, has_peers: Callable[[], bool]) -> None:

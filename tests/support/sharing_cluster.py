@@ -45,6 +45,7 @@ class SharingCluster:
         ]
         self._words += ["--set", f"admin.purge_token_file={token}", "--local-writes"]
         self.nodes: dict[int, ServedNode] = {}
+        self.etcd: EtcdServer | None = None
 
     def spawn(self, node: int, *args: str, **options: Any) -> ServedNode:
         directory = self.directory / str(node)
@@ -118,6 +119,7 @@ def running_cluster(
 ) -> Iterator[SharingCluster]:
     """Run three nodes that know each other, on the control plane `raft` or `etcd`."""
     with contextlib.ExitStack() as stack:
+        server = None
         args: tuple[str, ...] = ()
         if control_plane == "etcd":
             server = EtcdServer(directory / "etcd")
@@ -125,6 +127,7 @@ def running_cluster(
             server.start()
             args = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
         cluster = SharingCluster(directory, origin, *args)
+        cluster.etcd = server
         stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
         for node in NODES:
             cluster.spawn(node, **options)

@@ -21,7 +21,6 @@ from neuro.cluster.etcd.key_layout import EtcdStateWrong, end_of
 from neuro.cluster.metadata import MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
-from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.cluster.metadata.tables import PatternTable, SecretTable
 from neuro.errors import NeuroCacheError
 from neuro.util.tasks import keep_running
@@ -126,6 +125,9 @@ async def load_state(
             page = await client.read(chunk_key(start, count), revision=revision)
             chunk = page.items[0].value
             digest.update(chunk)
+            if number == SHARD_COUNT:
+                machine.objects.load(chunk)
+                continue
             if number >= 0:
                 number = load_chunk(machine.entries, number, chunk)
                 continue
@@ -133,11 +135,10 @@ async def load_state(
             size_bytes = _SIZE.size + _SIZE.unpack_from(beginning)[0]
             if len(beginning) >= size_bytes:
                 decoded = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
-                fields, patterns, secrets, objects = decoded
+                fields, patterns, secrets = decoded
                 machine.restore_head(fields)
                 machine.patterns = PatternTable.from_fields(patterns)
                 machine.secrets = SecretTable.from_fields(secrets)
-                machine.objects = ObjectTable.from_fields(objects)
                 number = 0
     except (ValueError, TypeError, IndexError, struct.error) as error:
         raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
@@ -189,15 +190,16 @@ def chunk_key(start: bytes, number: int) -> bytes:
 
 def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     """Capture the state now and return its chunks, which can be read while it changes."""
-    tables = machine.patterns, machine.secrets, machine.objects
-    fields = [machine.head_fields(), *(table.to_fields() for table in tables)]
+    fields = [machine.head_fields(), machine.patterns.to_fields(), machine.secrets.to_fields()]
     head: bytes = msgpack.packb(fields)
     framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
+    objects = machine.objects.freeze()
 
     def drain() -> Iterator[bytes]:
         for at in range(0, len(framed), CHUNK_BYTES):
             yield framed[at : at + CHUNK_BYTES]
         yield from gather_shards(shards, CHUNK_BYTES)
+        yield from objects
 
     return drain()
 

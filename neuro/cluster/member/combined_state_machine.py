@@ -3,9 +3,9 @@
 It routes each command to one of the two, and gives them a shared clock, hash and snapshot.
 
 A snapshot is `NCS1`, then frames of kind (1 byte), length (4 bytes, big-endian) and data, then a
-frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns, secrets and
-uploaded objects each have a frame after the shards, omitted if never used. Empty input restores the
-empty state.
+frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns and secrets each have
+a frame after the shards, and the object table has several. They are omitted if never used. Empty
+input restores the empty state.
 """
 
 from __future__ import annotations
@@ -20,14 +20,12 @@ from neuro.cluster.kv import CommandResult, KvStateMachine
 from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
-from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.cluster.metadata.tables import PatternTable, SecretTable
 
 MAGIC: Final = b"NCS1"
 HEAD_VERSION: Final = 1
 PATTERNS_VERSION: Final = 1
 SECRETS_VERSION: Final = 1
-OBJECTS_VERSION: Final = 1
 _END, _KEYS, _HEAD, _SHARDS, _PATTERNS, _SECRETS, _OBJECTS = range(7)
 FRAME_BYTES: Final = 64 << 10
 """Minimum frame size into which shards are grouped, because small writes cost more."""
@@ -82,7 +80,7 @@ class ReplicatedState:
         head: bytes = msgpack.packb([HEAD_VERSION, *metadata.head_fields()])
         patterns = metadata.patterns.to_fields() if metadata.patterns.last_sequence else None
         secrets = metadata.secrets.to_fields() if metadata.secrets.revision else None
-        objects = metadata.objects.to_fields() if metadata.objects.is_used else None
+        objects = metadata.objects.freeze()
         return _write(keys, head, metadata.freeze_entries(), patterns, secrets, objects)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -113,7 +111,7 @@ def _write(
     shards: Iterator[bytes],
     patterns: list[Any] | None,
     secrets: list[Any] | None,
-    objects: list[Any] | None,
+    objects: Iterator[bytes],
 ) -> Iterator[bytes]:
     digest = blake2b(MAGIC, digest_size=_DIGEST_BYTES)
 
@@ -132,8 +130,8 @@ def _write(
         yield frame(_PATTERNS, msgpack.packb([PATTERNS_VERSION, *patterns]))
     if secrets is not None:
         yield frame(_SECRETS, msgpack.packb([SECRETS_VERSION, *secrets]))
-    if objects is not None:
-        yield frame(_OBJECTS, msgpack.packb([OBJECTS_VERSION, *objects]))
+    for piece in objects:
+        yield frame(_OBJECTS, piece)
     yield frame(_END, digest.digest())
 
 
@@ -189,7 +187,7 @@ def _read_frames(
         elif kind == _SECRETS and number == SHARD_COUNT:
             _load_secrets(metadata, data)
         elif kind == _OBJECTS and number == SHARD_COUNT:
-            _load_objects(metadata, data)
+            metadata.objects.load(data)
         elif kind == _SHARDS:
             number = load_chunk(metadata.entries, number, data)
             if not keeps_entries:
@@ -212,13 +210,6 @@ def _load_secrets(metadata: MetadataStateMachine, data: bytes) -> None:
     if version != SECRETS_VERSION:
         raise ValueError(f"unsupported secret store version {version} in the snapshot")
     metadata.secrets = SecretTable.from_fields(fields)
-
-
-def _load_objects(metadata: MetadataStateMachine, data: bytes) -> None:
-    version, *fields = msgpack.unpackb(data)
-    if version != OBJECTS_VERSION:
-        raise ValueError(f"unsupported object table version {version} in the snapshot")
-    metadata.objects = ObjectTable.from_fields(fields)
 
 
 def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:

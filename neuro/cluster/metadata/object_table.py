@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections import deque
 from enum import IntEnum
-from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgpack
 
@@ -19,7 +19,16 @@ from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.commands import split_messages
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Iterator, Sequence
+
+CHUNK_BYTES: Final = 128 << 10
+"""Size of a snapshot's chunks. Packing or loading one holds the GIL for about 1 ms."""
+
+
+class _Section(IntEnum):
+    HEAD = 1
+    DECISIONS = 2
+    RECORDS = 3
 
 
 class _Kind(IntEnum):
@@ -120,6 +129,8 @@ class ObjectTable:
         self.last_sequence = 0
         self.imported: set[int] = set()
         """The nodes whose copies are valid only if they have a record."""
+        self.loss_count = 0
+        """Counts the copies that were lost, for local observers. Not replicated."""
 
     def __len__(self) -> int:
         return len(self._records)
@@ -211,6 +222,7 @@ class ObjectTable:
         if record is None or record.version != version or node not in record.holders:
             return
         holders = tuple(each for each in record.holders if each != node)
+        self.loss_count += not is_evicted
         copies = min(record.copies, len(holders)) if is_evicted else record.copies
         self._put(key, record._replace(holders=holders, copies=copies) if holders else None)
         if not holders:
@@ -243,29 +255,44 @@ class ObjectTable:
 
     # ------------------------------------------------------------- snapshots
 
-    def to_fields(self) -> list[Any]:
-        """Serialize the table for a snapshot, without copying the records."""
-        records = self._records
-        return [
-            *(self.last_sequence, sorted(self.imported), list(self._decisions)),
-            *(list(records), list(records.values())),
-        ]
+    def freeze(self) -> Iterator[bytes]:
+        """Capture the table, and return chunks for `load`, which another thread may read."""
+        if not self.is_used:
+            return iter(())
+        head = _pack([_Section.HEAD, [self.last_sequence, sorted(self.imported)]])
+        decisions = _pack_chunks(_Section.DECISIONS, list(self._decisions))
+        return chain(
+            [head], decisions, _pack_chunks(_Section.RECORDS, self._records.copy().items())
+        )
 
-    @classmethod
-    def from_fields(cls, fields: list[Any]) -> ObjectTable:
-        """Rebuild the table from the output of `to_fields`.
+    def load(self, chunk: bytes) -> None:
+        """Add the next chunk of a snapshot to a table that was empty.
 
         Raises:
             ValueError, TypeError: The input is malformed.
         """
-        last_sequence, imported, decisions, keys, records = fields
-        table = cls()
-        table.last_sequence, table.imported = int(last_sequence), set(imported)
-        for decision in decisions:
-            table._remember(Decision(*decision))
-        table._records = dict(zip(keys, records, strict=True))
-        table.key_bytes = sum(map(len, keys))
-        return table
+        section, items = msgpack.unpackb(chunk, use_list=False)
+        match _Section(section):
+            case _Section.HEAD:
+                self.last_sequence, self.imported = int(items[0]), set(items[1])
+            case _Section.DECISIONS:
+                for decision in items:
+                    self._remember(Decision(*decision))
+            case _Section.RECORDS:
+                self._records.update(items)
+                self.key_bytes += sum(len(key) for key, _ in items)
+
+
+def _pack_chunks(section: _Section, items: Iterable[Sequence[object]]) -> Iterator[bytes]:
+    chunk, size_bytes = [], 0
+    for item in items:
+        chunk.append(item)
+        size_bytes += sum(len(part) for part in item if isinstance(part, bytes))
+        if size_bytes >= CHUNK_BYTES:
+            yield _pack([section, chunk])
+            chunk, size_bytes = [], 0
+    if chunk:
+        yield _pack([section, chunk])
 
 
 def _pack(values: Sequence[object]) -> bytes:

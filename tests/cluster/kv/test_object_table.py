@@ -81,6 +81,15 @@ def test_damaged_command_is_applied_or_rejected(at: int, new: bytes, removed: in
     ReplicatedState().restore(state.snapshot())
 
 
+def test_large_table_is_written_in_small_chunks() -> None:
+    state, restored = ReplicatedState(), ReplicatedState()
+    apply(state, *(put(b"%d" % n, key=b"%0200d" % n) for n in range(3_000)))
+    assert max(map(len, state.metadata.objects.freeze())) < 2 * object_table.CHUNK_BYTES
+    restored.restore(state.snapshot())
+    assert restored.metadata.objects.key_bytes == state.metadata.objects.key_bytes
+    assert list(restored.snapshot()) == list(state.snapshot())
+
+
 def test_history_keeps_ten_minutes_of_batched_purges() -> None:
     url = parse_selector("url", "https://www.example.org/" + "a" * 176)
     message = Purge(0, 1_900_000_000, False, "edge 203.0.113.250", (url,)).to_bytes()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import shutil
+import signal
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -168,6 +169,27 @@ def test_objects_survive_a_lost_disk_and_do_not_return_with_a_node(
         assert request(last.edge, "GET", "/cache/unreachable", headers=headers)[0] == 503
         status, _, text = request(last.edge, "PUT", "/cache/new", b"x", headers)
         assert (status, text.startswith(b"Nothing was changed")) == (503, True)
+
+
+@pytest.mark.needs("etcd")
+def test_write_that_commits_after_its_holders_restart_loses_nothing(tmp_path: Path) -> None:
+    """The paused etcd has received the write, and executes it once all nodes are dead."""
+    with RecordingOrigin() as origin, running_cluster(tmp_path, origin, "etcd") as cluster:
+        assert cluster.etcd is not None
+        write_everywhere(cluster.nodes[1], "PUT", "key", b"old")
+        cluster.etcd.pause()
+        headers = {"Host": "localhost"}
+        assert request(cluster.nodes[1].edge, "PUT", "/cache/key", b"new", headers)[0] == 503
+        for node in NODES:
+            cluster.nodes[node].signal(signal.SIGSTOP)
+        cluster.etcd.resume()
+        for node in NODES:
+            cluster.kill(node)
+        for node in NODES:
+            cluster.spawn(node)
+        wait_until_joined(cluster)
+        replies = {send(node, "GET", "key")[::2] for node in cluster.nodes.values()}
+        assert replies in ({(200, b"new")}, {(200, b"old")})
 
 
 def test_single_node_brings_its_objects_into_a_cluster(tmp_path: Path) -> None:
