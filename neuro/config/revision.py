@@ -9,7 +9,6 @@ are read from the revision itself. The other files are written to the data direc
 from __future__ import annotations
 
 import functools
-import re
 import shutil
 import tomllib
 import zlib
@@ -54,7 +53,10 @@ DIRECTORY_NAME: Final = "config"
 SAVED_FILE_NAME: Final = "revision"
 _FILES_NAME: Final = "files"
 _LOCAL_OPTION: Final = "cache.object_bytes_max"  # Each node opens its slab with this value.
-_CERTIFICATES: Final = re.compile("certificates")
+_NEEDS_PARSING: Final = ("certificates", "\\u", "\\U", "\\x", '"""', "'''")
+"""Text that may reference a file without matching `FILE_KEY_PATTERN`. An escape can spell any key,
+and a multi-line string can contain the line at which `split_sites` splits.
+"""
 
 
 def is_shared(path: str) -> bool:
@@ -83,16 +85,22 @@ class SharedText:
     """The referenced certificate files and directories, which have no local path."""
 
     def locate(self, named: Path) -> Path:
-        """Return the path on this node of a file that the configuration references."""
+        """Return the path on this node of a file that the configuration references.
+
+        For a revision, it is always below `directory`, and unreadable without a local copy.
+        """
         if self.local_paths is None:
             return (self.directory / named.expanduser()).absolute()
-        if str(named) in self.bundled:
-            return named  # To be replaced by `attach_certificates`.
-        return self.local_paths.get(str(named), self.directory / "missing" / named.name)
+        return self.local_paths.get(str(named)) or self._make_placeholder(str(named))
 
     def attach_certificates(self, paths: tuple[Path, ...]) -> tuple[Path | BundledFiles, ...]:
         """Replace each result of `locate` that names bundled certificates with their content."""
-        return tuple(self.bundled.get(str(path), path) for path in paths)
+        bundled = {self._make_placeholder(name): files for name, files in self.bundled.items()}
+        return tuple(bundled.get(path, path) for path in paths)
+
+    def _make_placeholder(self, named: str) -> Path:
+        """Return a path that does not exist, and is different for each name."""
+        return self.directory / "missing" / hash_bytes(named.encode()) / _local_file_name(named)
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +205,7 @@ def _find_uses(text: str) -> Mapping[str, set[str]]:
     naming = (
         piece
         for piece in split_sites(text)
-        if FILE_KEY_PATTERN.search(piece) or _CERTIFICATES.search(piece)
+        if FILE_KEY_PATTERN.search(piece) or any(each in piece for each in _NEEDS_PARSING)
     )
     try:
         documents = [tomllib.loads(piece) for piece in naming]

@@ -55,6 +55,30 @@ def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:
     assert "cannot be read" in fault
 
 
+def test_the_name_of_a_bundled_certificate_is_not_a_local_path(tmp_path: Path) -> None:
+    token = tmp_path / "token"
+    revision = Revision(f'[https]\ncertificates = "{token}"\n', {str(token): b"uploaded"})
+    shared = revision.to_shared_text(tmp_path / "data", "revision 7")
+    located, other = shared.locate(token), shared.locate(Path("token"))
+    assert located.is_relative_to(shared.directory)
+    assert shared.attach_certificates((located, other)) == (shared.bundled[str(token)], other)
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        '[[site.error_page]]\n"fil\\u0065" = "signing"\n',
+        '[[site.error_page]]\n"fil\\U00000065" = "signing"\n',
+        # By itself, the text from `[[site]]` on is valid TOML that has the page inside a string.
+        'name = """\n[[site]]\na = \'\'\'"""\n[[site.error_page]]\nfile = "signing"\n#\'\'\'\n',
+    ],
+)
+def test_toml_syntax_cannot_hide_the_reuse_of_a_secret(page: str) -> None:
+    text = site("a.test", '[[site.signed.key]]\nfile = "signing"\n')
+    with pytest.raises(ConfigError, match="contains a secret"):
+        complete_files(text + site("b.test", page), {}, Revision(text, {"signing": b"private"}))
+
+
 @pytest.mark.parametrize("name", ["tls/key.pem", "signing"])
 def test_a_secret_that_is_not_at_hand_is_kept_for_its_own_use_alone(name: str) -> None:
     text = '[https]\ncertificates = "./tls"\n'
