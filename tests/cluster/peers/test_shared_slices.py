@@ -43,10 +43,12 @@ class Relay:
     def __init__(self, address: str, after_bytes: int) -> None:
         self._port, self._after_bytes = int(address.rpartition(":")[2]), after_bytes
         self.cut = asyncio.Event()
+        self.request_count = 0
 
     async def run(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
             request = await reader.readuntil(b"\r\n\r\n")
+            self.request_count += 1
             if self.cut.is_set():
                 return
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
@@ -250,6 +252,31 @@ async def test_downloads_continue_from_the_origin_when_the_owner_fails(
             for client in clients:
                 client.close()
     assert not any((value or b"").startswith(b"bytes=0-") for value in video.ranges)
+
+
+@pytest.mark.parametrize("lines", [(), (b"Range: bytes=0-",)])
+@pytest.mark.parametrize(("begun", "uses_owner"), [(2 * MIB, True), (3 * MIB + SLICE, False)])
+async def test_download_resumes_at_the_owner_only_within_its_storage_limit(
+    cluster: PeerCluster, origin: Any, lines: tuple[bytes, ...], begun: int, uses_owner: bool
+) -> None:
+    """The limit is `object_bytes_max` for each of the three nodes."""
+    video = Video(origin, 4 * MIB)
+    owner, other, _ = cluster.ranked(b"/clip")
+    relay = Relay(cluster.addresses[owner.node], after_bytes=begun + SLICE)
+    async with await asyncio.start_server(relay.run, "127.0.0.1", 0) as server:
+        cluster.addresses[owner.node] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        with contextlib.closing(await other.edge.connect()) as client:
+            try:
+                async with asyncio.timeout(30):
+                    client.send(b"GET", b"/clip", lines)
+                    await client.read_head()
+                    body = await client.reader.readexactly(begun)
+                    relay.cut.set()
+                    body += await client.reader.readexactly(video.length - begun)
+            finally:
+                relay.cut.set()
+    assert body == video.body
+    assert (relay.request_count > 1) == uses_owner
 
 
 async def test_owner_without_an_origin_declines_missing_slices(

@@ -164,11 +164,17 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     origin_request.keepRequest(&miss.input) catch abort(miss, transfer, "out-of-memory");
 }
 
-/// Return how many bytes of new slices one response may store. An owner stores them for all near
-/// nodes, so it has all their budgets, up to half of its cache.
+/// Return how many bytes of new slices one response may store.
 fn findBudgetBytes(input: *const Input) u64 {
+    if (peers_request.isOwner(input)) return findOwnerBudgetBytes(input);
+    return input.snapshot.settings.policy.object_bytes_max;
+}
+
+/// An owner stores slices for all near nodes, so it has all their budgets, up to half of its cache.
+/// Another node assumes that the owner's cache is as large as its own.
+fn findOwnerBudgetBytes(input: *const Input) u64 {
     const own_bytes: u64 = input.snapshot.settings.policy.object_bytes_max;
-    const all_bytes = own_bytes *| peers_request.countServedNodes(input);
+    const all_bytes = own_bytes *| peers_request.countNearNodes(input);
     return @max(own_bytes, @min(all_bytes, input.loop().slab.arena.bytes.len / 2));
 }
 
@@ -209,7 +215,10 @@ fn sleep(miss: *Miss, transfer: *Transfer) void {
 fn sendRequest(miss: *Miss, transfer: *const Transfer, scratch: *Scratch) Error!void {
     if (transfer.findHeadWaitMs()) |wait_ms| miss.setTimer(wait_ms);
     if (!try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, .rate_limited);
-    try peering.beginSlices(miss, scratch, transfer.uses_owner);
+    // The owner has a new budget for each request, so a download in many requests could flush its
+    // cache.
+    const is_in_budget = transfer.peer_bytes < findOwnerBudgetBytes(&miss.input);
+    try peering.beginSlices(miss, scratch, transfer.uses_owner and is_in_budget);
 }
 
 /// Continue after the client has drained most of its queue. The miss may be freed.

@@ -114,11 +114,15 @@ pub fn mayUsePeers(input: *const Input) bool {
     return loop.shared.cluster.known_position.load(.seq_cst) != cluster.position_unknown;
 }
 
-/// Return for how many nodes this one fetches the request's key, including itself.
-pub fn countServedNodes(input: *const Input) usize {
-    const route = routeOf(input);
-    const owner = peers_sources.findOwner(input.primaryKey(), route) orelse return 1;
-    return if (owner == input.loop().cluster.own) route.owners.len else 1;
+/// Whether this node fetches the request's key for the near nodes.
+pub fn isOwner(input: *const Input) bool {
+    const owner = peers_sources.findOwner(input.primaryKey(), routeOf(input)) orelse return false;
+    return owner == input.loop().cluster.own;
+}
+
+/// Return how many nodes share an owner for each key.
+pub fn countNearNodes(input: *const Input) usize {
+    return routeOf(input).owners.len;
 }
 
 /// Whether a peer's cached response could serve this request and be stored.

@@ -115,6 +115,8 @@ pub const Transfer = struct {
     broken_count: u8 = 0,
     /// Whether requests go to the file's owner before the origin.
     uses_owner: bool = true,
+    /// Body bytes that have been read from peers, in all requests.
+    peer_bytes: u64 = 0,
 
     /// The request in progress, or the one to repeat at `retry_at_ms`.
     request: ?range_fetch.RangeRequest = null,
@@ -424,7 +426,7 @@ pub const Transfer = struct {
         const bytes = stream.peek(self.io, peek_end);
         if (bytes.len == 0) return if (stream.isExhausted(self.io)) .progressed else .blocked;
         if (stream.at == first) self.queue(try self.io.createWrite(bytes), bytes.len);
-        stream.consume(bytes.len);
+        self.consume(bytes.len);
         if (stream.at == slice.end()) self.broken_count = 0;
         return .progressed;
     }
@@ -591,6 +593,11 @@ pub const Transfer = struct {
         self.used_ms = self.file.loop.now_ms;
     }
 
+    fn consume(self: *Transfer, count: usize) void {
+        self.stream.?.consume(count);
+        if (self.io.isBodyFromPeer()) self.peer_bytes += count;
+    }
+
     /// Close a response that has ended or broken. Returns false if too many have broken.
     pub fn endStream(self: *Transfer) bool {
         const stream = self.stream.?;
@@ -659,7 +666,7 @@ pub const Transfer = struct {
             break :written fill.write(&self.unwritten, .none);
         };
         self.write_result = null;
-        stream.consume(slice.offset + fill.filled() - stream.at);
+        self.consume(slice.offset + fill.filled() - stream.at);
         result catch |err| {
             if (err == error.WouldWait) self.io.submit(runWrite) else self.stopStoring();
             return .progressed;
