@@ -7,18 +7,23 @@ outside the snapshot are always read from disk.
 
 from __future__ import annotations
 
+import contextlib
 import marshal
 import os
 import stat
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
 _Files = dict[str, tuple[bytes, int]]
 """Content and `st_mode` by path."""
+_Reads = list[tuple[str, bytes, int]]
+"""Path, content and `st_mode` of each read."""
+_recorded_reads: Final[ContextVar[_Reads | None]] = ContextVar("recorded_reads", default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +62,19 @@ class ConfigFiles:
                 is_small = stat.S_ISREG(status.st_mode) and 0 < status.st_size < bytes_max
                 entry = stream.read(-1 if is_small else bytes_max), status.st_mode
         self._latest[file] = entry
+        if (reads := _recorded_reads.get()) is not None:
+            reads.append((file, *entry))
         return entry
+
+    @contextlib.contextmanager
+    def record_reads(self) -> Iterator[_Reads]:
+        """Yield a list that collects what the calling thread reads within the block."""
+        reads: _Reads = []
+        token = _recorded_reads.set(reads)
+        try:
+            yield reads
+        finally:
+            _recorded_reads.reset(token)
 
     def read_mode(self, file: Path) -> int:
         """Return a file's `st_mode`, or raise `OSError`."""

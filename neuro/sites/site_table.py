@@ -23,8 +23,7 @@ from neuro.sites.site_policy_builder import make_rules
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from neuro.engine.settings import SiteSettings
     from neuro.sites.site import Site
@@ -59,8 +58,8 @@ class _Site:
     shared_rules: SiteRules
     """The rules that the engine gets, which other sites may share."""
     handler: Site | None = None
-    files: tuple[object, ...] = ()
-    """Fingerprints of the files that the rules were compiled from."""
+    files: Mapping[str, object] | None = None
+    """Fingerprints of the files that the rules were compiled from; None if one was changing."""
 
     @property
     def title(self) -> str:
@@ -107,10 +106,9 @@ class SiteTable:
             if site is None or (site.settings is not wanted and site.settings != wanted):
                 self.has_changed_sites = True
                 site = unused.get(id(wanted)) if is_same else None
-            files = tuple(map(fingerprint, _list_files(wanted)))
+            files = {file: fingerprint(file) for file in _list_files(wanted)}
             if site is None or site.files != files:
-                site = self._make(wanted, is_eager=index < EAGER_SITES_MAX or bool(files))
-                site.files = files
+                site = self._compile(wanted, files, is_eager=index < EAGER_SITES_MAX or bool(files))
                 self.compiled_count += 1
             self._sites.append(site)
         self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
@@ -213,6 +211,16 @@ class SiteTable:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
         return site.handler
 
+    def _compile(
+        self, settings: SiteSettings, files: Mapping[str, object], *, is_eager: bool
+    ) -> _Site:
+        """Make a site that is reusable only if the compiler has read the content in `files`."""
+        with config_files.record_reads() as reads:
+            site = self._make(settings, is_eager=is_eager)
+        read = ((file, _fingerprint(data, mode)) for file, data, mode in reads if file in files)
+        site.files = files if all(files[file] == each for file, each in read) else None
+        return site
+
     def _make(self, settings: SiteSettings, *, is_eager: bool) -> _Site:
         config = settings.rules
         has_probes = any(each.health is not None for each in settings.origin_sets)
@@ -228,7 +236,7 @@ class SiteTable:
         return _Site(settings, config.hosts, None, shared_rules)
 
 
-def _list_files(site: SiteSettings) -> list[Path]:
+def _list_files(site: SiteSettings) -> list[str]:
     """Return the files whose content is compiled into a site's rules."""
     rules = site.rules
     if rules is None or not (rules.error_page or rules.signed.key or rules.access):
@@ -238,15 +246,18 @@ def _list_files(site: SiteSettings) -> list[Path]:
         *(key.file for key in rules.signed.key),
         *(rule.password_file for rule in rules.access),
     )
-    return [file for file in files if file is not None]
+    return [str(file) for file in files if file is not None]
 
 
-def _fingerprint_file(file: Path) -> object:
+def _fingerprint_file(file: str) -> object:
     """Return a value that changes with a file's content or mode."""
     try:
-        content, mode = config_files.read_with_mode(str(file), -1)
+        return _fingerprint(*config_files.read_with_mode(file, -1))
     except OSError:
         return object()  # Equal to no other value, so the compiler reports the error.
+
+
+def _fingerprint(content: bytes, mode: int) -> object:
     return blake2b(content).digest(), mode
 
 

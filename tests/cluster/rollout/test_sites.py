@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,6 +17,8 @@ from neuro.rollout import canary_cache_isolation
 from neuro.rollout.dry_run import RecentRequests, RequestSummary, replay
 from neuro.rollout.revision_admin_commands import summarize_replay
 from neuro.server.edge_settings import EdgeSettingsBuilder
+from neuro.sites import site_table as site_table_module
+from neuro.sites.site_policy_builder import make_rules
 from neuro.sites.site_table import EAGER_SITES_MAX
 from tests.support.edge import poll_until, run_edge
 from tests.support.recording_origin import RecordingOrigin
@@ -59,6 +62,30 @@ async def test_only_requested_or_changed_sites_are_compiled(
         await edge.service.reload(second)
         assert (await edge.get(b"/a?3")).body == b"/a?3"
         assert other is not None and edge.service._handler.sites.find(b"s4000.test") is other
+
+
+async def test_file_that_changes_back_during_a_reload_is_compiled_again(
+    origin: RecordingOrigin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def compile_other_content(site: Any) -> Any:
+        page.write_text("temporary")
+        rules = make_rules(site)
+        page.write_text("final")
+        return rules
+
+    page = tmp_path / "page.html"
+    page.write_text("final")
+    rule = f'[[site.error_page]]\nstatus = [404]\nreplace_origin = true\nfile = "{page}"\n'
+    (tmp_path / "neurocache.toml").write_text(site_table(origin, rule, HOST))
+    loaded = load_config({"--data": str(tmp_path)}, {}, directory=tmp_path)
+    settings = EdgeSettingsBuilder("node").make(loaded.config)
+    async with run_edge(None) as edge:
+        with monkeypatch.context() as patch:
+            patch.setattr(site_table_module, "make_rules", compile_other_content)
+            await edge.service.reload(settings)
+        assert (await edge.get(b"/wrong1")).body == b"temporary"
+        await edge.service.reload(settings)
+        assert (await edge.get(b"/wrong2")).body == b"final"
 
 
 async def test_request_that_waits_for_its_site_survives_a_reload(origin: RecordingOrigin) -> None:
