@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import blake2b
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_origin, get_type_hints
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -103,6 +103,11 @@ class _Certificate(NamedTuple):
     has_issuer_url: bool
     strength: bytes
     """Everything that OpenSSL's security level check depends on; empty if that is unknown."""
+
+
+_CERTIFICATE_ROW_TYPES: Final[tuple[Any, ...]] = tuple(
+    tuple if get_origin(hint) is tuple else hint for hint in get_type_hints(_Certificate).values()
+)[1:]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -303,7 +308,7 @@ def _read_block(block: _Block, found: _Found) -> None:
     is_repeated = digest in found.parsed  # Each chain repeats its issuers.
     parsed = found.parsed.get(digest) or found.known.get(digest)
     if parsed is None and (row := found.index.get(digest)) is not None:
-        parsed = _Key(block.pem, *row) if len(row) == 1 else _Certificate(block.pem, *row)
+        parsed = _restore(block, row)
     if parsed is None:
         if (parsed := _parse(block, found.errors)) is None:
             return
@@ -317,6 +322,18 @@ def _read_block(block: _Block, found: _Found) -> None:
             found.issuers.setdefault(parsed.subject, []).append(parsed)
     elif not is_repeated:
         found.leaves.append((block, parsed))
+
+
+def _restore(block: _Block, row: object) -> _Certificate | _Key | None:
+    """Convert a row of the index. Return None if it is malformed."""
+    is_key = "PRIVATE KEY" in block.label
+    types = (bytes,) if is_key else _CERTIFICATE_ROW_TYPES
+    if not isinstance(row, tuple) or len(row) != len(types) or not all(map(isinstance, row, types)):
+        return None
+    if is_key:
+        return _Key(block.pem, *row)
+    certificate = _Certificate(block.pem, *row)
+    return certificate if all(isinstance(name, str) for name in certificate.names) else None
 
 
 def _hash_pem(pem: bytes) -> bytes:

@@ -28,7 +28,7 @@ Rows = dict[bytes, tuple[Any, ...]]
 
 
 def read_index(file: Path) -> Rows:
-    """Return the rows of an index file, or none if it is unusable."""
+    """Return the rows of an index file, or none if it is unusable. A row may be malformed."""
     try:
         data = file.read_bytes()
     except OSError:
@@ -36,8 +36,11 @@ def read_index(file: Path) -> Rows:
     checksum, packed = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
     if checksum != _compute_checksum(packed):
         return {}
-    rows: Rows = msgpack.unpackb(packed, use_list=False, timestamp=3)  # 3 selects `datetime`.
-    return rows
+    try:
+        rows = msgpack.unpackb(packed, use_list=False, timestamp=3)  # 3 selects `datetime`.
+    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
+        return {}
+    return rows if isinstance(rows, dict) else {}
 
 
 def write_index(file: Path, rows: Rows) -> None:

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from neuro.config.file_snapshot import BundledFiles
 from neuro.errors import ConfigError
-from neuro.tls import pem
+from neuro.tls import pem, pem_index
 from neuro.tls.pem import CertificateReader, read_certificates
 from tests.support.certificate_files import Issued, issue, write
 
@@ -163,6 +163,32 @@ def test_the_index_replaces_parsing_unless_it_is_damaged(
     write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem, other.key_pem())
     with pytest.raises(ConfigError, match="no private key matches"):
         CertificateReader(index).read([tmp_path])
+
+
+def test_a_malformed_index_with_a_valid_checksum_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pem, "INDEX_CERTIFICATES_MIN", 1)
+    index = tmp_path / "index"
+    write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem, SERVER.key_pem())
+    expected = CertificateReader(index).read([tmp_path])
+    rows = pem_index.read_index(index)
+
+    def check() -> None:
+        assert CertificateReader(index).read([tmp_path]) == expected
+        assert pem_index.read_index(index) == rows
+
+    for change in (
+        lambda _: 7,
+        lambda row: (*row, 7),
+        lambda row: (7,) * len(row),
+        lambda row: ((7,), *row[1:]),
+    ):
+        pem_index.write_index(index, {digest: change(row) for digest, row in rows.items()})
+        check()
+    for packed in (b"", b"\xc1", b"\x07", b"\x81\x80\x07", b"\x80\x80"):
+        index.write_bytes(pem_index._compute_checksum(packed) + packed)
+        check()
 
 
 def test_an_issuer_with_the_right_name_and_another_key_is_not_sent(tmp_path: Path) -> None:
