@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import cProfile
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cryptography import x509
@@ -184,7 +185,8 @@ def test_a_malformed_index_with_a_valid_checksum_is_replaced(
         lambda row: (7,) * len(row),
         lambda row: ((7,), *row[1:]),
     ):
-        pem_index.write_index(index, {digest: change(row) for digest, row in rows.items()})
+        changed: dict[bytes, Any] = {digest: change(row) for digest, row in rows.items()}
+        pem_index.write_index(index, changed)
         check()
     for packed in (b"", b"\xc1", b"\x07", b"\x81\x80\x07", b"\x80\x80"):
         index.write_bytes(pem_index._compute_checksum(packed) + packed)
