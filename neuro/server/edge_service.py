@@ -168,8 +168,7 @@ class EdgeService:
         self._bridge: Dispatcher | None = None
         self._own_access: AccessSubscription | None = None
         self._text_every = settings.access_text_every
-        self._checked = self._handler.sites
-        self.compiled_site_count = 0
+        self._checked, self.compiled_site_count = self._handler.sites, 0
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.stale_budget = self._make_stale_registry()
