@@ -207,7 +207,7 @@ soak: tools ## run the soak test NAME, by default that of the KV store; NAME=lis
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)
 
 # The previous version. After a release, set this to the commit of that release.
-UPGRADE_FROM ?= c8a42babb16265ab188dada1ab8688a041402350
+UPGRADE_FROM ?= a55ebdb398db558daff6068c55306fa42a89b153
 
 freeze: tools ## build the unpacked (one-directory) program in build/out/freeze/neurocache
 	@$(PYTHON) packaging/freeze.py

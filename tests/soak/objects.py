@@ -92,7 +92,8 @@ class Run:
         self.nodes: dict[int, ServedNode] = {}
         self.counts: Counter[str] = Counter()
         self._program, self._numbers = program, itertools.count()
-        (token := directory / "token").write_text(TOKEN)
+        (token := directory / "token").touch(mode=0o600)
+        token.write_text(TOKEN)
         self._args = (*args, "--insecure", "--threads", "1", "--token-file", str(token))
 
     def spawn(self, node: int) -> None:
@@ -288,13 +289,13 @@ def soak(
             etcd.start()
             args = ["--set", f"cluster.control_plane={etcd.url}"]
         run = Run(directory, network, args, program)
-        stack.callback(lambda: [run.kill(node) for node in run.nodes])
         for node in NODES:
             run.spawn(node)
+            stack.callback(run.kill, node)
         # A node that has not registered yet is not listed as pending.
         wait_until(lambda: all(run.send(n, "PUT", "first", b"")[0] == 204 for n in NODES), "start")
-        for node in run.nodes.values():
-            node.wait_until_ready()
+        for served in run.nodes.values():
+            served.wait_until_ready()
         until_s = time.monotonic() + seconds
         for count, fault in enumerate(itertools.cycle(FAULTS)):
             if count >= len(FAULTS) and time.monotonic() >= until_s:

@@ -128,7 +128,12 @@ def running_cluster(
             args = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
         cluster = SharingCluster(directory, origin, *args)
         cluster.etcd = server
-        stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
+
+        @stack.callback
+        def kill_nodes() -> None:
+            for node in list(cluster.nodes):
+                cluster.kill(node)
+
         for node in NODES:
             cluster.spawn(node, **options)
         wait_until_joined(cluster)

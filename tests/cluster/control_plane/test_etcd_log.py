@@ -18,7 +18,7 @@ from neuro.cluster.etcd.client import EtcdAccess, EtcdClient, EtcdCompacted
 from neuro.cluster.etcd.key_layout import EtcdStateWrong, Head, KeyLayout
 from neuro.cluster.etcd.snapshots import load_state, put, store_state
 from neuro.cluster.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
-from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
+from neuro.cluster.metadata import MetadataStateMachine, Op, make_command, object_table
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
 from neuro.util.units import parse_address
@@ -177,6 +177,9 @@ async def test_of_two_writers_of_a_state_one_wins_and_it_is_whole(group: EtcdClu
     client = EtcdClient(EtcdAccess((parse_address(group.server.address),)))
     log = group.logs[1]
     assert log.head is not None
+    record = object_table.ObjectRecord(b"1", b'"1"', 1, 100, 2, (1, 2))
+    write = object_table.pack_write(b"cache:/a", b"1", record, object_table.Preconditions(), 0)
+    await log.propose(Op.OBJECTS, 0, write, timeout_ms=60_000)
     writers = (
         store_state(client, log.layout, log.head, (log.machine, log.revision), writer)
         for writer in (1, 2)
@@ -184,7 +187,9 @@ async def test_of_two_writers_of_a_state_one_wins_and_it_is_whole(group: EtcdClu
     assert sorted(await asyncio.gather(*writers)) == [False, True]
     page = await client.read(log.layout.head)
     head = Head.from_bytes(page.items[0].value)
-    assert (await load_state(client, log.layout, head, page.revision)).find(KEY) is not None
+    loaded = await load_state(client, log.layout, head, page.revision)
+    assert loaded.find(KEY) is not None
+    assert loaded.objects.get(b"cache:/a") == record
     piece = log.layout.state_of(head.generation, head.writer) + b"000001"
     damaged = bytearray((await client.read(piece)).items[0].value)
     damaged[-1] ^= 1
