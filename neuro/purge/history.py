@@ -1,4 +1,4 @@
-"""Publishes purges to the fetches in flight (zig/src/slab/purge_history.zig)."""
+"""Publishes purges to the fetches in flight (zig/src/slab/purge/purge_history.zig)."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ LAYERS = (
     ({"proxy"}, {"tls"}, {"compression"}),
     ({"shared", "shared/limits", "rules", "rules/conditions", "rules/origin"},),
     ({"net"},),
-    ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance"}),
+    ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance", "slab/purge"}),
     ({"arena"},),
     ({"eviction"}, {"disk"}),
     ({BASE},),

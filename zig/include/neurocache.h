@@ -390,7 +390,7 @@ nc_status nc_purge_enforce(nc_slab *slab, const nc_purge_rules *rules);
  * Scan all objects and remove or mark stale those that match; a dry run only counts them.
  * Afterwards the rules no longer need to be enforced. Do not call this during the recovery scan,
  * which may still add objects. With `is_by_key`, only the key rules apply, and their objects are
- * found through the index (slab/purge_by_key.zig).
+ * found through the index (slab/purge/purge_by_key.zig).
  */
 nc_status nc_purge_sweep(nc_slab *slab, const nc_purge_rules *rules, int32_t is_dry_run, int32_t is_by_key, nc_purge_report *report);
 /* Change feed: index updates in order. For each key, the latest change wins. */
@@ -1110,7 +1110,7 @@ enum {
     NC_CONTROL_COUNT_EARLY_HINTS,    /* returns the 103 responses that the engine has generated */
     NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
-    /* Purges, as fetches in flight see them (slab/purge_history.zig). */
+    /* Purges, as fetches in flight see them (slab/purge/purge_history.zig). */
     NC_CONTROL_BEGIN_PURGE,          /* key: selectors; returns the previous sequence number */
     NC_CONTROL_SET_PENDING_PURGES,   /* the slab does not enforce the purges after `number` yet */
     NC_CONTROL_BLOCK_RULES,          /* store nothing that was fetched under this rules digest */

@@ -2,8 +2,8 @@
 
 const std = @import("std");
 const sys = @import("../src/sys.zig");
-const slab_purge = @import("../src/slab/purge.zig");
-const purge_by_key = @import("../src/slab/purge_by_key.zig");
+const purge_module = @import("../src/slab/purge/purge.zig");
+const purge_by_key = @import("../src/slab/purge/purge_by_key.zig");
 const content = @import("content.zig");
 const control_plane = @import("control_plane.zig");
 const node = @import("node.zig");
@@ -69,7 +69,7 @@ const Purge = struct {
     text: []const u8 = "",
     buffer: [128]u8 = undefined,
     /// The rule of each node.
-    rules: [2]slab_purge.Rule = undefined,
+    rules: [2]purge_module.Rule = undefined,
 
     const Selector = enum { keys, prefixes, tags };
 
@@ -87,7 +87,7 @@ const Purge = struct {
         for (node.all, self.rules[0..node.all.len]) |*each, *rule| {
             each.control_plane.control(.set_known_position, self.position, "");
             each.control_plane.send(.begin_purge, 0, lists);
-            rule.* = std.mem.zeroes(slab_purge.Rule);
+            rule.* = std.mem.zeroes(purge_module.Rule);
             rule.length = @intCast(self.text.len);
             (if (self.is_soft) &rule.soft else &rule.hard).* = each.engine.slab.generation.raw;
         }
@@ -99,11 +99,11 @@ const Purge = struct {
         switch (self.phase) {
             .recorded => {
                 for (node.all) |*each| {
-                    var report = slab_purge.Report{};
+                    var report = purge_module.Report{};
                     if (self.selector == .keys) {
                         purge_by_key.apply(each.engine.slab, &self.rulesOf(each), false, &report);
                     } else {
-                        must(slab_purge.enforce(each.engine.slab, &self.rulesOf(each)));
+                        must(purge_module.enforce(each.engine.slab, &self.rulesOf(each)));
                     }
                     each.control_plane.control(.set_pending_purges, std.math.maxInt(u64), "");
                     each.control_plane.control(.set_applied_position, self.position, "");
@@ -113,9 +113,9 @@ const Purge = struct {
             },
             .enforced => {
                 for (node.all) |*each| {
-                    var report = slab_purge.Report{ .sample = &.{} };
-                    slab_purge.sweep(each.engine.slab, &self.rulesOf(each), false, &report);
-                    must(slab_purge.enforce(each.engine.slab, &.{}));
+                    var report = purge_module.Report{ .sample = &.{} };
+                    purge_module.sweep(each.engine.slab, &self.rulesOf(each), false, &report);
+                    must(purge_module.enforce(each.engine.slab, &.{}));
                 }
                 self.enter(.done);
             },
@@ -130,8 +130,8 @@ const Purge = struct {
         if (phase != .done) self.task.pause(world.below(20 * world.scenario.latency_us));
     }
 
-    fn rulesOf(self: *const Purge, target: *const node.Node) slab_purge.Rules {
-        var rules = slab_purge.Rules{
+    fn rulesOf(self: *const Purge, target: *const node.Node) purge_module.Rules {
+        var rules = purge_module.Rules{
             .text = self.text,
             .wall_s = @intCast(sys.wallMicroseconds() / world.second),
         };

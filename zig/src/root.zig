@@ -24,8 +24,8 @@ pub const slab = struct {
     pub const arena = @import("arena/arena.zig");
     pub const object_layout = @import("arena/object_layout.zig");
     pub const slot_allocator = @import("arena/slot_allocator.zig");
-    pub const purge = @import("slab/purge.zig");
-    pub const purge_by_key = @import("slab/purge_by_key.zig");
+    pub const purge = @import("slab/purge/purge.zig");
+    pub const purge_by_key = @import("slab/purge/purge_by_key.zig");
     pub const relocation = @import("slab/maintenance/relocation.zig");
     pub const size_class = @import("size_class.zig");
     pub const reclaim = @import("slab/maintenance/reclaim.zig");
@@ -73,7 +73,7 @@ comptime {
     if (!builtin.sanitize_thread and !is_bench) {
         @export(&crash_report.enable, .{ .name = "nc_crash_reports_enable" });
         _ = @import("slab/slab_abi.zig");
-        _ = @import("slab/purge_abi.zig");
+        _ = @import("slab/purge/purge_abi.zig");
         _ = @import("slab/change_feed_abi.zig");
         _ = @import("slab/slice_layout.zig");
         _ = @import("slab/maintenance/eviction_simulator_abi.zig");

@@ -52,7 +52,7 @@ class EntryMeta:
     slice_bytes: int = 0
     slice_nonce: int = 0
     groups: tuple[bytes, ...] = ()
-    # Surrogate keys, which the slab matches against purges; see zig/src/slab/purge.zig.
+    # Surrogate keys, which the slab matches against purges; see zig/src/slab/purge/purge.zig.
     tags: tuple[bytes, ...] = ()
     # Hash of the site's rules at storage time. Peers use the object only if their rules match.
     rules_digest: bytes = b""

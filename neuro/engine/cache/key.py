@@ -102,7 +102,7 @@ def object_key(path: bytes) -> bytes:
 def primary_of(key: bytes) -> bytes:
     """Extract the primary cache key from a variant key; return any other key unchanged.
 
-    Mirrored in `primaryOf` in zig/src/slab/purge.zig.
+    Mirrored in `primaryOf` in zig/src/slab/purge/purge.zig.
     """
     if not key.startswith(_VARIANT_PREFIX):
         return key

@@ -40,7 +40,7 @@ pub const flag_bodiless: u16 = 1 << 2;
 pub const flag_prefetched: u16 = 1 << 3;
 /// The object is a Vary marker, whose body describes how to build variant keys.
 pub const flag_variants: u16 = 1 << 4;
-/// The metadata ends with cache tags (see slab/purge.zig).
+/// The metadata ends with cache tags (see slab/purge/purge.zig).
 pub const flag_tagged: u16 = 1 << 6;
 /// Set by a soft purge and cleared by a successful revalidation.
 pub const flag_soft_purged: u16 = 1 << 5;

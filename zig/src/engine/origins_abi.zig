@@ -5,7 +5,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
-const purge = @import("../slab/purge.zig");
+const purge = @import("../slab/purge/purge.zig");
 const origin_state = @import("../upstream/origin_state.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const config_publish = @import("config_publish.zig");
@@ -14,7 +14,7 @@ const peer_connections = @import("peer_connections.zig");
 const background = @import("../fetch/background.zig");
 const Address = @import("../upstream/dial.zig").Address;
 const Engine = @import("engine.zig").Engine;
-const PurgeSelectors = @import("../slab/purge_history.zig").Selectors;
+const PurgeSelectors = @import("../slab/purge/purge_history.zig").Selectors;
 const Reader = @import("../shared/binary_reader.zig").Reader;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Load = @import("../upstream/connection_slots.zig").Load;

@@ -8,7 +8,7 @@
 
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const body_disk_reads = @import("../slab/body_disk_reads.zig");
-const purge = @import("../slab/purge.zig");
+const purge = @import("../slab/purge/purge.zig");
 const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const request_events = @import("request_events.zig");
 const memory_account = @import("../memory_account.zig");

@@ -6,9 +6,9 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const purge = @import("../slab/purge.zig");
+const purge = @import("../slab/purge/purge.zig");
 const slab_module = @import("../slab/slab.zig");
-const PurgeHistory = @import("../slab/purge_history.zig").PurgeHistory;
+const PurgeHistory = @import("../slab/purge/purge_history.zig").PurgeHistory;
 const Slab = slab_module.Slab;
 const Object = slab_module.Object;
 const Hash = slab_module.Hash;

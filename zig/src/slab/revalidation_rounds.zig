@@ -8,7 +8,7 @@
 const std = @import("std");
 const Object = @import("../arena/object_layout.zig").Object;
 const Slab = @import("slab.zig").Slab;
-const isUpTo = @import("purge.zig").isUpTo;
+const isUpTo = @import("purge/purge.zig").isUpTo;
 
 const Round = packed struct(u64) {
     /// Never reused, so the marks of earlier rounds need not be cleared.

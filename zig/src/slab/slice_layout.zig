@@ -10,7 +10,7 @@
 const std = @import("std");
 const msgpack = @import("../msgpack.zig");
 const object_layout = @import("../arena/object_layout.zig");
-const purge = @import("purge.zig");
+const purge = @import("purge/purge.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_layout.Object;
 

@@ -4,14 +4,14 @@
 //! streamed: the fill runs at the origin's speed, and all clients, including the first, read the
 //! growing object at their own speed. Writes that would wait for the disk run in the thread pool.
 //!
-//! A response that was purged during its fetch (slab/purge_history.zig) or fails its digest check
-//! is completed for its current readers, but not stored.
+//! A response that was purged during its fetch (slab/purge/purge_history.zig) or fails its
+//! digest check is completed for its current readers, but not stored.
 
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const fill = @import("../../slab/fill.zig");
-const purge = @import("../../slab/purge.zig");
-const purge_by_key = @import("../../slab/purge_by_key.zig");
+const purge = @import("../../slab/purge/purge.zig");
+const purge_by_key = @import("../../slab/purge/purge_by_key.zig");
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const client_response = @import("../client_response.zig");
 const control_plane = @import("../control_plane.zig");
@@ -27,7 +27,7 @@ const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Objects = @import("cache_entry.zig").Objects;
-const Precondition = @import("../../slab/purge_history.zig").Precondition;
+const Precondition = @import("../../slab/purge/purge_history.zig").Precondition;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Slot = @import("../../shared/active_fills.zig").Slot;
 

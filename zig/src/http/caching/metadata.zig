@@ -36,7 +36,7 @@ pub const Metadata = struct {
     slice_nonce: u64 = 0,
     groups: List = &.{},
     /// Encoded last, as NUL-terminated strings and their total length in 2 bytes, so that
-    /// slab/purge.zig finds them from the end.
+    /// slab/purge/purge.zig finds them from the end.
     tags: List = &.{},
     /// Encoded before the tags, and omitted if empty.
     rules_digest: []const u8 = "",

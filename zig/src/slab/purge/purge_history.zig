@@ -11,9 +11,9 @@
 
 const std = @import("std");
 const purge = @import("purge.zig");
-const Object = @import("../arena/object_layout.zig").Object;
+const Object = @import("../../arena/object_layout.zig").Object;
 const Sequence = std.atomic.Value(u64);
-const Slab = @import("slab.zig").Slab;
+const Slab = @import("../slab.zig").Slab;
 
 /// A longer prefix is truncated, and then matches more keys.
 const prefix_bytes_max = 256;

@@ -13,14 +13,14 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const anonymous_mappings = @import("../anonymous_mappings.zig");
-const object_registration = @import("object_registration.zig");
-const object_layout = @import("../arena/object_layout.zig");
-const slot_allocator = @import("../arena/slot_allocator.zig");
-const checksum = @import("checksum.zig");
-const size_class = @import("../size_class.zig");
-const reclaim = @import("maintenance/reclaim.zig");
-const Slab = @import("slab.zig").Slab;
+const anonymous_mappings = @import("../../anonymous_mappings.zig");
+const object_registration = @import("../object_registration.zig");
+const object_layout = @import("../../arena/object_layout.zig");
+const slot_allocator = @import("../../arena/slot_allocator.zig");
+const checksum = @import("../checksum.zig");
+const size_class = @import("../../size_class.zig");
+const reclaim = @import("../maintenance/reclaim.zig");
+const Slab = @import("../slab.zig").Slab;
 const Object = object_layout.Object;
 
 /// Prefix of variant keys. No client request can produce such a key (see neuro.engine.cache.key).

@@ -6,14 +6,14 @@
 //! never served, and are left to eviction.
 
 const std = @import("std");
-const msgpack = @import("../msgpack.zig");
-const object_layout = @import("../arena/object_layout.zig");
-const object_registration = @import("object_registration.zig");
+const msgpack = @import("../../msgpack.zig");
+const object_layout = @import("../../arena/object_layout.zig");
+const object_registration = @import("../object_registration.zig");
 const purge = @import("purge.zig");
-const reclaim = @import("maintenance/reclaim.zig");
-const slice_layout = @import("slice_layout.zig");
+const reclaim = @import("../maintenance/reclaim.zig");
+const slice_layout = @import("../slice_layout.zig");
 const Object = object_layout.Object;
-const Slab = @import("slab.zig").Slab;
+const Slab = @import("../slab.zig").Slab;
 
 const KeyBuffer = [object_layout.key_bytes_max]u8;
 /// An origin can declare any length. Further slices become unreachable with their manifest.

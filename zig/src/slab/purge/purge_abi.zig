@@ -3,10 +3,10 @@
 //! It validates rule offsets and parent chains before passing them to purge.zig.
 
 const std = @import("std");
-const slab_abi = @import("slab_abi.zig");
+const slab_abi = @import("../slab_abi.zig");
 const purge = @import("purge.zig");
 const purge_by_key = @import("purge_by_key.zig");
-const Slab = @import("slab.zig").Slab;
+const Slab = @import("../slab.zig").Slab;
 
 comptime {
     // test/abi_check.c asserts the same sizes.
