@@ -91,6 +91,8 @@ _REMOTE_WRITE_DENIED: Final = (
 )
 _FORM: Final = b"application/x-www-form-urlencoded"
 _TYPES: Final = mimetypes.MimeTypes(filenames=())  # Built-in table: the same on every host.
+KEY_BYTES_MAX: Final = 2_048
+"""Longest key. Percent-encoded once more, it still fits in the request line to a peer."""
 MEMORY_BYTES_MAX: Final = 262_144
 """Largest upload that is buffered in memory, in bytes."""
 
@@ -143,7 +145,9 @@ class ObjectApi:
                 exchange, 405, "Method not allowed: use GET, HEAD, PUT or DELETE", (b"Allow", ALLOW)
             )
         elif self._may_write(exchange):
-            if method == b"PUT":
+            if b"if-unmodified-since" in exchange.headers and b"if-match" not in exchange.headers:
+                self._send_text(exchange, 400, "If-Unmodified-Since is not supported: use If-Match")
+            elif method == b"PUT":
                 await self._put(exchange)
             else:
                 await self._delete(exchange)
@@ -168,7 +172,8 @@ class ObjectApi:
 
     async def _read_anywhere(self, exchange: ClientExchange, cluster: ObjectCluster) -> None:
         key, method = exchange.request.key, exchange.request.method
-        lines = [line for line in exchange.headers if line[0].lower() in _FORWARDED_HEADERS]
+        values = ((name, exchange.headers.combined(name)) for name in _FORWARDED_HEADERS)
+        lines = [(name, value) for name, value in values if value is not None]
         for _ in range(READ_ATTEMPTS_MAX):
             record = cluster.find_record(key)
             if await self._send_copy(exchange, cluster.replica.acquire(key, is_access=True)):
@@ -286,8 +291,11 @@ class ObjectApi:
 
     def _validate_put(self, exchange: ClientExchange) -> tuple[int, str] | None:
         request = exchange.request
-        if len(request.key) <= len(b"cache:/cache/"):
+        key_bytes = len(request.key) - len(b"cache:/cache/")
+        if key_bytes <= 0:
             return 400, "Missing object key: send the PUT to /cache/KEY"
+        if key_bytes > KEY_BYTES_MAX:
+            return 414, f"Object key too long: the limit is {KEY_BYTES_MAX} bytes"
         if b"content-range" in exchange.headers:
             return 400, "PUT with Content-Range is not supported (RFC 9110 section 14.5)"
         limit = self._settings.object_bytes_max

@@ -188,7 +188,7 @@ class ObjectCluster:
                 self.replica.abandon(version)
         if len(holders) < needed:
             raise ObjectUnavailable(
-                f"Nothing was changed: only {len(holders)} of {needed} nodes can store the object"
+                f"Nothing was changed: only {len(holders)} of {needed} copies could be stored"
             )
         record = record._replace(copies=self._copies, holders=tuple(holders))
         decision = await self._decide(key, version, record, conditions)

@@ -244,15 +244,22 @@ class ObjectReplica:
         """Move committed versions from their staged keys to the object keys, until canceled."""
         while True:
             version = await self._committed.get()
-            staged = self._staged.get(version)
-            source = None if staged is None else self._store.slab.pin(staged.pinned.handle)
-            if staged is None or source is None:
-                continue
-            # Without free space, Python serves the staged copy until it is overdue and tried again.
-            with StoredObject(source) as stored, contextlib.suppress(SlabFull):
-                with contextlib.suppress(ObjectCorrupt):
-                    self.publish(staged.key, version, await self._copy(stored, staged.key))
-                self._discard(version)
+            try:
+                await self._move(version)
+            except SlabFull:
+                # Python serves the staged copy until there is free space.
+                self._committed.put_nowait(version)
+                await asyncio.sleep(RETRY_S)
+
+    async def _move(self, version: bytes) -> None:
+        if (staged := self._staged.get(version)) is None:
+            return
+        if self._is_current(staged.key, version):
+            if (source := self._store.slab.pin(staged.pinned.handle)) is None:
+                return
+            with StoredObject(source) as stored, contextlib.suppress(ObjectCorrupt):
+                self.publish(staged.key, version, await self._copy(stored, staged.key))
+        self._discard(version)
 
     async def _copy(self, source: StoredObject, key: bytes) -> Fill:
         fill = await self._store.begin_async(key, source.head, source.body_length)

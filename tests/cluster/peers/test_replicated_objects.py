@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from neuro.endpoints.object_api import KEY_BYTES_MAX
 from neuro.util.units import parse_address
 from tests.support.node_process import ServedNode, request, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
@@ -81,6 +82,21 @@ def test_acknowledged_put_has_two_copies_and_is_readable_everywhere(
         assert len({tuple(headers[name] for name in names) for _, headers, _ in replies}) == 1
         write_everywhere(cluster.nodes[writer % 3 + 1], "DELETE", key)
         assert [send(node, "GET", key)[0] for node in cluster.nodes.values()] == [404] * 3
+
+
+def test_longest_key_is_replicated(cluster: SharingCluster) -> None:
+    key = "+" * KEY_BYTES_MAX  # Each byte takes three in a request to a peer.
+    write_everywhere(cluster.nodes[1], "PUT", key, b"x")
+    assert len(list_holders(cluster, key)) == 2
+    assert send(cluster.nodes[1], "PUT", key + "+", b"x")[0] == 414
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_date_precondition_is_not_ignored(cluster: SharingCluster, method: str) -> None:
+    node, date = cluster.nodes[1], "Mon, 01 Jan 2001 00:00:00 GMT"
+    write_everywhere(node, "PUT", "dated", b"first")
+    assert send(node, method, "dated", If_Unmodified_Since=date)[0] == 400
+    assert send(node, "GET", "dated")[2] == b"first"
 
 
 def test_popular_object_is_copied_and_replaced_everywhere(cluster: SharingCluster) -> None:
