@@ -81,7 +81,7 @@ def make_commands() -> list[bytes]:
         says(told.OBJECTS, 1, 0, b"".join(make_object_messages())),
         says(told.PURGE, 1, 0, PURGE.to_bytes() * 2),
         says(told.JOIN, 2, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"b:3"),
-        says(told.LEAVE, 2, 19),
+        says(told.LEAVE, 2, 21),
         key(op.LEASE_REVOKE, 2),
         key(op.SESSION_CLOSE, 1),
     ]

@@ -24,6 +24,7 @@ from neuro.cluster.transport import (
     TransportSettings,
     make_transport,
 )
+from neuro.cluster.transport.frames import PROTOCOL_VERSION
 from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.raft import messages as kinds
 from neuro.util.units import Address
@@ -202,7 +203,7 @@ async def send_frames(transport: MemberTransport, *frames: Any) -> list[dict[str
     return [frame for frame, _ in decoder]
 
 
-HELLO = [3, CLUSTER, 1, 7, 2, "messages", "127.0.0.1:9", "group"]
+HELLO = [PROTOCOL_VERSION, CLUSTER, 1, 7, 2, "messages", "127.0.0.1:9", "group"]
 MARK = {"c": CLUSTER, "i": 7, "g": "group"}
 BEAT = [7, 1, 2, 3, 4, 5]
 
@@ -212,7 +213,7 @@ BEAT = [7, 1, 2, 3, 4, 5]
     [
         ({"hello": [2, "whatever"]}, "version"),
         ({"hello": [0]}, "version"),
-        ({"hello": [3, "beef", *HELLO[2:]]}, "cluster_id"),
+        ({"hello": [PROTOCOL_VERSION, "beef", *HELLO[2:]]}, "cluster_id"),
         ({"hello": [*HELLO[:4], 3, *HELLO[5:]]}, "wrong_node"),
         ({"hello": [*HELLO[:2], 0, *HELLO[3:]]}, "node_id"),
         ({"hello": [*HELLO[:2], 2, *HELLO[3:]]}, "node_id"),
@@ -261,7 +262,7 @@ async def test_a_wrong_frame_ends_the_channel_and_nothing_of_it_is_used(
     responses = await send_frames(
         two, {"hello": HELLO}, {**MARK, "m": [BEAT]}, frame, {**MARK, "m": [BEAT]}
     )
-    assert responses[0] == {"welcome": [3, CLUSTER, 2, 1]}
+    assert responses[0] == {"welcome": [PROTOCOL_VERSION, CLUSTER, 2, 1]}
     assert responses[1:] == [{"reject": reason}]
     assert len(driver.messages) == 1
 
