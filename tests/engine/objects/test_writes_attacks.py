@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from neuro.endpoints.object_api import KEY_BYTES_MAX
 from tests.engine.engine_driver import Response
 from tests.support.attack_target import LOCAL, Target, is_hit
 from tests.support.waiting import DEADLINE_S
@@ -179,7 +180,7 @@ def test_precondition_that_fails_leaves_the_object_alone(target: Target) -> None
 TRAVERSALS = [
     *(b"../../etc/passwd", b"..%2f..%2fetc%2fpasswd", b"%2e%2e/%2e%2e/x", b"....//x", b"..\\..\\x"),
     *(b"%00", b"a%00b", b"%0d%0aSet-Cookie:%20a=b", b"con", b"-rf", b"~root", b"$(id)", b"a;b|c&d"),
-    *(b"/absolute", b"C:\\x", b".", b"..", b"a" * 7_000),
+    *(b"/absolute", b"C:\\x", b".", b"..", b"a" * KEY_BYTES_MAX),
 ]
 
 
