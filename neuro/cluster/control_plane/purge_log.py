@@ -51,7 +51,6 @@ class ClusterPurgeLog:
         self._member = member
         self._settings = settings
         self._batcher = CommandBatcher(log, Op.PURGE, settings)
-        self._positions: dict[int, int | None] | None = None
         self.position = 0
         self.is_current = False
         self.has_left = False
@@ -162,7 +161,6 @@ class ClusterPurgeLog:
         seen = machine.registry, machine.registry.version
         if self._seen != seen:
             self._seen = seen
-            self._positions = None
             self._registry_changed.set()
             self._registry_changed = asyncio.Event()
         last = machine.purges.last_sequence
@@ -204,11 +202,8 @@ class ClusterPurgeLog:
 
     def _list_positions(self) -> dict[int, int | None]:
         """Return the position that each node has reported, or None if it is down, sorted by ID."""
-        if self._positions is None:
-            live = {record.node: record.position for record in self._log.machine.registry.live()}
-            nodes = sorted({self._log.node, *self._log.cache_nodes})
-            self._positions = {node: live.get(node) for node in nodes}
-        return self._positions
+        live = {record.node: record.position for record in self._log.machine.registry.live()}
+        return {node: live.get(node) for node in sorted({self._log.node, *self._log.cache_nodes})}
 
     async def _become_current(self) -> None:
         await self._log.wait_current()
