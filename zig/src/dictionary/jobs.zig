@@ -58,16 +58,55 @@ fn identityKey(slab: *const Slab, object: *const Object) Hash {
     return slab.hashKey(&std.mem.toBytes(candidate.Identity.of(object)));
 }
 
+/// The body of an object, with and without its content coding.
+pub const Body = struct { stored: []const u8, decoded: []const u8 };
+
 /// Make sure that the store has or will get a complete body as a dictionary, budget permitting.
-pub fn retain(loop: *LoopContext, object: *Object, described: *Candidate, network: u64) void {
+/// A miss that has just compressed the body passes it as `at_hand`. Hashing it then takes about a
+/// tenth of the time that the compression took, and no job is needed.
+pub fn retain(
+    loop: *LoopContext,
+    object: *Object,
+    described: *Candidate,
+    network: u64,
+    at_hand: ?Body,
+) void {
     if (loop.now_ms < described.retain_at_ms or object.state() != .live) return;
     if (!touchDictionaryOf(loop, object)) {
         // A crawl of the pages must leave budget for deltas and for new bundles.
         const budget = &loop.shared.delta_budget;
         if (described.class == .page and !budget.hasSpareCredit(loop.now_us)) return;
-        _ = Task.start(loop, object, described, network, null) orelse return;
+        if (at_hand) |body| {
+            if (!budget.hasCredit(network, loop.now_us)) return;
+            budget.charge(network, loop.now_us, body.decoded.len / decoding_speedup);
+            putDictionary(loop, object, described.class.?, described.coding, body);
+        } else {
+            _ = Task.start(loop, object, described, network, null) orelse return;
+        }
     }
     described.retain_at_ms = loop.now_ms + retain_interval_ms;
+}
+
+/// Store a body under its digest. Any thread may call this.
+fn putDictionary(
+    loop: *LoopContext,
+    object: *const Object,
+    class: Class,
+    coding: ?Coding,
+    body: Body,
+) void {
+    const store = &loop.shared.dictionaries;
+    var hasher = Sha256.init();
+    hasher.update(body.decoded);
+    const key = Offer.init(loop.slab, object.key(), hasher.peek()).key;
+    store.put(key, .{
+        .class = class,
+        .bytes = body.stored,
+        .decoded_bytes = @intCast(body.decoded.len),
+        .coding = if (coding) |known| @tagName(known) else "",
+        .target = candidate.splitUrl(object.key())[1],
+    });
+    store.put(identityKey(loop.slab, object), .{ .class = class, .bytes = std.mem.asBytes(&key) });
 }
 
 /// Mark the dictionary of an object as used. Returns false if it has yet to be stored.
@@ -169,17 +208,10 @@ pub const Task = struct {
         const stored = try self.copyBody();
         const usable = if (store.fits(stored.len)) try self.decode(self.coding, stored) else null;
         const body = usable orelse return store.put(identity_key, .{ .class = self.class });
-        var hasher = Sha256.init();
-        hasher.update(body);
-        const key = Offer.init(slab, self.object.key(), hasher.peek()).key;
-        store.put(key, .{
-            .class = self.class,
-            .bytes = stored,
-            .decoded_bytes = @intCast(body.len),
-            .coding = if (self.coding) |coding| @tagName(coding) else "",
-            .target = candidate.splitUrl(self.object.key())[1],
+        putDictionary(self.loop, self.object, self.class, self.coding, .{
+            .stored = stored,
+            .decoded = body,
         });
-        store.put(identity_key, .{ .class = self.class, .bytes = std.mem.asBytes(&key) });
     }
 
     fn storeDelta(self: *Task, offer: Offer) !void {

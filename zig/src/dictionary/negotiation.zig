@@ -116,7 +116,7 @@ fn restore(
     const object = hit.select(loop, &earlier, site, primary, key) orelse return;
     const described = workspace.find(object) orelse return;
     if (described.class != .asset) return;
-    jobs.retain(loop, object, described, exchange.client.address.network());
+    jobs.retain(loop, object, described, exchange.client.address.network(), null);
 }
 
 /// Decide how to send a cached response with `status`, and keep its body if it becomes a
@@ -127,6 +127,7 @@ pub fn plan(
     request: *const Request,
     object: *Object,
     status: u16,
+    at_hand: ?jobs.Body,
 ) ?Delivery {
     std.debug.assert(exchange.dictionary.is_enabled);
     if (status != 200 and !(status == 304 and request.has(.available_dictionary))) return null;
@@ -146,7 +147,7 @@ pub fn plan(
         if (result.is_dictionary) result.expired_age_s = age_s;
     }
     const network = exchange.client.address.network();
-    if (result.is_dictionary) jobs.retain(loop, object, described, network);
+    if (result.is_dictionary) jobs.retain(loop, object, described, network, at_hand);
 
     const offer = exchange.dictionary.offer orelse return result;
     const headers = object.headers();

@@ -299,7 +299,7 @@ inline fn planDelivery(
 ) ?Delivery {
     if (!exchange.dictionary.is_enabled) return null;
     const status = if (decision == .not_modified) 304 else object.status();
-    return dictionary_negotiation.plan(loop, exchange, request, object, status);
+    return dictionary_negotiation.plan(loop, exchange, request, object, status, null);
 }
 
 fn sendDelta(

@@ -40,7 +40,7 @@ pub fn endFill(miss: *Miss, stored: ?*Object) void {
         sendOrHold(miss, head, .delta);
     } else if (fill.dictionary_network) |network| {
         const described = loop.dictionary_workspace.?.find(object) orelse return;
-        jobs.retain(loop, object, described, network);
+        jobs.retain(loop, object, described, network, null);
     }
 }
 
@@ -54,7 +54,8 @@ fn sendOrHold(miss: *Miss, head: *Command, wait: Wait) void {
     const exchange = miss.client() orelse return miss.execute(head);
     if (!exchange.dictionary.is_enabled or !isShared(miss, head)) return miss.execute(head);
     const request = &miss.input.snapshot.request;
-    var delivery = negotiation.plan(loop, exchange, request, object, head.response.status) orelse {
+    const status, const at_hand = .{ head.response.status, findCompressedBody(miss) };
+    var delivery = negotiation.plan(loop, exchange, request, object, status, at_hand) orelse {
         return miss.execute(head);
     };
     defer delivery.deinit();
@@ -73,6 +74,14 @@ fn sendOrHold(miss: *Miss, head: *Command, wait: Wait) void {
     const edited, const body = apply(miss.input.context.worker, exchange, head, &delivery);
     miss.execute(edited);
     if (body) |write| miss.execute(write);
+}
+
+/// Return the body that the miss has compressed in one step and is storing, if any.
+fn findCompressedBody(miss: *const Miss) ?jobs.Body {
+    if (miss.stage != .filling or miss.stage.filling.source != null) return null;
+    if (miss.body.encoder == null) return null;
+    const stored = miss.body.complete orelse return null;
+    return .{ .stored = stored, .decoded = miss.fetch.?.reading.body.items };
 }
 
 /// Whether other clients get the same object. A revalidation may have confirmed it for only one.
