@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 RETRY_S: Final = 1.0
 TAIL_INTERVAL_S: Final = 0.1
 WARN_INTERVAL_S: Final = 10.0
+_REOPEN: Final = "reopen access log"
 _log = logging.getLogger("neuro.server")
 
 
@@ -42,6 +43,7 @@ class AccessLogController:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sampling: int | None = None
         self._reported_count = 0
+        self._is_reopen_due = False
         self.tap = AccessTap(on_change=self._on_listeners)
         self.error: str | None = None
         """Why the configured file is not being written."""
@@ -57,7 +59,7 @@ class AccessLogController:
         if self._config is None or self._descriptor is not None:
             return
         try:
-            self._open(self._config)
+            self._use(self._config, _open(self._config))
         except OSError as error:
             self.error = f"cannot open the access log `{error.filename}`: {error.strerror}"
             asyncio.get_running_loop().call_later(RETRY_S, self._retry)
@@ -69,7 +71,7 @@ class AccessLogController:
             OSError: The file cannot be opened. The previous settings stay in effect.
         """
         if config != self._config:
-            self._open(config)
+            self._use(config, _open(config))
 
     async def follow(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Stream the matching entries as server-sent events, after an empty first item.
@@ -83,16 +85,26 @@ class AccessLogController:
                 yield text
 
     def reopen(self) -> None:
-        """Reopen the access log file after log rotation."""
-        if self._config is None or self._descriptor is None:
-            return
-        try:
-            self._open(self._config, os.O_NONBLOCK)  # A named pipe may have lost its reader.
-        except OSError as error:
-            _log.error(
-                "access log reopen failed, still writing to the old file",
-                extra={"file": str(self._config.access_file), "reason": error.strerror},
-            )
+        """Reopen the access log file after log rotation, in the background."""
+        self._is_reopen_due = True
+        if _REOPEN not in self._tasks or self._tasks[_REOPEN].done():
+            self._tasks[_REOPEN] = keep_running(self._reopen_while_due, _REOPEN)
+
+    async def _reopen_while_due(self) -> None:
+        while self._is_reopen_due and (config := self._config) and self._descriptor is not None:
+            self._is_reopen_due = False
+            try:
+                # A frozen disk blocks the call, and a named pipe may have lost its reader.
+                descriptor = await asyncio.to_thread(_open, config, os.O_NONBLOCK)
+                if config is self._config:
+                    self._use(config, descriptor)
+                else:  # A reload has opened the file meanwhile.
+                    _close(descriptor)
+            except OSError as error:
+                _log.error(
+                    "access log reopen failed, still writing to the old file",
+                    extra={"file": str(config.access_file), "reason": error.strerror},
+                )
 
     def stop(self) -> None:
         """Stop permanently. The engine writes the remaining lines when it stops. Idempotent."""
@@ -112,13 +124,7 @@ class AccessLogController:
         except OSError:  # The process has no free descriptor.
             asyncio.get_running_loop().call_later(RETRY_S, self._on_listeners)
 
-    def _open(self, config: LogConfig, flags: int = 0) -> None:
-        descriptor = None
-        if config.access and config.access_file is None:
-            descriptor = os.dup(sys.stdout.fileno())
-        elif config.access and config.access_file is not None:
-            flags |= os.O_WRONLY | os.O_APPEND | os.O_CREAT
-            descriptor = os.open(config.access_file, flags, 0o666)
+    def _use(self, config: LogConfig, descriptor: int | None) -> None:
         try:
             self._publish(config, descriptor)
         except OSError:
@@ -155,6 +161,14 @@ class AccessLogController:
             if lines := self._edge.log_writer.count_dropped() - self._reported_count:
                 self._reported_count += lines
                 _log.warning("access log entries dropped", extra={"lines": lines})
+
+
+def _open(config: LogConfig, flags: int = 0) -> int | None:
+    if not config.access:
+        return None
+    if config.access_file is None:
+        return os.dup(sys.stdout.fileno())
+    return os.open(config.access_file, flags | os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
 
 
 def _close(descriptor: int | None) -> None:

@@ -7,6 +7,7 @@ import io
 import json
 import os
 import re
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -138,8 +139,15 @@ def test_blocked_pipe_does_not_prevent_stopping() -> None:
         assert writer.count_dropped() > 0
 
 
-async def test_file_is_reopened_after_rotation(origin: ScriptedOrigin, tmp_path: Path) -> None:
-    file = tmp_path / "access.log"
+async def test_file_is_reopened_after_rotation_without_blocking_the_event_loop(
+    origin: ScriptedOrigin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, thawed, real_open = tmp_path / "access.log", threading.Event(), os.open
+
+    def open_after_thaw(path: Path, *arguments: int, **options: int) -> int:
+        assert path != file or thawed.wait(10)
+        return real_open(path, *arguments, **options)
+
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=600")
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 16)) as edge:
         log = AccessLogController(edge.service)
@@ -147,10 +155,25 @@ async def test_file_is_reopened_after_rotation(origin: ScriptedOrigin, tmp_path:
         await edge.get(b"/a")
         await poll_until(lambda: bool(file.read_bytes()))
         rotated = file.rename(tmp_path / "access.log.1")
+        monkeypatch.setattr(os, "open", open_after_thaw)
         log.reopen()
+        await asyncio.sleep(0)
+        thawed.set()
+        await log._tasks["reopen access log"]
         await edge.get(b"/a")
         log.stop()
     assert [json.loads(each.read_text())["cache"] for each in (rotated, file)] == ["MISS", "HIT"]
+
+
+async def test_url_that_is_too_long_once_encoded_is_logged_with_its_client(
+    origin: ScriptedOrigin,
+) -> None:
+    async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 18)) as edge:
+        edge.service.set_access_sampling(1)
+        await poll_until(edge.service._engine.are_sites_settled)
+        with capture_log(edge.service.log_writer) as log:
+            assert (await edge.get(b"/" + "é".encode() * 3_000)).status == 414
+            assert log.read_lines(1)[0].startswith("127.0.0.1 ")
 
 
 def test_addresses_can_be_shortened() -> None:

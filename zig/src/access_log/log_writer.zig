@@ -264,6 +264,8 @@ const Output = struct {
         if (self.length == 0) return;
         defer self.length = 0;
         const fd, const lines = .{ self.destination.settings.fd.?, &self.buffers.lines };
+        // An empty file has been rotated or truncated since.
+        if (self.is_mid_line and std.c.lseek(fd, 0, std.c.SEEK.END) == 0) self.is_mid_line = false;
         if (self.is_mid_line) self.is_mid_line = writeAll(fd, "\n") == 0;
         const written = if (self.is_mid_line) 0 else writeAll(fd, lines[0..self.length]);
         if (written > 0) self.is_mid_line = lines[written - 1] != '\n';

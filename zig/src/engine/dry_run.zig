@@ -99,7 +99,8 @@ pub fn run(scratch: *Scratch, engine_address: usize, query: Query) !Result {
         .scheme = if (query.has_tls) .https else .http,
     };
     var exchange = Exchange{ .peer = &peer, .client = peer.client };
-    const route = phases.route(loop, &exchange, request) catch return .{ .status = 414 };
+    var serial: u64 = 0;
+    const route = phases.route(loop, &exchange, request, &serial) catch return .{ .status = 414 };
     return describe(scratch, worker, &exchange, &route);
 }
 

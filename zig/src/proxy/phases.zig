@@ -67,9 +67,10 @@ pub const Route = struct {
 /// Handle a valid request: respond by a site rule or from the cache, or dispatch it.
 pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
     defer exchange.forgetBorrowedDecision();
-    const routed = route(loop, exchange, request) catch |err| switch (err) {
+    var serial: u64 = 0;
+    const routed = route(loop, exchange, request, &serial) catch |err| switch (err) {
         error.PeerRefused => return,
-        error.UrlTooLong => return synthetic.reject(loop, exchange, 414),
+        error.UrlTooLong => return synthetic.rejectLogged(loop, exchange, 414, serial),
     };
     switch (routed.next) {
         .done => {},
@@ -108,11 +109,13 @@ fn respond(
 }
 
 /// Run the phases up to the choice of a handler, and serve a common hit. In a dry run
-/// (engine/dry_run.zig), nothing is served or counted toward a limit.
+/// (engine/dry_run.zig), nothing is served or counted toward a limit. After an error,
+/// `failed_serial` identifies the request if the access log already has it.
 pub fn route(
     loop: *LoopContext,
     exchange: *Exchange,
     request: *Request,
+    failed_serial: *u64,
 ) error{ PeerRefused, UrlTooLong }!Route {
     // Classify: the client, the site and the cache key.
     const is_from_peer = exchange.peer.is_node;
@@ -120,6 +123,7 @@ pub fn route(
     const host = classify(loop, exchange, request) orelse return error.UrlTooLong;
     const site = host.site;
     const serial = request_logging.recordTexts(loop, exchange, request);
+    errdefer failed_serial.* = serial;
     const key = site.writeKey(request, &loop.key) orelse return error.UrlTooLong;
     const hash = loop.slab.hashKey(key);
 

@@ -219,10 +219,15 @@ pub fn isObjectMissing(
 
 /// Send and record an error response, then close the connection.
 pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
+    const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
+    rejectLogged(loop, exchange, status, serial);
+}
+
+/// Like `reject`, for a request that has `serial` in the access log.
+pub fn rejectLogged(loop: *LoopContext, exchange: *Exchange, status: u16, serial: u64) void {
     countRejection(&loop.stats, status);
     var scratch: [head_overhead_bytes_max]u8 = undefined;
     loop.emit(exchange.link, formatRejection(loop, status, !exchange.is_head_method, &scratch));
-    const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
     abandonInput(exchange);
     const access = abi_types.Access{
         .client_hash = exchange.client.hash,
