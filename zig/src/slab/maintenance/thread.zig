@@ -25,6 +25,7 @@ const heartbeat_interval_us = 1_000_000;
 /// Heartbeat interval when idle, so that a backward clock step can still be detected.
 const heartbeat_idle_us = 60_000_000;
 const audit_interval_us = 200_000;
+const scrub_interval_us = 200_000;
 const recovery_interval_us = 5_000_000;
 /// The first pass after startup runs this many times faster than the scrub rate, and at no less
 /// than `sweep_bytes_min` per second.
@@ -97,8 +98,10 @@ fn run(slab: *Slab) void {
         const now_us = sys.monotonicMicroseconds();
         if (slab.arena.isFile()) maintainFile(slab, now_us);
         reclaim.freeSpaceAhead(slab);
-        if (slab.arena.probe.peek() == .writable) scrub(slab, now_us, now_us - self.last_us);
-        self.last_us = now_us;
+        if (self.is_sweeping or now_us - self.last_us >= scrub_interval_us) {
+            scrub(slab, now_us, now_us - self.last_us);
+            self.last_us = now_us;
+        }
         const nap: std.c.timespec = .{ .sec = 0, .nsec = tick_ns };
         _ = sys.os.nanosleep(&nap, null);
     }
@@ -190,7 +193,7 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
         @max(self.scrub_bytes_per_s * sweep_factor, sweep_bytes_min)
     else
         self.scrub_bytes_per_s;
-    if (rate == 0 or now_us < self.rest_until_us) return;
+    if (rate == 0 or now_us < self.rest_until_us or !slab.arena.probe.isWritable()) return;
     const burst: i64 = @intCast(rate / 4 + step_bytes_max);
     const refill: i64 = @intCast(@min(
         rate * @min(elapsed_us, 1_000_000) / 1_000_000,
