@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-POLL_S: Final = 0.1
+POLL_S: Final = 0.25
 RING_COUNT: Final = 65_536
 """Entries in the change ring (2 MiB): more than a node stores or evicts between two polls."""
 BUSY_COUNT: Final = 512
@@ -177,6 +177,8 @@ class Announcer:
             self._metadata.withdraw(key)
 
     def _list(self, key: bytes, handle: int, is_blob: bool) -> None:
+        if not self.scans:
+            return  # A node without peers has no epoch. Its first scan lists the object.
         self._listed[key] = is_blob
         self._queue(key, handle)
         if is_blob:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
+from unittest import mock
 
 import pytest
 
@@ -60,7 +61,8 @@ class FakeMetadata:
         return lambda: None
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
-        listener(self.epoch)
+        if self.epoch:
+            listener(self.epoch)
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
@@ -112,6 +114,25 @@ async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
     await wait_for(lambda: name in group.held and group.held[name].size_bytes == MIB)
     store.delete(b"http://a/b")
     await wait_for(lambda: name not in group.held)
+
+
+@pytest.mark.slow
+async def test_node_without_peers_hashes_no_body_until_it_registers(
+    store: ObjectStore, group: FakeMetadata
+) -> None:
+    group.epoch = 0
+    announcer = Announcer(store, group, group)
+    announcer.start()
+    try:
+        await wait_for(lambda: group._listeners)
+        with mock.patch.object(announcer, "_list", wraps=announcer._list) as offered:
+            put(store, b"http://a/large", bytes(MIB))
+            await wait_for(lambda: offered.called)
+        assert not any(announcer.stats().values())
+        group.register_again()
+        await wait_for(lambda: hash_key(b"http://a/large") in group.held)
+    finally:
+        await announcer.stop()
 
 
 @pytest.mark.slow
