@@ -307,8 +307,12 @@ class Replica(Protocol[ResultT_co]):
         """Return the sorted alarms of all members, from the log and from local checks."""
         ...
 
+    def configuration(self) -> Configuration:
+        """Return the members as the log lists them. This is much cheaper than `status`."""
+        ...
+
     def status(self) -> ReplicaStatus:
-        """Return this member's current Raft, storage and membership status. Cheap to call."""
+        """Return this member's current Raft, storage and membership status."""
         ...
 
 

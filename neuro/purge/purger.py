@@ -356,7 +356,11 @@ class Purger:
         by_key = [entry for entry in logged if _names_only_urls(entry.purge)]
         if not by_key or self._store.restore_status().is_scanning:
             return logged, None
-        return logged, self._sweep(_pack(by_key), is_dry_run=False, is_by_key=True)
+        found = self._sweep(_pack(by_key), is_dry_run=False, is_by_key=True)
+        # Only the caller adds to `_unswept`, so an empty list stays empty until this returns.
+        if len(by_key) == len(logged) and not self._unswept:
+            self._log.mark_applied(logged[-1].purge.sequence)
+        return logged, found
 
     def _acknowledge(
         self, jobs: Sequence[PurgeJob], logged: Sequence[LoggedPurge], found: Swept | None
@@ -375,7 +379,8 @@ class Purger:
             job.in_effect.set_result(entry)
             _write_audit_log(entry.purge, job.shared)
         self._in_effect_sequence = logged[-1].purge.sequence
-        self._wakes_sweeper.set()
+        if self._log.applied_sequence < self._in_effect_sequence or self._log.needs_compaction:
+            self._wakes_sweeper.set()
 
     async def _wait_for_purges(self) -> None:
         """Wait for queued purges, retrying a failed disk so that the node becomes ready again."""

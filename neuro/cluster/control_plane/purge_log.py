@@ -141,6 +141,8 @@ class ClusterPurgeLog:
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
         """Wait until all live nodes have applied a purge or time runs out; return the progress."""
+        if not (progress := self._compute_progress(sequence)).pending:
+            return progress
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while self._compute_progress(sequence).pending:

@@ -15,6 +15,7 @@ from neuro.cluster.control_plane.replicated_log import LogUnavailable, unwrap_re
 from neuro.cluster.metadata import Op, make_command
 from neuro.errors import NeuroCacheError
 from neuro.raft import NotLeader
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -61,7 +62,7 @@ class RaftLog:
         discards log positions that it saved in any other cluster.
         """
         if not self._bootstrap_id:
-            self._bootstrap_id = self._replica.status().configuration.bootstrap_id
+            self._bootstrap_id = self._replica.configuration().bootstrap_id
         name = self._cluster_id + self._bootstrap_id
         return blake2b(name.encode(), digest_size=_IDENTITY_BYTES).digest()
 
@@ -71,14 +72,14 @@ class RaftLog:
 
         A witness does not register.
         """
-        configuration = self._replica.status().configuration
+        configuration = self._replica.configuration()
         left = self._reports.list_forgotten(self.machine).intersection(configuration.learners)
         return (self.machine.registry.nodes.keys() & configuration.members()) - left
 
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""
         while not self._replica.status().is_removed:
-            await asyncio.sleep(MEMBERSHIP_POLL_S)
+            await sleep_until_tick(MEMBERSHIP_POLL_S)
 
     async def wait_for_peers(self) -> None:
         """Wait until the cluster has a second member.
@@ -86,8 +87,8 @@ class RaftLog:
         The node registers only then, so that a single node does not fill its log with lease
         renewals.
         """
-        while len(self._replica.status().configuration.members()) < 2:
-            await asyncio.sleep(MEMBERSHIP_POLL_S)
+        while len(self._replica.configuration().members()) < 2:
+            await sleep_until_tick(MEMBERSHIP_POLL_S)
 
     async def wait_current(self) -> None:
         """Wait until a read barrier succeeds, so the local replica is up to date."""

@@ -345,6 +345,10 @@ class Driver(Generic[ResultT]):
             alarms.add(Alarm(self.node.id, AlarmKind.NO_SPACE))
         return tuple(sorted(alarms))
 
+    def configuration(self) -> Configuration:
+        """Return the members as the log lists them."""
+        return self.node.configuration
+
     def status(self) -> ReplicaStatus:
         """Return this member's Raft, storage and membership status."""
         return describe_member(self, self._housekeeper.free_bytes)

@@ -65,7 +65,7 @@ class StoreStatus:
     @property
     def leader_address(self) -> str:
         """The client address of the leader, or an empty string if it is not known."""
-        return split_member_address(self._driver.status().leader.address)[1]
+        return split_member_address(self._driver.leader_hint().address)[1]
 
     def list_roles(self) -> dict[int, MemberRole]:
         """Return the role of every member, by ID."""
@@ -85,7 +85,7 @@ class StoreStatus:
             ReplicationProgress(
                 peer.node, peer.match_index > 0, peer.silent_ms, node.last_index - peer.match_index
             )
-            for peer in self._driver.status().peers
+            for peer in (() if self._driver.is_over else self._driver.node.peers())
         ]
 
     def find_faults(self) -> Sequence[str]:

@@ -172,6 +172,9 @@ class MemoryReplica:
         """What the test has set."""
         return self.present_alarms
 
+    def configuration(self) -> Configuration:
+        return self.group.configuration
+
     def status(self) -> ReplicaStatus:
         """Return the current status."""
         group = self.group
