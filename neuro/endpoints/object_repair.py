@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.metadata.object_table import pack_add_holder, pack_drop_holder
 from neuro.endpoints.object_replica import KEYS_PER_STEP
 from neuro.engine.cache.rendezvous_hash import rank_nodes
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -57,7 +58,7 @@ class ObjectRepair:
         """Compare the records whenever that is due."""
         due_s, compared_with = 0.0, None
         while True:
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
             now_s = time.monotonic()
             live = {self._log.node, *self._peers.list_peers()}
             self._seen_s.update(dict.fromkeys(live, now_s))

@@ -12,6 +12,8 @@ import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.tasks import find_tick_delay_s
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -21,8 +23,8 @@ RECORD_BYTES: Final = 64
 """sizeof(nc_access); equal to `neuro.native.ACCESS_RECORD_BYTES`."""
 
 DRAIN_INTERVAL_S: Final = 0.1
-SAMPLING_INTERVAL_S: Final = 0.3
-SAMPLING_RECORDS_MAX: Final = 2_048
+SAMPLING_INTERVAL_S: Final = 0.5
+SAMPLING_RECORDS_MAX: Final = 4_096
 """Subscribers that sample cost more per block than per record. Polls are then less frequent, while
 they return at most this many records, so that the ring does not overflow.
 """
@@ -87,6 +89,11 @@ class AccessFeed:
         self._timer: asyncio.TimerHandle | None = None
         self.budgets: dict[str, WorkBudget] = {}
 
+    @property
+    def is_sampling(self) -> bool:
+        """Whether a subscriber has exceeded its budget."""
+        return any(budget.share < 1 for budget in self.budgets.values())
+
     def add_budget(self, budget: WorkBudget) -> WorkBudget:
         """Include a subscriber's budget in the metrics, and return it."""
         self.budgets[budget.consumer] = budget
@@ -127,7 +134,7 @@ class AccessFeed:
         if (
             self._timer is not None
             and 0 < len(block) <= SAMPLING_RECORDS_MAX * RECORD_BYTES
-            and any(budget.share < 1 for budget in self.budgets.values())
+            and self.is_sampling
         ):
             self._timer.cancel()
             self._arm(SAMPLING_INTERVAL_S)
@@ -144,7 +151,8 @@ class AccessFeed:
             self._timer.cancel()
             self._timer = None
 
-    def _arm(self, delay_s: float = DRAIN_INTERVAL_S) -> None:
+    def _arm(self, interval_s: float = DRAIN_INTERVAL_S) -> None:
+        delay_s = find_tick_delay_s(interval_s)
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)
 
     def _tick(self) -> None:

@@ -39,8 +39,8 @@ REMEMBERED_MAX: Final = 65_536
 """Maximum number of entries in each table."""
 RETURNING_RESPONSES_MIN: Final = 3
 """Successful responses that make a returning client: a page with subresources, or 3 feed polls."""
-RECORDS_MAX: Final = 384
-"""Access records examined per block. Under load, that is every 300 ms and costs 0.1% of a core."""
+RECORDS_MAX: Final = 640
+"""Access records examined per block. Under load, that is every 500 ms and costs 0.1% of a core."""
 PAGE_S: Final = 20.0
 """How long one page request counts toward its client's usage."""
 USAGE_MAX: Final = 7

@@ -16,6 +16,7 @@ from neuro.engine.abi_constants import Control
 from neuro.engine.cache.key import url_of
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, PurgeInvalid, parse_selector
 from neuro.errors import NeuroCacheError
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,7 +54,7 @@ class ClusterInvalidation:
     async def run(self) -> None:
         """Send batches until canceled. A node without peers gets no reports."""
         while not self._has_peers():
-            await asyncio.sleep(INTERVAL_S)
+            await sleep_until_tick(INTERVAL_S)
         self._begin_batch()
         while True:
             await self._has_pending.wait()

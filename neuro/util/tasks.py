@@ -72,6 +72,11 @@ async def sleep_until_tick(interval_s: float) -> None:
 
     Periodic tasks then share their wake-ups, which cost more than the work of most of them.
     """
+    await asyncio.sleep(find_tick_delay_s(interval_s))
+
+
+def find_tick_delay_s(interval_s: float) -> float:
+    """Return the time until the loop's clock reaches the next multiple of `interval_s`."""
     # uvloop rounds to milliseconds, so the previous sleep may have ended just before its tick.
     now_s = asyncio.get_running_loop().time()
-    await asyncio.sleep(interval_s - (now_s + _ROUNDING_S) % interval_s + _ROUNDING_S)
+    return interval_s - (now_s + _ROUNDING_S) % interval_s + _ROUNDING_S

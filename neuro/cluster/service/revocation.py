@@ -21,6 +21,7 @@ from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.config.revision import Revision, find_referenced_files
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.raft import NotLeader
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -52,7 +53,7 @@ class RemovedMemberGuard:
         """Close the connections of removed members. A removal may take two configurations."""
         configuration = self._node.configuration
         while True:
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
             before, configuration = configuration, self._node.configuration
             if configuration != before:
                 self._trust.recheck_connections()
@@ -81,7 +82,7 @@ class SecretRotation:
     async def run(self) -> None:
         """Rotate whenever it is due, until canceled."""
         while True:
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
             is_due = self._issuer is not None and self._issuer.ca.is_rotation_due()
             is_leader = self._driver.node.leader == self._driver.node.id
             if is_leader and (is_due or self._make_generation() != self._read_generation()):

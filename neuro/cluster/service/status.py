@@ -85,7 +85,7 @@ class StoreStatus:
             ReplicationProgress(
                 peer.node, peer.match_index > 0, peer.silent_ms, node.last_index - peer.match_index
             )
-            for peer in (() if self._driver.is_over else self._driver.node.peers())
+            for peer in self._driver.node.peers()
         ]
 
     def find_faults(self) -> Sequence[str]:

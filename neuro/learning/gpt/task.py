@@ -24,7 +24,7 @@ from neuro.learning.prefetch.predictors.model_store import ModelStore
 from neuro.learning.prefetch.predictors.successor_table import is_navigation, is_page
 from neuro.learning.train.service import TaskStatus, TrainingResult
 from neuro.util.ml_runtime_loader import explain_missing
-from neuro.util.tasks import finish_in_thread, keep_running
+from neuro.util.tasks import finish_in_thread, keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -160,7 +160,7 @@ class GptTask:
     async def _run(self) -> None:
         await self._models.secret_store.wait_current()
         while True:
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
             shared = self._read_shared()
             await self._count(shared)
             has_begun = shared != _Shared() or self._collected >= shared.required

@@ -16,7 +16,7 @@ from neuro import native
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.work_budget import SHARE_ALL, WorkBudget
 from neuro.learning.prefetch.sessionizer import REASONS, Access, Sessionizer, SessionLimits
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     from neuro.cluster.metadata.access_patterns import Patterns
@@ -66,12 +66,13 @@ class ClientSampler:
         """Choose a new random seed, so that a different set of clients is sampled."""
         self._seed = secrets.randbits(64)
 
-    def pick(self, block: bytes) -> bytes:
-        """Return the eligible access records of the sampled clients from a packed block."""
+    def pick(self, block: bytes, records_max: int = RECORDS_MAX) -> bytes:
+        """Return up to `records_max` eligible access records of the sampled clients in a block."""
         quota = self._budget.get_client_quota(CLIENT_RECORDS_MAX)
         share = int(self.share * SHARE_ALL)
         picked = native.pick_visits(block, self._seed, share, quota, self._with_cookies)
-        return picked[: self._budget.take(len(picked) // RECORD.size) * RECORD.size]
+        count = self._budget.take(min(records_max, len(picked) // RECORD.size))
+        return picked[: count * RECORD.size]
 
 
 class PatternCollector:
@@ -138,7 +139,7 @@ class PatternCollector:
                     found = self.sessionizer.finish(self._clock.wall_ms())
                     self.published_count += len(found)
                     self._patterns.share(found)
-                await asyncio.sleep(min(TICK_S, publish_interval_s))
+                await sleep_until_tick(min(TICK_S, publish_interval_s))
         finally:
             self._feed.unsubscribe(subscription)
 

@@ -210,7 +210,8 @@ class PredictorThread:
     # ------------------------------------------------------------- helpers
 
     def _pick(self, block: bytes) -> bytes:
-        counts, picked = native.count_visits(block, self._with_cookies), self._sampler.pick(block)
+        counts = native.count_visits(block, self._with_cookies)
+        picked = self._sampler.pick(block, RECORDS_MAX)  # The queue would drop a larger block.
         counts["too_many"] = counts.pop("visit") - len(picked) // RECORD.size
         self._requests.update(counts)
         return picked

@@ -34,7 +34,7 @@ from neuro.learning.prefetch.purge_refetch import PurgeRefetch
 from neuro.learning.prefetch.refresh_candidates import RefreshCandidates
 from neuro.learning.prefetch.refresh_policy_feed import CLIENT_OBJECTS_MAX, RefreshPolicyFeed
 from neuro.learning.prefetch.speculation_rules import SpeculationRules
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -262,7 +262,7 @@ class PrefetchScheduler:
         subscription = self._feed.subscribe(pick=self._count_hits)
         try:
             while True:
-                await asyncio.sleep(self._tick_s)
+                await sleep_until_tick(self._tick_s)
                 await self._tick()
         finally:
             self._feed.unsubscribe(subscription)
@@ -282,7 +282,8 @@ class PrefetchScheduler:
         self._refresh_ahead.record_requests(handle, count, 0, self._now_s())
 
     async def _tick(self) -> None:
-        self._feed.drain()
+        if not self._feed.is_sampling:
+            self._feed.drain()
         self.relay.flush()
         self._refill_budget()
         for index, offer in enumerate(self.relay.pop_offers(), 1):
@@ -316,7 +317,7 @@ class PrefetchScheduler:
     async def _run_predictions(self) -> None:
         predictor = self.worker
         while predictor is not None:
-            await asyncio.sleep(self._tick_s)
+            await sleep_until_tick(self._tick_s)
             candidates = await predictor.tick()
             subresources = predictor.pages.pop_new_subresources()
             if predictor.work.share < 1:

@@ -20,7 +20,7 @@ from neuro.config.cache_sizing import read_available_memory_bytes
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import NeuroCacheError
 from neuro.learning.train.job_process import NICE_MAX, JobProcess
-from neuro.util.tasks import finish_in_thread, keep_running
+from neuro.util.tasks import finish_in_thread, keep_running, sleep_until_tick
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
@@ -184,7 +184,7 @@ class TrainingService:
         await asyncio.sleep(START_DELAY_S)
         while True:
             await self.run_due_jobs()
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
 
     async def _remove_directory(self) -> None:
         if self._directory.exists():

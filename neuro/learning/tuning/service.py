@@ -14,7 +14,7 @@ from neuro.engine.settings import PrefetchParameters
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.learning.tuning.core.origin_slowdown_cost import LatencyHistograms
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -130,7 +130,7 @@ class TuningService:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(TICK_S)
+            await sleep_until_tick(TICK_S)
             self.tick()
 
     def _read_stats(self) -> NodeStats:

@@ -18,7 +18,7 @@ from neuro.server.reports.origin_health import OriginHealth
 from neuro.telemetry.metrics import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.request_stats_history import History, read_counters
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -98,7 +98,7 @@ class StatsSampler:
                 tick += 1
                 if tick % SAVE_TICKS == 0:
                     await asyncio.to_thread(self._save, self.history.pack())
-                await asyncio.sleep(TICK_S - loop.time() % TICK_S)
+                await sleep_until_tick(TICK_S)
         finally:
             edge.access.unsubscribe(subscription)
 

@@ -11,12 +11,16 @@ from typing import Any
 import pytest
 
 from neuro import native
+from neuro.config.sites.rules import StaleRule
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine import work_budget
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.work_budget import LIMITS, SHARE_ALL, WorkBudget
 from neuro.learning.prefetch.access_pattern_collector import ClientSampler
 from tests.support.manual_clock import ManualClock
 from tests.support.prefetch import GENEROUS, OWN, request_many
+from tests.support.waiting import wait_for
 
 PER_S, BURST = LIMITS["predictor"]
 OPEN = 8
@@ -46,7 +50,7 @@ def test_work_settles_at_the_budget_at_any_rate_and_sampling_ends_with_the_load(
     for _ in range(1_200):
         clock.advance_ms(100)
         sampler._seed = random.getrandbits(64)  # As if each block had new clients.
-        counts.append(len(sampler.pick(block)) // RECORD.size)
+        counts.append(len(sampler.pick(block, block_count)) // RECORD.size)
     assert counts[0] >= min(block_count, BURST)
     assert sum(counts[600:]) / 60 == pytest.approx(PER_S, rel=0.1)
     clock.advance_ms(60_000)
@@ -91,6 +95,41 @@ def test_only_popular_objects_are_reported_and_one_client_reports_few() -> None:
     assert table.take_new() == [11]
     table.count(record(2, 11) + record(2, 12), quota)
     assert (table.take_new(), table.take(12)) == ([12], 6)
+
+
+async def test_predictor_keeps_what_it_has_paid_for_in_a_burst(
+    origin: Any, start_edge: Any
+) -> None:
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        worker = edge.service.prediction.worker
+        worker._subscription.push(b"".join(map(record, range(500))))
+        assert len(worker._subscription.poll(500)) // RECORD.size == worker.work.event_count > 0
+
+
+@pytest.mark.slow
+async def test_batched_reports_arrive_after_the_last_client_has_left(
+    origin: Any, start_edge: Any
+) -> None:
+    headers = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
+    site = SiteConfig(
+        hosts=("*",),
+        origins=(OriginEntry(origin.url),),
+        early_hints=True,
+        stale=(StaleRule(outdated_max=1_000),),
+    )
+    # Three reports for each of the first 256 pages, and then two, exceed the burst of 1,024 that
+    # is sent at once. Each fetch is within the burst of the staleness reports.
+    targets = [b"/%d" % number for number in range(512)]
+    reported = []
+    async with start_edge(origin.url, rules=site, prediction=GENEROUS) as edge:
+        queries = edge.service._engine_fetches.queries
+        queries.register("staleness", lambda query: reported.append(query.request.target))
+        for target in targets:
+            origin.gives(target, b"page", *headers)
+        for client in range(32):
+            await request_many(edge, f"127.0.1.{client + 1}", targets[client::32], 1)
+        await wait_for(lambda: len(reported) >= len(targets))
+    assert sorted(reported) == sorted(targets)
 
 
 @pytest.mark.extended

@@ -6,6 +6,7 @@
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
+const message_budgets = @import("learning/message_budgets.zig");
 const request_events = @import("../proxy/request_events.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const Error = @import("miss.zig").Error;
@@ -72,6 +73,16 @@ pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void 
     if (isResponsive(input)) _ = send(input, topic, 0, &.{payload});
 }
 
+/// Like `notify`, with a payload in parts. On a busy node the notification joins a batch
+/// (learning/report_batch.zig), so other messages may overtake it.
+pub fn notifyRoutine(input: *const Input, topic: []const u8, payload: []const []const u8) void {
+    if (!isResponsive(input)) return;
+    const message = createMessage(input, topic, 0, payload) orelse return;
+    const batch = &input.context.report_batch;
+    if (batch.count == 0 and admit(input, &message_budgets.unbatched)) return post(input, message);
+    batch.add(input.loop(), message);
+}
+
 /// Send a notification even if Python is far behind. The caller must bound their number, for
 /// example to one per query that Python has received.
 pub fn notifyAlways(input: *const Input, topic: []const u8, payload: []const u8) void {
@@ -87,7 +98,8 @@ pub fn admit(input: *const Input, limits: []const rate_limit.Limit) bool {
         .address = &.{ .family = event.client_family, .bytes = event.client_address },
         .now_ns = input.loop().now_us * std.time.ns_per_us,
     };
-    return limiter.take(limits) == 0;
+    // The node's limit comes first. It rejects most messages under load, and its bucket is cached.
+    return limiter.findWait(limits[0..1]) == 0 and limiter.take(limits) == 0;
 }
 
 /// Whether Python keeps up with the messages.

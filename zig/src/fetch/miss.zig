@@ -40,6 +40,7 @@ const Lease = @import("long_lived.zig").Lease;
 const List = std.DoublyLinkedList;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Part = @import("../http/caching/reply.zig").Part;
+const ReportBatch = @import("learning/report_batch.zig").ReportBatch;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Stage = @import("state/stage.zig").Stage;
 const Upload = @import("upload.zig").Upload;
@@ -81,6 +82,7 @@ pub const Context = struct {
     seen_slice_wake_count: u64 = 0,
     has_warned_of_proxy: bool = false,
     samplers: report.Samplers = .{},
+    report_batch: ReportBatch = .{},
     scratch_buffer: anonymous_mappings.Region,
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.

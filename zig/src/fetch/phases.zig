@@ -222,6 +222,8 @@ pub fn runQueues(context: *Context) void {
     collapsing.wakeWaiters(context);
     slicing.resumeWaiting(context);
     runTimers(context);
+    const loop = &context.worker.loop;
+    if (context.report_batch.remainingMs(loop.now_ms) == 0) context.report_batch.flush(loop);
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&context.compressing) orelse break;
         miss.dequeue();
@@ -242,11 +244,15 @@ fn runTimers(context: *Context) void {
 /// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
 pub fn sleepMs(context: *const Context) ?u64 {
     if (context.compressing.first != null) return 0;
-    return (context.nextTimer() orelse return null).deadline_ms.? -| context.worker.loop.now_ms;
+    const now_ms = context.worker.loop.now_ms;
+    const batch_ms = context.report_batch.remainingMs(now_ms);
+    const timer_ms = (context.nextTimer() orelse return batch_ms).deadline_ms.? -| now_ms;
+    return @min(timer_ms, batch_ms orelse timer_ms);
 }
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.
 pub fn closeAll(context: *Context) void {
+    defer context.report_batch.flush(&context.worker.loop);
     defer context.queries.clearAndFree(context.worker.loop.memory.allocator());
     processEvents(context);
     while (context.all.first) |node| {

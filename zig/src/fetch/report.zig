@@ -71,6 +71,7 @@ pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason)
     if (weight > 0) {
         send(
             &miss.input,
+            .routine,
             "response",
             &.{ weight, command.response.status, command.response.outcome },
             &.{codeOf(miss, reason)},
@@ -115,6 +116,7 @@ pub fn recordFailure(miss: *Miss, reason: Reason, status: u16) void {
     if (weight > 0) {
         send(
             &miss.input,
+            .immediate,
             "fetch-failed",
             &.{ weight, @intFromPtr(attempts.set), attempts.index, status },
             &.{reason.code()},
@@ -168,9 +170,13 @@ fn logReason(input: *const Input, reason: []const u8, details: [3][]const u8) vo
     });
 }
 
+/// Whether a notification may be delayed; see `control_plane.notifyRoutine`.
+pub const Priority = enum { immediate, routine };
+
 /// Send a notification that Python reads with a `PackedReader`.
 pub fn send(
     input: *const Input,
+    priority: Priority,
     topic: []const u8,
     numbers: []const u64,
     texts: []const []const u8,
@@ -182,7 +188,10 @@ pub fn send(
     defer allocator.free(payload.out);
     for (numbers) |number| payload.putWide(number) catch unreachable;
     for (texts) |text| payload.putText(text) catch unreachable;
-    control_plane.notify(input, topic, payload.out);
+    switch (priority) {
+        .immediate => control_plane.notify(input, topic, payload.out),
+        .routine => control_plane.notifyRoutine(input, topic, &.{payload.out}),
+    }
 }
 
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
@@ -202,7 +211,8 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
     const code = if (miss.admission.was_queued) "overload-queued" else traced_reason.code();
     logReason(&miss.input, code, .{ traced_reason.code(), causes.text(), head.lines });
     if (weight == 0) return;
-    send(&miss.input, "fetch", &.{
+    const may_show_overload = miss.loop().now_ms < miss.input.context.samplers.slow_until_ms;
+    send(&miss.input, if (may_show_overload) .immediate else .routine, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
         fetch.first_byte_us,

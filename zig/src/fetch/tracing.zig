@@ -121,6 +121,7 @@ fn send(
         &trace.request.id;
     report.send(
         &miss.input,
+        .immediate,
         "span",
         &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] },
         &.{ kind, &trace.id, parent_id, &span.id, text },

@@ -7,6 +7,9 @@
 const std = @import("std");
 const Limit = @import("../../rules/rate_limit.zig").Limit;
 
+/// Routine notifications beyond this limit are sent in batches.
+pub const unbatched = perNode("unbatched", 2, 1024);
+
 pub const fetches = perNode("fetches", 10, 400);
 /// Overload must be detected within a second.
 pub const slow_fetches = perNode("slow fetches", 50, 100);

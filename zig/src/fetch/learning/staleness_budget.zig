@@ -250,8 +250,9 @@ fn sendReport(miss: *Miss) void {
     if (current == null and state.previous == null) return;
 
     const finding = compare(miss, status, current);
-    if (miss.input.snapshot.settings.has_staleness_budget and
-        !isRequired(miss, finding, current) and
+    const has_budget = miss.input.snapshot.settings.has_staleness_budget;
+    const is_required = has_budget and isRequired(miss, finding, current);
+    if (has_budget and !is_required and
         !control_plane.admit(&miss.input, &message_budgets.stale_results))
     {
         // Python retains the objects that a budget covers. Retaining others only costs space.
@@ -272,7 +273,11 @@ fn sendReport(miss: *Miss) void {
         previous.expires_s,
         previous.body_bytes,
     };
-    report.send(&miss.input, "staleness", &numbers, &.{ previous.key, previous.content_type });
+    // A change affects the next decisions, and so does the refund of a charge.
+    const is_urgent = has_budget and (is_required or finding == .changed);
+    const texts = [_][]const u8{ previous.key, previous.content_type };
+    const priority: report.Priority = if (is_urgent) .immediate else .routine;
+    report.send(&miss.input, priority, "staleness", &numbers, &texts);
 }
 
 /// Whether Python needs a result to settle a charge, or to withhold a response that stays cached.

@@ -383,7 +383,7 @@ pub fn recordFailure(
         self.attempt.fail(input.loop().now_ms);
     }
     input.loop().shared.cluster.count(.sent_failed, 1);
-    report.send(input, "peer-failed", &.{self.source.?.node}, &.{detail});
+    report.send(input, .immediate, "peer-failed", &.{self.source.?.node}, &.{detail});
 }
 
 /// Call before the fetch of a miss is destroyed.

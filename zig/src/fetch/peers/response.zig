@@ -263,6 +263,7 @@ fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: 
     if (input.context.samplers.peer_responses.sample(input) == 0) return;
     report.send(
         input,
+        .immediate,
         "peer-response",
         &.{ self.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
         &self.progress.refusal,

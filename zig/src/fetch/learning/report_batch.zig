@@ -1,0 +1,38 @@
+//! One thread's routine notifications to Python, held back so that it handles many at a time.
+//!
+//! Most of the cost of a single notification is the wake-up of an interpreter whose code has left
+//! the CPU's caches. Batches end at multiples of `interval_ms` on the monotonic clock, so all
+//! threads share one wake-up with Python's periodic tasks (`sleep_until_tick`).
+
+const request_events = @import("../../proxy/request_events.zig");
+const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
+
+const interval_ms = 500;
+
+pub const ReportBatch = struct {
+    messages: [64]*request_events.Blob = undefined,
+    count: usize = 0,
+    due_ms: u64 = 0,
+
+    /// Take ownership of a message, which may outlive its miss.
+    pub fn add(self: *ReportBatch, loop: *LoopContext, message: *request_events.Blob) void {
+        if (self.count == self.messages.len) self.flush(loop);
+        if (self.count == 0) self.due_ms = (loop.now_ms / interval_ms + 1) * interval_ms;
+        message.moveTo(&loop.shared.buffer_budget.messages);
+        self.messages[self.count] = message;
+        self.count += 1;
+    }
+
+    /// Return the time until `flush` is due, or null if the batch is empty.
+    pub fn remainingMs(self: *const ReportBatch, now_ms: u64) ?u64 {
+        return if (self.count == 0) null else self.due_ms -| now_ms;
+    }
+
+    pub fn flush(self: *ReportBatch, loop: *LoopContext) void {
+        if (self.count == 0) return;
+        _ = loop.shared.unread_events.fetchAdd(@intCast(self.count), .monotonic);
+        for (self.messages[0..self.count]) |message| loop.shared.events.pushQuietly(&message.node);
+        self.count = 0;
+        loop.shared.events.wake();
+    }
+};
