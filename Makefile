@@ -212,7 +212,7 @@ soak: tools ## run the soak test NAME, by default that of the KV store; NAME=lis
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)
 
 # The previous version. After a release, set this to the commit of that release.
-UPGRADE_FROM ?= a55ebdb398db558daff6068c55306fa42a89b153
+UPGRADE_FROM ?= 70762e03386325738e9161cc62f47bd1ccca98f4
 
 # This copies system libraries, so it must not run while apt upgrades them.
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (one-directory) program in build/out/freeze/neurocache
