@@ -94,8 +94,7 @@ class AccessLogController:
         while self._is_reopen_due and (config := self._config) and self._descriptor is not None:
             self._is_reopen_due = False
             try:
-                # A frozen disk blocks the call, and a named pipe may have lost its reader.
-                descriptor = await asyncio.to_thread(_open, config, os.O_NONBLOCK)
+                descriptor = await asyncio.to_thread(_open, config)  # A frozen disk blocks it.
                 if config is self._config:
                     self._use(config, descriptor)
                 else:  # A reload has opened the file meanwhile.
@@ -163,12 +162,14 @@ class AccessLogController:
                 _log.warning("access log entries dropped", extra={"lines": lines})
 
 
-def _open(config: LogConfig, flags: int = 0) -> int | None:
+def _open(config: LogConfig) -> int | None:
     if not config.access:
         return None
     if config.access_file is None:
         return os.dup(sys.stdout.fileno())
-    return os.open(config.access_file, flags | os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
+    # Without O_NONBLOCK, opening a named pipe would wait for its reader.
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
+    return os.open(config.access_file, flags, 0o666)
 
 
 def _close(descriptor: int | None) -> None:

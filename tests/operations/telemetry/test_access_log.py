@@ -56,7 +56,7 @@ def get_hits(driver: EngineDriver, count: int, *headers: str) -> None:
 def test_combined_line_ends_with_cache_status_reason_duration_and_host() -> None:
     with run_logging() as (driver, writer), capture_log(writer) as log:
         client = driver.client()
-        client.get("/b?nc_signature=secret&k", "Referer: http://r/?nc_signature=secret")
+        client.get("/b?nc_signature=secret&k", "Referer: http://r/?u=%3Fnc_signature%3Dsecret")
         request = driver.next_request().request
         get_hits(driver, 1, 'User-Agent: x" 200\t1 \xff\\')
         driver.engine.control(Control.SET_LOG_REASON, b"because", request)
@@ -68,10 +68,10 @@ def test_combined_line_ends_with_cache_status_reason_duration_and_host() -> None
         r'127.0.0.1 - - T "GET /a HTTP/1.1" 200 5 "-" "x\x22 200\x091 \xff\x5c" HIT fresh T '
         + HOST,
         (
-            '127.0.0.1 - - T "GET /b?nc_signature=...&k HTTP/1.1" 200 7 "http://r/?nc_signature=..." '
-            f'"-" MISS because T {HOST}'
+            '127.0.0.1 - - T "GET /b?nc_signature=...&k HTTP/1.1" 200 7 '
+            f'"http://r/?u=%3Fnc_signature=..." "-" MISS because T {HOST}'
         ),
-        '- - - T "-" 400 - "-" "-" ERROR bad-request T -',
+        '127.0.0.1 - - T "-" 400 - "-" "-" ERROR bad-request T -',
     ]
 
 
@@ -174,6 +174,27 @@ async def test_url_that_is_too_long_once_encoded_is_logged_with_its_client(
         with capture_log(edge.service.log_writer) as log:
             assert (await edge.get(b"/" + "é".encode() * 3_000)).status == 414
             assert log.read_lines(1)[0].startswith("127.0.0.1 ")
+
+
+async def test_pipe_without_a_reader_is_an_error_and_a_full_one_can_be_replaced(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    pipe, file = tmp_path / "pipe", tmp_path / "access.log"
+    os.mkfifo(pipe)
+    origin.gives(b"/a", b"page", b"Cache-Control: max-age=600")
+    async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 20)) as edge:
+        log = AccessLogController(edge.service)
+        with pytest.raises(OSError, match="No such device"):
+            log.apply(LogConfig(access=True, access_file=pipe))
+        with pipe.open("r+b", buffering=0):
+            log.apply(LogConfig(access=True, access_file=pipe))
+            for _ in range(200):
+                await edge.get(b"/a", b"User-Agent: " + b"a" * 400)
+            log.apply(LogConfig(access=True, access_file=file))
+            await edge.get(b"/a")
+            await poll_until(lambda: bool(file.read_bytes()))
+            assert edge.service.log_writer.count_dropped() > 0
+        log.stop()
 
 
 def test_addresses_can_be_shortened() -> None:

@@ -170,12 +170,13 @@ fn formatClient(scratch: *Scratch, entry: *const Entry, clients: Clients) ![]con
 }
 
 fn hideSignatures(scratch: *Scratch, url: []const u8) ![]const u8 {
-    const parameter = "nc_signature=";
+    const parameter = "nc_signature";
     if (std.mem.indexOfScalar(u8, url, '=') == null) return url;
     var out = Writer.fixed(try scratch.alloc(u8, 2 * url.len));
     var rest = url;
     while (std.mem.cut(u8, rest, parameter)) |parts| {
-        try out.print("{s}" ++ parameter ++ "...", .{parts[0]});
+        // A URL within a parameter has `%3D` instead of `=`.
+        try out.print("{s}" ++ parameter ++ "=...", .{parts[0]});
         rest = parts[1][std.mem.indexOfAny(u8, parts[1], "& \t") orelse parts[1].len ..];
     }
     try out.writeAll(rest);

@@ -75,6 +75,8 @@ pub const LogWriter = struct {
     /// The destination of the records from `next_start` on.
     next: ?Destination = null,
     next_start: Positions = undefined,
+    /// Whether the thread has taken `next`, and is writing the last lines of the old destination.
+    is_finishing: bool = false,
     tail: std.ArrayList(u8) = .empty,
     tail_lost_count: u64 = 0,
 
@@ -170,6 +172,12 @@ pub const LogWriter = struct {
         self.tail_lost_count = 0;
     }
 
+    fn isSwitching(self: *LogWriter) bool {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        return self.next != null or self.is_finishing;
+    }
+
     fn readEnds(self: *const LogWriter) Positions {
         var ends: Positions = @splat(0);
         for (self.queues, 0..) |*queue, index| ends[index] = queue.ring.written.load(.acquire);
@@ -188,7 +196,7 @@ pub const LogWriter = struct {
             self.mutex.lock();
             const next = self.next;
             const ends = if (next == null) self.readEnds() else self.next_start;
-            self.next = null;
+            self.next, self.is_finishing = .{ null, next != null };
             self.mutex.unlock();
             output.drain(&ends);
             if (next) |destination| {
@@ -266,8 +274,8 @@ const Output = struct {
         const fd, const lines = .{ self.destination.settings.fd.?, &self.buffers.lines };
         // An empty file has been rotated or truncated since.
         if (self.is_mid_line and std.c.lseek(fd, 0, std.c.SEEK.END) == 0) self.is_mid_line = false;
-        if (self.is_mid_line) self.is_mid_line = writeAll(fd, "\n") == 0;
-        const written = if (self.is_mid_line) 0 else writeAll(fd, lines[0..self.length]);
+        if (self.is_mid_line) self.is_mid_line = writeAll(self.log, fd, "\n") == 0;
+        const written = if (self.is_mid_line) 0 else writeAll(self.log, fd, lines[0..self.length]);
         if (written > 0) self.is_mid_line = lines[written - 1] != '\n';
         self.countDropped(std.mem.count(u8, lines[written..self.length], "\n"));
     }
@@ -277,8 +285,9 @@ const Output = struct {
     }
 };
 
-/// Write until the end or an error, also to a nonblocking pipe. Returns the bytes written.
-fn writeAll(fd: i32, bytes: []const u8) usize {
+/// Write until the end or an error, also to a nonblocking pipe. A pipe that stays full is given up
+/// once it has been replaced. Returns the bytes written.
+fn writeAll(log: *LogWriter, fd: i32, bytes: []const u8) usize {
     var at: usize = 0;
     while (at < bytes.len) {
         const count = std.c.write(fd, bytes[at..].ptr, bytes.len - at);
@@ -286,7 +295,7 @@ fn writeAll(fd: i32, bytes: []const u8) usize {
             at += @intCast(count);
         } else if (count < 0 and (sys.errno() == c.EAGAIN or sys.errno() == c.EINTR)) {
             var entry = [_]linux.pollfd{.{ .fd = fd, .events = linux.POLL.OUT, .revents = 0 }};
-            _ = std.c.poll(&entry, 1, -1);
+            if (std.c.poll(&entry, 1, flush_interval_ms) == 0 and log.isSwitching()) break;
         } else break;
     }
     return at;

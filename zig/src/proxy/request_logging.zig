@@ -9,6 +9,7 @@ const peer_requests = @import("peer_requests.zig");
 const request_history = @import("../shared/request_history.zig");
 const Note = @import("../access_log/records.zig").Note;
 const Request = @import("../http/request_semantics.zig").Request;
+const Texts = @import("../shared/access_log_ring.zig").Texts;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Account = @import("event_loop_context.zig").Account;
 const Exchange = @import("exchange.zig").Exchange;
@@ -100,7 +101,6 @@ fn record(loop: *LoopContext, account: *Account) void {
 
 fn logResponse(loop: *LoopContext, access: *const abi_types.Access) void {
     if (access.serial == abi_types.serial_unlogged) return;
-    // A request that could not be parsed is logged without sampling.
     if (access.serial == 0 and loop.sites.text_every == 0) return;
     const log = loop.access_log orelse return;
     if (!log.pushResponse(access)) abi_types.bump(&loop.stats.text_dropped, 1);
@@ -145,26 +145,13 @@ pub fn sampleHit(
 pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
     const every = loop.sites.text_every;
     if (every == 0 or exchange.peer.is_node) return abi_types.serial_unlogged;
-    const log = loop.access_log orelse return abi_types.serial_unlogged;
     if (loop.text_countdown > 0) {
         loop.text_countdown -= 1;
         return abi_types.serial_unlogged;
     }
     loop.text_countdown = every - 1;
-    loop.serial += 1;
-    const serial = @as(u64, loop.number) << 56 | loop.serial;
-    const protocol = exchange.peer.protocol;
     var selecting: [selecting_bytes_max]u8 = undefined;
-    const is_written = log.pushRequest(&.{
-        .serial = serial,
-        .received_us = loop.wallUs(),
-        .minor_version = if (protocol == .http1)
-            request.head.minor_version
-        else
-            @backingInt(protocol),
-        .client_family = exchange.client.address.family,
-        .client_address = exchange.client.address.bytes,
-    }, &.{
+    return pushRequest(loop, exchange, request.head.minor_version, &.{
         .method = request.head.method,
         .target = request.target,
         .authority = request.authority.slice(),
@@ -172,6 +159,33 @@ pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *cons
         .agent = if (request.has(.user_agent)) request.value(.user_agent) else "",
         .selecting = writeSelecting(request, &selecting),
     });
+}
+
+/// Like `recordTexts`, for a request that could not be parsed. It is logged without sampling.
+pub fn recordUnparsed(loop: *LoopContext, exchange: *const Exchange) u64 {
+    if (loop.sites.text_every == 0 or exchange.peer.is_node) return abi_types.serial_unlogged;
+    return pushRequest(loop, exchange, 1, &.{ .method = "", .target = "", .authority = "" });
+}
+
+fn pushRequest(
+    loop: *LoopContext,
+    exchange: *const Exchange,
+    http1_minor_version: u8,
+    texts: *const Texts,
+) u64 {
+    const log = loop.access_log orelse return abi_types.serial_unlogged;
+    loop.serial += 1;
+    const serial = @as(u64, loop.number) << 56 | loop.serial;
+    const protocol = exchange.peer.protocol;
+    // Behind a proxy, `exchange.client` may still be the client of the previous request.
+    const client = if (texts.method.len > 0) &exchange.client else &exchange.peer.client;
+    const is_written = log.pushRequest(&.{
+        .serial = serial,
+        .received_us = loop.wallUs(),
+        .minor_version = if (protocol == .http1) http1_minor_version else @backingInt(protocol),
+        .client_family = client.address.family,
+        .client_address = client.address.bytes,
+    }, texts);
     if (is_written) return serial;
     abi_types.bump(&loop.stats.text_dropped, 1);
     return abi_types.serial_unlogged;

@@ -4,6 +4,7 @@
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("request_events.zig");
+const request_logging = @import("request_logging.zig");
 const head_writer = @import("head_writer.zig");
 const hit = @import("hit.zig");
 const Command = @import("../shared/python_command.zig").Command;
@@ -223,7 +224,7 @@ pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
     rejectLogged(loop, exchange, status, serial);
 }
 
-/// Like `reject`, for a request that has `serial` in the access log.
+/// Like `reject`, for a request that has `serial` in the access log, or 0 if it has none yet.
 pub fn rejectLogged(loop: *LoopContext, exchange: *Exchange, status: u16, serial: u64) void {
     countRejection(&loop.stats, status);
     var scratch: [head_overhead_bytes_max]u8 = undefined;
@@ -233,7 +234,7 @@ pub fn rejectLogged(loop: *LoopContext, exchange: *Exchange, status: u16, serial
         .client_hash = exchange.client.hash,
         .outcome = abi_types.Outcome.err,
         .status = status,
-        .serial = serial,
+        .serial = if (serial == 0) request_logging.recordUnparsed(loop, exchange) else serial,
     };
     loop.addToBatch(&access, .nothing, exchange.takeRow());
 }

@@ -44,7 +44,7 @@ pub fn recordRevalidation(miss: *const Miss, object: *Object) void {
     if (!mayLearn(miss) or !isPage(object.status(), object.headers())) return;
     if (hasLinks(input) or !admitSample(input)) return;
     const handle = input.loop().slab.handleOf(object);
-    control_plane.notifyRoutine(input, "page-revalidated", &.{&std.mem.toBytes(handle)});
+    control_plane.notify(input, "page-revalidated", &std.mem.toBytes(handle));
 }
 
 /// Whether links have been published for the requested URL.
@@ -110,7 +110,9 @@ pub const Sample = struct {
     pub fn end(self: *Sample, input: *const Input) void {
         const topic = self.topic orelse return;
         const hash = hashStart(input, self.bytes.items[self.body_offset..]);
-        control_plane.notifyRoutine(input, topic, &.{ &hash, self.bytes.items });
+        if (control_plane.isResponsive(input)) {
+            _ = control_plane.send(input, topic, 0, &.{ &hash, self.bytes.items });
+        }
         self.deinit();
     }
 };
