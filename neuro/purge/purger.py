@@ -359,7 +359,8 @@ class Purger:
         found = self._sweep(_pack(by_key), is_dry_run=False, is_by_key=True)
         # Only the caller adds to `_unswept`, so an empty list stays empty until this returns.
         if len(by_key) == len(logged) and not self._unswept:
-            self._log.mark_applied(logged[-1].purge.sequence)
+            with contextlib.suppress(OSError):  # The purges are durable without this record.
+                self._log.mark_applied(logged[-1].purge.sequence)
         return logged, found
 
     def _acknowledge(
