@@ -57,7 +57,7 @@ _ACCESS_RING_COUNT = 16_384
 """Size of the access record ring. It covers one read by neuro.engine.access_log_feed, and is
 small enough to stay in the CPU cache while hits are served.
 """
-_THREAD_RING_COUNT = 4_096
+_THREAD_RING_COUNT = 8_192
 """Smallest part of the ring for one thread: twice the feed's `SAMPLING_RECORDS_MAX`."""
 _ACCESS_TEXT_BYTES = 4 << 20
 """Each thread's queue for the access log: about 6,000 lines. Untouched pages use no memory, so the

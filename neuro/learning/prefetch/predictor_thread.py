@@ -171,6 +171,7 @@ class PredictorThread:
         Raises:
             OSError: The saved table can be neither replaced nor deleted.
         """
+        self._discard_unread()
         self.pages.forget(prefix)
         self._pending = [each for each in self._pending if not each.url.startswith(prefix)]
 
@@ -196,6 +197,7 @@ class PredictorThread:
             packed.ljust(ADDRESS_BYTES, b"\0") if is_short else packed[:8]
         )[0]
         client_id = self._client_id(address_hash)
+        self._discard_unread()
         self.pages.sequences.forget_client(client_id)
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._thread, self.predictor.forget_client, client_id)
@@ -208,6 +210,11 @@ class PredictorThread:
         self._save()
 
     # ------------------------------------------------------------- helpers
+
+    def _discard_unread(self) -> None:
+        """Drop the records that have not been parsed, so that they cannot undo an erasure."""
+        self._feed.drain()
+        self._subscription.poll(RECORDS_MAX)
 
     def _pick(self, block: bytes) -> bytes:
         counts = native.count_visits(block, self._with_cookies)

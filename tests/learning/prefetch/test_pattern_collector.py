@@ -111,7 +111,7 @@ async def test_fewer_clients_are_sampled_under_load(
     crowd = b"".join(node.record(number * SPREAD % 2**64, page) for number in range(8_000))
     assert len(crowd) > 2 * RECORDS_MAX * RECORD.size
     node.watch.start()
-    node.blocks += [crowd] * 4
+    node.blocks += [crowd] * 7  # Only `RECORDS_MAX` of each block count toward the burst.
     await wait_for(lambda: node.watch.stats()["sampled"] <= 0.25)
     await wait_for(lambda: not node.blocks)
     node.clock.advance_ms(60_000)

@@ -114,11 +114,9 @@ async def test_batched_reports_arrive_after_the_last_client_has_left(
     site = SiteConfig(
         hosts=("*",),
         origins=(OriginEntry(origin.url),),
-        early_hints=True,
         stale=(StaleRule(outdated_max=1_000),),
     )
-    # Three reports for each of the first 256 pages, and then two, exceed the burst of 1,024 that
-    # is sent at once. Each fetch is within the burst of the staleness reports.
+    # 400 reports of fetches and 512 for the staleness budget exceed the 768 that are not batched.
     targets = [b"/%d" % number for number in range(512)]
     reported = []
     async with start_edge(origin.url, rules=site, prediction=GENEROUS) as edge:

@@ -73,11 +73,11 @@ pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void 
     if (isResponsive(input)) _ = send(input, topic, 0, &.{payload});
 }
 
-/// Like `notify`, with a payload in parts. On a busy node the notification joins a batch
+/// Like `notify`, but on a busy node the notification joins a batch
 /// (learning/report_batch.zig), so other messages may overtake it.
-pub fn notifyRoutine(input: *const Input, topic: []const u8, payload: []const []const u8) void {
+pub fn notifyRoutine(input: *const Input, topic: []const u8, payload: []const u8) void {
     if (!isResponsive(input)) return;
-    const message = createMessage(input, topic, 0, payload) orelse return;
+    const message = createMessage(input, topic, 0, &.{payload}) orelse return;
     const batch = &input.context.report_batch;
     if (batch.count == 0 and admit(input, &message_budgets.unbatched)) return post(input, message);
     batch.add(input.loop(), message);

@@ -114,6 +114,7 @@ pub fn recordFailure(miss: *Miss, reason: Reason, status: u16) void {
     }
     const weight = miss.input.context.samplers.failures.sample(&miss.input);
     if (weight > 0) {
+        flushEarlier(&miss.input);
         send(
             &miss.input,
             .immediate,
@@ -170,6 +171,11 @@ fn logReason(input: *const Input, reason: []const u8, details: [3][]const u8) vo
     });
 }
 
+/// Send the thread's batch, so that a failure or a slow fetch does not overtake earlier successes.
+fn flushEarlier(input: *const Input) void {
+    input.context.report_batch.flush(input.loop());
+}
+
 /// Whether a notification may be delayed; see `control_plane.notifyRoutine`.
 pub const Priority = enum { immediate, routine };
 
@@ -190,7 +196,7 @@ pub fn send(
     for (texts) |text| payload.putText(text) catch unreachable;
     switch (priority) {
         .immediate => control_plane.notify(input, topic, payload.out),
-        .routine => control_plane.notifyRoutine(input, topic, &.{payload.out}),
+        .routine => control_plane.notifyRoutine(input, topic, payload.out),
     }
 }
 
@@ -212,6 +218,7 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
     logReason(&miss.input, code, .{ traced_reason.code(), causes.text(), head.lines });
     if (weight == 0) return;
     const may_show_overload = miss.loop().now_ms < miss.input.context.samplers.slow_until_ms;
+    if (may_show_overload) flushEarlier(&miss.input);
     send(&miss.input, if (may_show_overload) .immediate else .routine, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
@@ -234,6 +241,7 @@ pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     const fetch = miss.fetch orelse return;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
     if (control_plane.isResponsive(&miss.input)) {
+        flushEarlier(&miss.input);
         request_events.pushFetchEvent(miss.loop(), .{
             .fetch_event = .body_aborted,
             .payload = primary_key,

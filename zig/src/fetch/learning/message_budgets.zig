@@ -8,7 +8,7 @@ const std = @import("std");
 const Limit = @import("../../rules/rate_limit.zig").Limit;
 
 /// Routine notifications beyond this limit are sent in batches.
-pub const unbatched = perNode("unbatched", 2, 1024);
+pub const unbatched = perNode("unbatched", 2, 768);
 
 pub const fetches = perNode("fetches", 10, 400);
 /// Overload must be detected within a second.
