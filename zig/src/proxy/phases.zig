@@ -128,8 +128,7 @@ pub fn route(
     const hash = loop.slab.hashKey(key);
 
     // Apply the site's rules.
-    const evaluation = &loop.evaluation;
-    const decision = &evaluation.decision;
+    const evaluation, const decision = .{ &loop.evaluation, &loop.evaluation.decision };
     const limiter = limiterFor(loop, exchange, &host);
     try evaluation.evaluate(if (request.is_object_api) &.{} else site.rules, .{
         .request = request,
