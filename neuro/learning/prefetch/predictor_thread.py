@@ -1,6 +1,6 @@
 """Runs the predictor on a worker thread, turning access records into prefetch candidates.
 
-It is never on the request path: records are read 250 ms later, and dropped if there are too many.
+It is never on the request path: records are read within 1 s, and dropped if there are too many.
 Clients are sampled and identified by a hash whose key changes daily. The thread sleeps about as
 long as it works, so that the event loop does not wait for the GIL, and it never preempts the
 engine's threads. It also loads and saves the successor table.
