@@ -9,6 +9,10 @@ Without a quorum this can take long, which costs origin requests but never serve
 
 If the log has another identity than the recorded one, it was wiped or restored. The purges that it
 has lost could have matched anything, so the entire cache is purged.
+
+A node that has never had a peer writes purges only to its local journal, which halves their disk
+writes. One purge of everything represents them in the replicated log. The node itself skips that
+placeholder, and a node that joins later applies it to whatever it has cached until then.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
     from neuro.purge.log import LocalPurgeLog, PurgeJob
@@ -33,6 +37,8 @@ APPLIED_WAIT_S: Final = 2.0
 """Maximum wait for other live nodes to apply a purge. On one host they need about 20 ms."""
 JOBS_KEPT: Final = 2_048
 RETRY_S: Final = 1.0
+_EVERYTHING: Final = (Selector(SelectorKind.ALL, b""),)
+_PLACEHOLDER: Final = Purge(0, 0, False, "purges before the first join", _EVERYTHING)
 
 
 class PurgeTarget(Protocol):
@@ -53,9 +59,12 @@ class ClusterPurges:
         purger: PurgeTarget,
         local: LocalPurgeLog,
         shared: SharedPurgeLog,
+        has_had_peers: Callable[[], bool],
         *,
         may_have_missed: bool,
     ) -> None:
+        self.has_had_peers = has_had_peers
+        self._has_placeholder = False
         self._purger = purger
         self._local = local
         self._shared = shared
@@ -116,6 +125,12 @@ class ClusterPurges:
         if self._position < sequence and self._failure is not None:
             raise self._failure
         return sequence, self._jobs.get(sequence)
+
+    async def submit_placeholder(self) -> None:
+        """Record in the cluster's log that it lacks some purges. Raises the errors of `submit`."""
+        if not self._has_placeholder:
+            await self.submit(_PLACEHOLDER)
+            self._has_placeholder = True
 
     @property
     def _is_stuck(self) -> bool:
@@ -186,16 +201,12 @@ class ClusterPurges:
             reason = "the log was replaced" if is_replaced else "the log no longer has them"
             _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
             last = max(self._shared.last_sequence, self._position)
-            purges = (Purge(last, 0, False, "missed purges", (Selector(SelectorKind.ALL, b""),)),)
+            purges = (Purge(last, 0, False, "missed purges", _EVERYTHING),)
         if not purges:
             if is_current and recorded is None:
                 await self._purger.record_position((self._identity, self._position))
             return False
-        identity = self._identity
-        jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
-        for purge, job in zip(purges, jobs, strict=True):
-            self._jobs[purge.sequence] = job
-        await asyncio.gather(*(asyncio.shield(job.in_effect) for job in jobs))
+        await self._apply(purges)
         async with self._moved:
             self._failure = None
             self._position = purges[-1].sequence
@@ -204,3 +215,13 @@ class ClusterPurges:
         while len(self._jobs) > JOBS_KEPT:
             del self._jobs[next(iter(self._jobs))]
         return True
+
+    async def _apply(self, purges: Sequence[Purge]) -> None:
+        identity = self._identity
+        if not self.has_had_peers() and all(each.actor == _PLACEHOLDER.actor for each in purges):
+            await self._purger.record_position((identity, purges[-1].sequence))
+            return
+        jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
+        for purge, job in zip(purges, jobs, strict=True):
+            self._jobs[purge.sequence] = job
+        await asyncio.gather(*(asyncio.shield(job.in_effect) for job in jobs))

@@ -164,12 +164,16 @@ class Purger:
         if self._shared is not None:
             self._shared.start()
 
-    def use_cluster_log(self, log: SharedPurgeLog, *, may_have_missed: bool) -> ClusterPurges:
+    def use_cluster_log(
+        self, log: SharedPurgeLog, has_had_peers: Callable[[], bool], *, may_have_missed: bool
+    ) -> ClusterPurges:
         """Route purges through the cluster's replicated log. Call this before `start`.
 
         With `may_have_missed`, cached objects are hidden until purge catch-up has finished.
         """
-        self._shared = ClusterPurges(self, self._log, log, may_have_missed=may_have_missed)
+        self._shared = ClusterPurges(
+            self, self._log, log, has_had_peers, may_have_missed=may_have_missed
+        )
         return self._shared
 
     async def stop(self) -> None:
@@ -215,13 +219,7 @@ class Purger:
             self._slots.release()
 
     async def _execute(self, purge: Purge) -> PurgeReport:
-        progress: PurgeProgress | None = None
-        if self._shared is not None:
-            sequence, job = await self._shared.submit(purge)
-            progress = await self._shared.wait_applied(sequence)
-        else:
-            job = self.enqueue(purge)
-            sequence = (await asyncio.shield(job.in_effect)).purge.sequence
+        sequence, job, progress = await self._apply_everywhere(purge)
         count, size, sample = None, None, list[bytes]()
         if job is not None:
             if not job.swept.done():
@@ -229,6 +227,25 @@ class Purger:
             if job.swept.done():
                 count, size, sample = job.swept.result()
         return PurgeReport(sequence, purge.is_soft, False, count, size, tuple(sample), progress)
+
+    async def _apply_everywhere(
+        self, purge: Purge
+    ) -> tuple[int, PurgeJob | None, PurgeProgress | None]:
+        if (shared := self._shared) is None:
+            return *await self._apply_locally(purge), None
+        if not shared.has_had_peers():
+            await shared.submit_placeholder()
+            applied = await self._apply_locally(purge)
+            if not shared.has_had_peers():  # A node may have joined and copied the objects.
+                return *applied, await shared.wait_applied(shared.position)
+        sequence, job = await shared.submit(purge)
+        return sequence, job, await shared.wait_applied(sequence)
+
+    async def _apply_locally(self, purge: Purge) -> tuple[int, PurgeJob]:
+        if not self._tasks:
+            raise PurgeBusy("the node is stopping; try again later")
+        job = self.enqueue(purge)
+        return (await asyncio.shield(job.in_effect)).purge.sequence, job
 
     def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
         """Queue a purge on this node, and return the job that tracks it.

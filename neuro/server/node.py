@@ -477,7 +477,9 @@ class Node:
         plane, purger = control.plane, edge.purger
         if plane is None or purger is None:
             return
-        shared = purger.use_cluster_log(plane.purges, may_have_missed=control.has_peers)
+        shared = purger.use_cluster_log(
+            plane.purges, lambda: control.has_had_peers, may_have_missed=control.has_peers
+        )
         edge.replicate_invalidations(lambda: control.has_peers)
         pattern_recorder = self._make_pattern_recorder(plane.patterns, edge, store)
         warmer = None

@@ -104,13 +104,17 @@ class ServedNode:
 
     def wait_until_ready(self) -> None:
         """Wait until the node has logged its addresses and reports ready."""
+        self.wait_until_listening()
+        wait_until(lambda: self.get_json("/readyz")[0] == HTTPStatus.OK, "ready to serve")
+
+    def wait_until_listening(self) -> None:
+        """Wait until the node has logged its addresses."""
         wait_until(lambda: self.find("ready") or self.process.poll() is not None, "ready")
         assert self.process.poll() is None, self.log_file.read_text()
         line = self.find("ready")
         assert line is not None
         self.edge = parse_address(line["edge"])
         self.admin = parse_address(line["admin"])
-        wait_until(lambda: self.get_json("/readyz")[0] == HTTPStatus.OK, "ready to serve")
 
     def log(self) -> list[dict[str, Any]]:
         """Return all complete log records so far."""

@@ -47,7 +47,7 @@ class EtcdControlPlane:
     Peers fetch objects from this node at `content_address`, unless it is empty.
     """
 
-    has_peers = True
+    has_peers = has_had_peers = True
     """Always True, because other nodes can join and purge without contacting this one."""
     company = None
 

@@ -257,6 +257,12 @@ class RaftControlPlane:
         config = self._config.cluster
         return len(self.list_members()) > 1 or self._is_joining or len(config.peers or ()) > 1
 
+    @property
+    def has_had_peers(self) -> bool:
+        """Whether another node may follow this log, or may have followed it in the past."""
+        driver = self._driver
+        return driver is None or self.has_peers or bool(driver.node.configuration.removed)
+
     def _decide_rejoin(self, disk: Disk) -> None:
         """Join instead of bootstrapping if the log is lost and other members may still run."""
         identity, initial_members = load_identity(disk), self._initial_members()
