@@ -29,7 +29,7 @@ from neuro.engine.cache.key import OBJECT_PREFIX, is_blob_key
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_rules
 from neuro.engine.storage import StoredObject
 from neuro.errors import ObjectCorrupt, SlabFull
-from neuro.util.tasks import finish_in_thread
+from neuro.util.tasks import finish_in_thread, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -138,7 +138,7 @@ class ObjectReplica:
             self._notify()
         while self.is_standalone or self._store.restore_status().is_scanning:
             self._publish_standalone()
-            await asyncio.sleep(RETRY_S)
+            await sleep_until_tick(RETRY_S)
         self._publish_standalone()
         while True:
             gap_count = self._gap_count
@@ -233,7 +233,7 @@ class ObjectReplica:
         with one that no node has.
         """
         while True:
-            await asyncio.sleep(CANCEL_POLL_S)
+            await sleep_until_tick(CANCEL_POLL_S)
             now_s = time.monotonic()
             overdue = {version for version, each in self._staged.items() if each.deadline_s < now_s}
             versions = overdue | self._abandoned

@@ -124,7 +124,6 @@ class Announcer:
     async def _run_poller(self) -> None:
         while self._store.restore_status().is_scanning:
             await asyncio.sleep(ATTACH_POLL_S)
-        native.watch_changes(self._store.slab, RING_COUNT)
         if self._unsubscribe is not None:
             self._unsubscribe()  # Unsubscribe the watcher of an earlier, failed run.
         self._unsubscribe = self._membership.watch_epoch(self._on_epoch)
@@ -150,6 +149,8 @@ class Announcer:
             await (sleep_until_tick(POLL_S) if len(changes) < BUSY_COUNT else asyncio.sleep(0))
 
     def _on_epoch(self, _epoch: int) -> None:
+        if not self.scans:  # A node without peers has no epoch, and needs no record of changes.
+            native.watch_changes(self._store.slab, RING_COUNT)
         self._wakes_scan.set()
 
     def _handle_change(self, kind: int, key: bytes, handle: int) -> None:

@@ -56,6 +56,7 @@ class TickProposer:
         self._clock = clock
         self._ticker = Ticker()
         self._leads = False
+        self._has_changed = asyncio.Event()
         self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -81,6 +82,8 @@ class TickProposer:
 
         Waiting for the next poll would leave the time until then uncounted.
         """
+        if self._is_needed:
+            self._has_changed.set()
         if self._leads:
             self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
 
@@ -92,6 +95,11 @@ class TickProposer:
         """Discard the time measured in the previous term."""
         self._leads = is_leader
         self._ticker.stop()
+        self._has_changed.set()
+
+    @property
+    def _is_needed(self) -> bool:
+        return self._leads and bool(self._machine.lease_count or self._machine.session_count)
 
     def _poll(self) -> bytes | None:
         machine = self._machine
@@ -102,6 +110,12 @@ class TickProposer:
 
     async def _run(self) -> None:
         while True:
+            while not self._is_needed:
+                self._has_changed.clear()
+                await self._has_changed.wait()
+                # The time without leases must not count toward the first one.
+                self._ticker.stop()
+                self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
             await sleep_until_tick(POLL_S)
             payload = self._poll() if self._leads else None
             if payload is None:

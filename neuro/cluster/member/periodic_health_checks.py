@@ -29,6 +29,7 @@ from neuro.cluster.replica_interfaces import (
 from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import UnitError
 from neuro.raft import InvalidTransfer, RaftError, Role
+from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import format_address, parse_address
 
 if TYPE_CHECKING:
@@ -101,7 +102,7 @@ class Housekeeper:
             driver.version.publish()
             self._transfer_if_unhealthy()
             self._request_hash_check()
-            await asyncio.sleep(driver.settings.housekeeping_ms / 1_000)
+            await sleep_until_tick(driver.settings.housekeeping_ms / 1_000)
 
     def _reclaim_space(self) -> None:
         """Compact the log on a full disk, since rejected puts would never trigger a snapshot."""

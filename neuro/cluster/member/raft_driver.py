@@ -67,6 +67,7 @@ from neuro.raft import (
     PayloadTooLarge,
     RaftError,
     Ready,
+    Role,
     SnapshotMeta,
 )
 from neuro.util.clock import Clock, SystemClock
@@ -76,6 +77,8 @@ COMMIT_DELAY_MS = 10
 """Delay before a leader sends a commit index on its own. Longer than a write, so that under load
 appends carry it, but too short to be noticed by a watch on a follower.
 """
+SOLE_MEMBER_TICK_MS = 500
+"""A leader without peers sends no heartbeats, so its timer shares the wake-ups of other tasks."""
 
 
 class Driver(Generic[ResultT]):
@@ -140,7 +143,7 @@ class Driver(Generic[ResultT]):
         )
         self.intake: Intake[ResultT] = Intake(self.node, self.waiters)
         self._pump_handle: asyncio.Handle | None = None
-        self._timer = DeadlineTimer(self.node.next_deadline_ms, lambda: self.now_ms, self._on_due)
+        self._timer = DeadlineTimer(self._find_deadline_ms, lambda: self.now_ms, self._on_due)
         self._configuration: Configuration | None = None
         self._is_voting_soon = False
         self.conditions = Conditions()
@@ -525,6 +528,12 @@ class Driver(Generic[ResultT]):
         if is_first and not self.is_over and self.node.leader == NO_NODE:
             self.node.campaign(self.now_ms)
         self.wake()
+
+    def _find_deadline_ms(self) -> int:
+        due_ms = self.node.next_deadline_ms()
+        if self.node.role is Role.LEADER and len(self.node.configuration.members()) == 1:
+            return due_ms + -due_ms % SOLE_MEMBER_TICK_MS
+        return due_ms
 
     def _on_due(self) -> None:
         self._run_pump(is_due=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
-from unittest import mock
 
 import pytest
 
+from neuro import native
 from neuro.cluster.metadata.control_plane_interfaces import (
     Announcement,
     CacheEntry,
@@ -125,9 +125,8 @@ async def test_node_without_peers_hashes_no_body_until_it_registers(
     announcer.start()
     try:
         await wait_for(lambda: group._listeners)
-        with mock.patch.object(announcer, "_list", wraps=announcer._list) as offered:
-            put(store, b"http://a/large", bytes(MIB))
-            await wait_for(lambda: offered.called)
+        put(store, b"http://a/large", bytes(MIB))
+        assert not native.poll_changes(store.slab)[0]
         assert not any(announcer.stats().values())
         group.register_again()
         await wait_for(lambda: hash_key(b"http://a/large") in group.held)
