@@ -128,6 +128,8 @@ class _Suspicion:
     """Suspicion that the cached objects of one content kind have changed."""
 
     since_s: float = 0.0
+    raised_s: float = 0.0
+    """When `weight` last rose. Revalidations that ended earlier say nothing about the cause."""
     weight: int = 0
     deployed_s: float = -1.0
 
@@ -228,6 +230,7 @@ class StalenessBudget:
         served_stale: int = 0,
         waited: int = 0,
         latency_s: float = 0.0,
+        checked_s: float | None = None,
     ) -> None:
         """Settle the budget with the result of a revalidation, and score and train both policies.
 
@@ -237,6 +240,7 @@ class StalenessBudget:
             served_stale: Responses that were charged for this object.
             waited: Clients that waited, although their requests allow a stale response.
             latency_s: How long the revalidation took.
+            checked_s: When it ended, if not at `now_s`.
         """
         if waited and not self.is_active and self.may_serve_stale(cached, now_s):
             served_stale = waited
@@ -256,7 +260,7 @@ class StalenessBudget:
         histories = self._node.histories
         own = histories.get(cached.url_hash)
         if own is None or not own.in_a_row:
-            self._update_suspicion(cached, now_s, is_changed=is_changed)
+            self._update_suspicion(cached, now_s, checked_s or now_s, is_changed=is_changed)
         if own is None or own.in_a_row < _VOLATILE:
             for rate in (self._site, self._find_kind(cached, own)):
                 rate.record(age_s, _REMEMBERED, is_changed=is_changed)
@@ -283,7 +287,8 @@ class StalenessBudget:
             self._touches, self._touched_s, is_same_edit = self._touches - 1, now_s, True
         if is_same_edit:
             for suspicion in (self._suspicions[PAGE], self._suspicions[DATA]):
-                suspicion.since_s, suspicion.weight = now_s, max(suspicion.weight, _SUSPICION)
+                suspicion.since_s = suspicion.raised_s = now_s
+                suspicion.weight = max(suspicion.weight, _SUSPICION)
 
     # ------------------------------------------------------------- helpers
 
@@ -332,13 +337,16 @@ class StalenessBudget:
             rate = own.estimate(rate, _OWN_WEIGHT)
         return -expm1(-rate * max(0.0, now_s - cached.born_s))
 
-    def _update_suspicion(self, cached: CachedCopy, now_s: float, *, is_changed: bool) -> None:
+    def _update_suspicion(
+        self, cached: CachedCopy, now_s: float, checked_s: float, *, is_changed: bool
+    ) -> None:
         suspicion = self._suspicions[cached.kind]
         is_suspected = suspicion.weight > 0 and cached.born_s <= suspicion.since_s
         if not is_changed:
-            suspicion.weight -= is_suspected
+            suspicion.weight -= is_suspected and checked_s >= suspicion.raised_s
         elif self._find_risk(cached, now_s) < _UNLIKELY:
             suspicion.since_s = suspicion.since_s if is_suspected else now_s
+            suspicion.raised_s = checked_s
             suspicion.weight += _SUSPICION
             if suspicion.weight >= _DEPLOY:
                 suspicion.deployed_s, suspicion.weight = now_s, 0

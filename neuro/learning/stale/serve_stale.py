@@ -9,6 +9,7 @@ restart or purge, or on another node.
 from __future__ import annotations
 
 import re
+import time
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import IntEnum
@@ -81,6 +82,8 @@ class FetchReport(NamedTuple):
     """The result of one fetch. The last five fields describe the previous response, if any."""
 
     finding: int
+    ended_us: int
+    """The end of the fetch on the monotonic clock. The report may have waited in a batch."""
     weight: int
     """The number of fetches that this one represents."""
     has_waited: int
@@ -414,6 +417,7 @@ class SiteStaleness:
             served_stale=served_stale,
             waited=report.weight * report.has_waited,
             latency_s=report.first_byte_us / _US_PER_S,
+            checked_s=self._registry.now_s - (time.monotonic() - report.ended_us / _US_PER_S),
         )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -83,6 +84,19 @@ def test_requests_that_change_nothing_all_the_time_leave_most_of_the_gain() -> N
         served_stale += site.budget.may_serve_stale(held, site.now_s)
         site.budget.learn(held, site.now_s, is_changed=False)
     assert 800 < served_stale < 1_000
+
+
+@pytest.mark.parametrize(("after_edit_s", "is_cleared"), [(-0.2, False), (0.2, True)])
+def test_only_revalidations_after_an_edit_clear_its_suspicion(
+    after_edit_s: float, is_cleared: bool
+) -> None:
+    site = make_steady()
+    edit_s = site.now_s + 400
+    site.budget.record_edit(None, edit_s)
+    first, *others = (CachedCopy(page, PAGE, edit_s - 400, edit_s - 100) for page in range(6))
+    for held in others:
+        site.budget.learn(held, edit_s + 0.3, is_changed=False, checked_s=edit_s + after_edit_s)
+    assert site.budget.may_serve_stale(first, edit_s + 1) == is_cleared
 
 
 def test_nothing_is_served_stale_for_more_than_a_day() -> None:

@@ -264,6 +264,7 @@ fn sendReport(miss: *Miss) void {
     const previous = state.previous orelse Previous{};
     const numbers = [_]u64{
         @backingInt(finding),
+        miss.loop().now_us,
         state.weight,
         @intFromBool(state.has_waited),
         if (has_head) miss.fetch.?.first_byte_us else 0,
