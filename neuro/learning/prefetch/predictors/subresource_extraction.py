@@ -10,13 +10,14 @@ section 1.3.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from html import unescape
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urljoin, urlsplit
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
 HTML_BYTES_MAX: Final = 65_536
 """Bytes of HTML scanned, which covers the head with its scripts and styles."""
@@ -28,6 +29,7 @@ _LINK: Final = re.compile(r"<([^<>]{1,512})>([^<]*)")
 _RELATIONS: Final = re.compile(r';\s*rel="?([^";,]+)', re.IGNORECASE)
 _WANTED: Final = frozenset(("stylesheet", "preload", "modulepreload", "prefetch"))
 _NEXT: Final = frozenset(("next",))
+_NEXT_IN_ATTRIBUTE: Final = re.compile(rb"=[^<>=]{0,64}next")
 _NOT_PRELOADED: Final = frozenset(
     ("async", "disabled", "nomodule", "integrity", "nonce", "referrerpolicy")
 )
@@ -102,7 +104,7 @@ def to_reference(url: str) -> str:
 
 def find_next(url: str, link_headers: list[str], html: bytes) -> str:
     """Return the page's `rel=next` URL, or "". Anchors are ignored as possible user content."""
-    html = html if b"next" in html else b""
+    html = html if _NEXT_IN_ATTRIBUTE.search(html) else b""
     found = next(_find_targets(link_headers, html, _NEXT), None)
     return "" if found is None else _resolve(url, *found)
 
@@ -121,7 +123,7 @@ def _find_targets(
             yield base, attributes.get("src", "")
 
 
-def _find_elements(html: bytes) -> Iterator[tuple[str, str, dict[str, str]]]:
+def _find_elements(html: bytes) -> Iterator[tuple[str, str, Mapping[str, str]]]:
     """Yield the base URL, name and attributes of each `script`, `link` and `img` element."""
     text, base = html[:HTML_BYTES_MAX].decode("utf-8", errors="replace"), ""
     # Finding the last candidate is several times faster than parsing the markup after it.
@@ -131,17 +133,22 @@ def _find_elements(html: bytes) -> Iterator[tuple[str, str, dict[str, str]]]:
         if found is None:
             continue
         tag, inside = found.groups()
-        attributes = {
-            name.lower(): unescape(one or two or three)
-            for name, one, two, three in reversed(_ATTRIBUTE.findall(inside))  # The first counts.
-        }
+        attributes = _parse_attributes(inside)
         if tag.lower() == "base":
             base = base or attributes.get("href", "")
         else:
             yield base, tag.lower(), attributes
 
 
-def _describe_preload(tag: str, attributes: dict[str, str]) -> str:
+@lru_cache(64)  # The pages of a site share most of their scripts and styles.
+def _parse_attributes(text: str) -> Mapping[str, str]:
+    return {
+        name.lower(): unescape(one or two or three)
+        for name, one, two, three in reversed(_ATTRIBUTE.findall(text))  # The first counts.
+    }
+
+
+def _describe_preload(tag: str, attributes: Mapping[str, str]) -> str:
     """Return the `Link` parameters that make the same request as an element, or "" for none."""
     values = {name: value.strip().lower() for name, value in attributes.items()}
     if not _NOT_PRELOADED.isdisjoint(values) or values.get("media", "") not in _ANY_SCREEN:
