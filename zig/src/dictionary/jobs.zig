@@ -62,21 +62,21 @@ fn identityKey(slab: *const Slab, object: *const Object) Hash {
 pub const Body = struct { stored: []const u8, decoded: []const u8 };
 
 /// Make sure that the store has or will get a complete body as a dictionary, budget permitting.
-/// A miss that has just compressed the body passes it as `at_hand`. Hashing it then takes about a
-/// tenth of the time that the compression took, and no job is needed.
+/// A miss that has just compressed the body passes it as `known_body`. Hashing it then takes about
+/// a tenth of the time that the compression took, and no job is needed.
 pub fn retain(
     loop: *LoopContext,
     object: *Object,
     described: *Candidate,
     network: u64,
-    at_hand: ?Body,
+    known_body: ?Body,
 ) void {
     if (loop.now_ms < described.retain_at_ms or object.state() != .live) return;
     if (!touchDictionaryOf(loop, object)) {
         // A crawl of the pages must leave budget for deltas and for new bundles.
         const budget = &loop.shared.delta_budget;
         if (described.class == .page and !budget.hasSpareCredit(loop.now_us)) return;
-        if (at_hand) |body| {
+        if (known_body) |body| {
             if (!budget.hasCredit(network, loop.now_us)) return;
             budget.charge(network, loop.now_us, body.decoded.len / decoding_speedup);
             putDictionary(loop, object, described.class.?, described.coding, body);

@@ -127,7 +127,7 @@ pub fn plan(
     request: *const Request,
     object: *Object,
     status: u16,
-    at_hand: ?jobs.Body,
+    known_body: ?jobs.Body,
 ) ?Delivery {
     std.debug.assert(exchange.dictionary.is_enabled);
     if (status != 200 and !(status == 304 and request.has(.available_dictionary))) return null;
@@ -147,7 +147,7 @@ pub fn plan(
         if (result.is_dictionary) result.expired_age_s = age_s;
     }
     const network = exchange.client.address.network();
-    if (result.is_dictionary) jobs.retain(loop, object, described, network, at_hand);
+    if (result.is_dictionary) jobs.retain(loop, object, described, network, known_body);
 
     const offer = exchange.dictionary.offer orelse return result;
     const headers = object.headers();

@@ -54,8 +54,8 @@ fn sendOrHold(miss: *Miss, head: *Command, wait: Wait) void {
     const exchange = miss.client() orelse return miss.execute(head);
     if (!exchange.dictionary.is_enabled or !isShared(miss, head)) return miss.execute(head);
     const request = &miss.input.snapshot.request;
-    const status, const at_hand = .{ head.response.status, findCompressedBody(miss) };
-    var delivery = negotiation.plan(loop, exchange, request, object, status, at_hand) orelse {
+    const status, const known_body = .{ head.response.status, findCompressedBody(miss) };
+    var delivery = negotiation.plan(loop, exchange, request, object, status, known_body) orelse {
         return miss.execute(head);
     };
     defer delivery.deinit();
