@@ -28,6 +28,25 @@ pub const SessionMemory = struct {
     /// A child of the connection's account.
     account: MemoryAccount,
     table: Functions = undefined,
+    /// Live blocks, by a hash of their address. After a collision, the older block is listed.
+    listed: [256]?[*]const u8 = @splat(null),
+
+    /// Start loading the session's blocks into the CPU's cache, all at once. After a pause, a
+    /// library would otherwise wait for each entry of its header tables in turn. Only the block
+    /// `session` is loaded in full, because most others are short.
+    pub fn prefetch(self: *const SessionMemory, session: *const anyopaque) void {
+        for (&self.listed) |slot| if (slot) |block| {
+            @prefetch(block - 1, .{}); // The account's header.
+            @prefetch(block + step_bytes - 1, .{});
+        };
+        for (1..memory_account.sizeOf(session) / step_bytes) |line| {
+            @prefetch(@as([*]const u8, @ptrCast(session)) + line * step_bytes, .{});
+        }
+    }
+
+    fn slotOf(self: *SessionMemory, block: *const anyopaque) *?[*]const u8 {
+        return &self.listed[std.hash.int(@as(u64, @intFromPtr(block))) % self.listed.len];
+    }
 
     /// Call after the libraries have ended. A leak in them could depend on remote input, so it is
     /// refunded instead of being asserted.
@@ -60,13 +79,18 @@ fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaqu
         return (account.allocate(wanted_bytes) orelse return null).ptr;
     }
     const size_bytes = std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
-    return (memory.blocks.take(account, classOf(size_bytes), size_bytes) orelse return null).ptr;
+    const block = memory.blocks.take(account, classOf(size_bytes), size_bytes) orelse return null;
+    const slot = memory.slotOf(block.ptr);
+    if (slot.* == null) slot.* = block.ptr;
+    return block.ptr;
 }
 
 fn release(pointer: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
     const block = pointer orelse return;
     const size_bytes = memory_account.sizeOf(block);
     if (size_bytes > pooled_bytes_max) return memory_account.free(block);
+    const slot = memory.slotOf(block);
+    if (@intFromPtr(slot.*) == @intFromPtr(block)) slot.* = null;
     memory.blocks.give(classOf(size_bytes), block);
 }
 

@@ -254,6 +254,10 @@ pub const Channel = struct {
 
     /// Encrypt up to one burst. Records span vectors, so headers and body can share one.
     fn encrypt(self: *Channel, vectors: []const sys.Vector) ?usize {
+        if (vectors.len == 1 and vectors[0].len > 0) {
+            const plain = vectors[0].base[0..@min(vectors[0].len, burst_bytes)];
+            return if (self.write(plain)) plain.len else null;
+        }
         const record = &self.thread_state.record;
         var staged: usize = 0;
         var count: usize = 0;

@@ -47,7 +47,10 @@ pub const ResponseReader = struct {
         while (self.interims.items.len > 0) self.dropInterim();
         self.interims.deinit(self.memory);
         self.partial_head.deinit(self.memory);
-        self.body.deinit(self.memory);
+        // Unlike `body.deinit`, this does not overwrite the whole buffer in a safe build.
+        if (self.body.capacity > 0) {
+            self.memory.rawFree(self.body.allocatedSlice(), .@"1", @returnAddress());
+        }
         self.memory.free(self.head.lines);
     }
 
