@@ -17,6 +17,7 @@ from neuro.config.cache_sizing import (
 )
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
+from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
     EdgeSettings,
     ListenSettings,
@@ -57,8 +58,8 @@ _ACCESS_RING_COUNT = 16_384
 """Size of the access record ring. It covers one read by neuro.engine.access_log_feed, and is
 small enough to stay in the CPU cache while hits are served.
 """
-_THREAD_RING_COUNT = 8_192
-"""Smallest part of the ring for one thread: twice the feed's `SAMPLING_RECORDS_MAX`."""
+_THREAD_RING_COUNT = 2 * SAMPLING_RECORDS_MAX
+"""Smallest part of the ring for one thread."""
 _ACCESS_TEXT_BYTES = 4 << 20
 """Each thread's queue for the access log: about 6,000 lines. Untouched pages use no memory, so the
 queue is always allocated and the log can be enabled at any time.

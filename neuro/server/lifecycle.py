@@ -29,7 +29,8 @@ from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.tls.internal_ca import get_local_ca_path
-from neuro.util.tasks import keep_running
+from neuro.util.huge_pages import collapse_heap_while_busy
+from neuro.util.tasks import keep_running, sleep_until_tick
 from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
@@ -136,7 +137,7 @@ async def _send_heartbeats(node: Node, channel: Channel) -> None:
             _log.error("engine thread stalled", extra={"thread_id": thread})
         readiness.is_engine_stalled = bool(thread)
         channel.send(Kind.HEARTBEAT, stalled_thread=thread)
-        await asyncio.sleep(HEARTBEAT_S)
+        await sleep_until_tick(HEARTBEAT_S)
 
 
 async def _hand_over(node: Node, link: WorkerLink, timeout_ms: int) -> int:
@@ -177,6 +178,7 @@ async def _serve(
     signals = _Signals(link.channel)
     signals.install(node)
     heartbeat = keep_running(lambda: _send_heartbeats(node, link.channel), "heartbeat")
+    huge_pages = keep_running(collapse_heap_while_busy, "huge pages")
     # Objects created at startup live until exit, so exclude them from garbage collection.
     gc.collect()
     gc.freeze()
@@ -203,6 +205,7 @@ async def _serve(
         return await _run_until_stopped(node, config, link, signals)
     finally:
         heartbeat.cancel()
+        huge_pages.cancel()
         # Closing the loop restores the default actions, and a signal may still be repeated.
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
