@@ -39,8 +39,6 @@ const window_bytes = 1 << 20;
 const queued_frames_max = 10_000;
 /// Grace period after a shutdown notice, so that requests already in flight are served.
 const shutdown_grace_ms = 500;
-/// How long the memory of an idle session is assumed to stay in the CPU's cache.
-const cached_ms = 5;
 
 /// Delays before resetting a stream, so that the client sees the response first. curl 7.88 treats a
 /// reset in the same packet as a server error and shows neither status nor body.
@@ -67,8 +65,6 @@ pub const Session = struct {
     /// The request whose headers are arriving. The session holds a buffer only during that time.
     head: HeadBuilder = .{ .buffer = &.{} },
     head_stream: i32 = 0,
-    /// The time of the last read.
-    read_ms: u64 = 0,
     /// Whether a frame arrived or a response ended, which restarts the idle timeout.
     has_activity: bool = true,
     is_closing: bool = false,
@@ -184,10 +180,7 @@ pub const Session = struct {
         }
         self.parent.scheduleFlush();
         if (ready & linux.EPOLL.IN == 0) return;
-        if (worker.loop.now_ms > self.read_ms + cached_ms) {
-            self.library_memory.prefetch(self.library);
-        }
-        self.read_ms = worker.loop.now_ms;
+        self.library_memory.prefetch(self.library, worker.loop.now_ms);
         switch (socket.receive(worker.inbox, worker.inbox.len, &worker.loop.stats)) {
             .nothing => {},
             .end, .failed => teardown.closeSocket(worker, socket),

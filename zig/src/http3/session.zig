@@ -332,6 +332,7 @@ pub const Session = struct {
     // ------------------------------------------------------------ packets
 
     pub fn read(self: *Session, route: *const datagrams.Route, bytes: []const u8) void {
+        self.library_memory.prefetch(self.quic, self.parent.worker.loop.now_ms);
         const path = packet_batch.pathOf(route);
         const info = c.ngtcp2_pkt_info{};
         const code = self.parent.callLibrary(

@@ -12,6 +12,8 @@ const step_bytes = 64;
 const class_count = 64;
 /// Largest pooled block. Larger ones are allocated only about once per session.
 const pooled_bytes_max = step_bytes * class_count;
+/// How long the memory of an idle session is assumed to stay in the CPU's cache.
+const cached_ms = 5;
 
 /// Same layout as nghttp2_mem, nghttp3_mem and ngtcp2_mem.
 pub const Functions = extern struct {
@@ -30,16 +32,19 @@ pub const SessionMemory = struct {
     table: Functions = undefined,
     /// Live blocks, by a hash of their address. After a collision, the older block is listed.
     listed: [256]?[*]const u8 = @splat(null),
+    used_ms: u64 = 0,
 
-    /// Start loading the session's blocks into the CPU's cache, all at once. After a pause, a
+    /// After a pause, start loading the session's blocks into the CPU's cache, all at once. A
     /// library would otherwise wait for each entry of its header tables in turn. Only the block
     /// `session` is loaded in full, because most others are short.
-    pub fn prefetch(self: *const SessionMemory, session: *const anyopaque) void {
+    pub fn prefetch(self: *SessionMemory, session: *const anyopaque, now_ms: u64) void {
+        defer self.used_ms = now_ms;
+        if (now_ms <= self.used_ms + cached_ms) return;
         for (&self.listed) |slot| if (slot) |block| {
             @prefetch(block - 1, .{}); // The account's header.
             @prefetch(block + step_bytes - 1, .{});
         };
-        for (1..memory_account.sizeOf(session) / step_bytes) |line| {
+        for (0..@min(memory_account.sizeOf(session), pooled_bytes_max) / step_bytes) |line| {
             @prefetch(@as([*]const u8, @ptrCast(session)) + line * step_bytes, .{});
         }
     }

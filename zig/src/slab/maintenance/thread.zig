@@ -25,6 +25,9 @@ const heartbeat_interval_us = 1_000_000;
 /// Heartbeat interval when idle, so that a backward clock step can still be detected.
 const heartbeat_idle_us = 60_000_000;
 const audit_interval_us = 200_000;
+/// Slots are freed in advance after this time, or once this many have been requested.
+const freeing_interval_us = 100_000;
+const freeing_slots = 32;
 const scrub_interval_us = 200_000;
 const recovery_interval_us = 5_000_000;
 /// The first pass after startup runs this many times faster than the scrub rate, and at no less
@@ -48,6 +51,7 @@ pub const Maintenance = struct {
     last_us: u64 = 0,
     probed_us: u64 = 0,
     audited_us: u64 = 0,
+    freed_us: u64 = 0,
     /// Per class, the slots that nonblocking threads requested since slots were last freed in
     /// advance.
     taken: [size_class.count]Atomic(u32) = @splat(.init(0)),
@@ -97,7 +101,10 @@ fn run(slab: *Slab) void {
     while (!self.stop.load(.acquire)) {
         const now_us = sys.monotonicMicroseconds();
         if (slab.arena.isFile()) maintainFile(slab, now_us);
-        reclaim.freeSpaceAhead(slab);
+        if (isFreeingDue(self, now_us)) {
+            reclaim.freeSpaceAhead(slab);
+            self.freed_us = now_us;
+        }
         if (self.is_sweeping or now_us - self.last_us >= scrub_interval_us) {
             scrub(slab, now_us, now_us - self.last_us);
             self.last_us = now_us;
@@ -105,6 +112,12 @@ fn run(slab: *Slab) void {
         const nap: std.c.timespec = .{ .sec = 0, .nsec = tick_ns };
         _ = sys.os.nanosleep(&nap, null);
     }
+}
+
+fn isFreeingDue(self: *const Maintenance, now_us: u64) bool {
+    var count: u64 = 0;
+    for (&self.taken) |*taken| count += taken.load(.monotonic);
+    return count >= freeing_slots or (count > 0 and now_us - self.freed_us >= freeing_interval_us);
 }
 
 /// Clear the superblock's crash state. Every object that needs verification is marked by now.
