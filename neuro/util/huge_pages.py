@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import mmap
 import os
 import re
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 MODE_FILE: Final = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 HUGE_PAGE_BYTES: Final = 2 << 20
 INTERVAL_S: Final = 5.0
+RECHECK_INTERVALS: Final = 60
+"""Intervals after which ranges are collapsed again, because freeing memory splits huge pages."""
 BUSY_SHARE: Final = 0.1
 """Share of a core from which a process is busy."""
 USED_SHARE_MIN: Final = 7 / 8
@@ -44,19 +47,28 @@ _ANONYMOUS: Final = re.compile(rb"^(\w+)-(\w+) rw-p \w+ 00:00 0 *(?:\[heap\])?$"
 
 async def collapse_heap_while_busy() -> None:
     """Call `collapse_heap` after each interval in which the process was busy, until canceled."""
-    while True:
+    collapsed: set[int] = set()
+    for number in itertools.count():
+        if number % RECHECK_INTERVALS == 0:
+            collapsed.clear()
         started_s = time.process_time()
         await sleep_until_tick(INTERVAL_S)
         if time.process_time() - started_s >= BUSY_SHARE * INTERVAL_S:
-            await finish_in_thread(collapse_heap)
+            await finish_in_thread(lambda: collapse_heap(collapsed))
 
 
-def collapse_heap() -> None:
-    """Back the densely used parts of the heap with huge pages, if the host allows that. Blocks."""
+def collapse_heap(collapsed: set[int]) -> None:
+    """Back the densely used parts of the heap with huge pages, if the host allows that. Blocks.
+
+    Args:
+        collapsed: Addresses of the ranges to skip. Each range that is tried is added.
+    """
     with contextlib.suppress(OSError):
         if "[never]" in MODE_FILE.read_text():  # MADV_COLLAPSE itself ignores this setting.
             return
-        for address in find_dense_ranges():
+        call_libc("madvise", 0, 0, _MADV_COLLAPSE)  # Fails if the kernel is too old.
+        for address in set(find_dense_ranges()) - collapsed:
+            collapsed.add(address)
             try:
                 call_libc("madvise", address, HUGE_PAGE_BYTES, _MADV_COLLAPSE)
             except OSError as error:

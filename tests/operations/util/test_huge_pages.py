@@ -37,18 +37,19 @@ def test_only_ranges_that_already_use_their_memory_are_selected(region: int) -> 
 @pytest.mark.parametrize(
     ("mode", "failure", "call_count"),
     [
-        ("always [madvise] never", errno.EINVAL, 2),
-        ("always [madvise] never", errno.ENOMEM, 1),
+        ("always [madvise] never", errno.EINVAL, 3),
+        ("always [madvise] never", errno.ENOMEM, 2),
         ("always madvise [never]", errno.EINVAL, 0),
     ],
 )
 def test_collapsing_respects_the_host_setting_and_memory_pressure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str, failure: int, call_count: int
 ) -> None:
-    madvise = mock.Mock(side_effect=OSError(failure, "madvise failed"))
+    # The first call checks the kernel version.
+    madvise = mock.Mock(side_effect=[None, *[OSError(failure, "madvise failed")] * 3])
     (tmp_path / "enabled").write_text(mode)
     monkeypatch.setattr(huge_pages, "MODE_FILE", tmp_path / "enabled")
-    monkeypatch.setattr(huge_pages, "find_dense_ranges", lambda: [0, HUGE_PAGE_BYTES])
+    monkeypatch.setattr(huge_pages, "find_dense_ranges", lambda: [0, 2 << 20, 4 << 20])
     monkeypatch.setattr(huge_pages, "call_libc", madvise)
-    huge_pages.collapse_heap()
+    huge_pages.collapse_heap({0})
     assert madvise.call_count == call_count
