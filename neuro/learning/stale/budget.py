@@ -346,7 +346,7 @@ class StalenessBudget:
             suspicion.weight -= is_suspected and checked_s >= suspicion.raised_s
         elif self._find_risk(cached, now_s) < _UNLIKELY:
             suspicion.since_s = suspicion.since_s if is_suspected else now_s
-            suspicion.raised_s = checked_s
+            suspicion.raised_s = max(suspicion.raised_s, checked_s)
             suspicion.weight += _SUSPICION
             if suspicion.weight >= _DEPLOY:
                 suspicion.deployed_s, suspicion.weight = now_s, 0
