@@ -11,8 +11,9 @@ If the log has another identity than the recorded one, it was wiped or restored.
 has lost could have matched anything, so the entire cache is purged.
 
 A node that has never had a peer writes purges only to its local journal, which halves their disk
-writes. One purge of everything represents them in the replicated log. The node itself skips that
-placeholder, and a node that joins later applies it to whatever it has cached until then.
+writes. One purge of everything per start represents them in the replicated log. A node that joins
+later applies that placeholder to whatever it has cached until then. Its author skips it without
+recording the position, so that a node made from a copy of the data directory applies it too.
 """
 
 from __future__ import annotations
@@ -38,7 +39,6 @@ APPLIED_WAIT_S: Final = 2.0
 JOBS_KEPT: Final = 2_048
 RETRY_S: Final = 1.0
 _EVERYTHING: Final = (Selector(SelectorKind.ALL, b""),)
-_PLACEHOLDER: Final = Purge(0, 0, False, "purges before the first join", _EVERYTHING)
 
 
 class PurgeTarget(Protocol):
@@ -61,9 +61,12 @@ class ClusterPurges:
         shared: SharedPurgeLog,
         has_had_peers: Callable[[], bool],
         *,
+        node: int,
         may_have_missed: bool,
     ) -> None:
         self.has_had_peers = has_had_peers
+        self._placeholder = Purge(0, 0, False, f"node {node} before it had peers", _EVERYTHING)
+        self._placeholder_lock = asyncio.Lock()
         self._has_placeholder = False
         self._purger = purger
         self._local = local
@@ -128,9 +131,10 @@ class ClusterPurges:
 
     async def submit_placeholder(self) -> None:
         """Record in the cluster's log that it lacks some purges. Raises the errors of `submit`."""
-        if not self._has_placeholder:
-            await self.submit(_PLACEHOLDER)
-            self._has_placeholder = True
+        async with self._placeholder_lock:
+            if not self._has_placeholder:
+                await self.submit(self._placeholder)
+                self._has_placeholder = True
 
     @property
     def _is_stuck(self) -> bool:
@@ -206,7 +210,7 @@ class ClusterPurges:
             if is_current and recorded is None:
                 await self._purger.record_position((self._identity, self._position))
             return False
-        await self._apply(purges)
+        await self._apply([purge for purge in purges if purge.actor != self._placeholder.actor])
         async with self._moved:
             self._failure = None
             self._position = purges[-1].sequence
@@ -218,9 +222,6 @@ class ClusterPurges:
 
     async def _apply(self, purges: Sequence[Purge]) -> None:
         identity = self._identity
-        if not self.has_had_peers() and all(each.actor == _PLACEHOLDER.actor for each in purges):
-            await self._purger.record_position((identity, purges[-1].sequence))
-            return
         jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
         for purge, job in zip(purges, jobs, strict=True):
             self._jobs[purge.sequence] = job

@@ -165,14 +165,19 @@ class Purger:
             self._shared.start()
 
     def use_cluster_log(
-        self, log: SharedPurgeLog, has_had_peers: Callable[[], bool], *, may_have_missed: bool
+        self,
+        log: SharedPurgeLog,
+        has_had_peers: Callable[[], bool],
+        *,
+        node: int,
+        may_have_missed: bool,
     ) -> ClusterPurges:
         """Route purges through the cluster's replicated log. Call this before `start`.
 
         With `may_have_missed`, cached objects are hidden until purge catch-up has finished.
         """
         self._shared = ClusterPurges(
-            self, self._log, log, has_had_peers, may_have_missed=may_have_missed
+            self, self._log, log, has_had_peers, node=node, may_have_missed=may_have_missed
         )
         return self._shared
 
@@ -207,7 +212,7 @@ class Purger:
         purge = Purge(0, self._clock.wall_s(), is_soft, actor, unique)
         purge.to_bytes()
         try:
-            async with asyncio.timeout(QUEUE_WAIT_S):
+            async with asyncio.timeout(QUEUE_WAIT_S if self._slots.locked() else None):
                 await self._slots.acquire()
         except TimeoutError:
             raise PurgeBusy("too many purges are in progress; try again later") from None

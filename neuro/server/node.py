@@ -478,7 +478,10 @@ class Node:
         if plane is None or purger is None:
             return
         shared = purger.use_cluster_log(
-            plane.purges, lambda: control.has_had_peers, may_have_missed=control.has_peers
+            plane.purges,
+            lambda: control.has_had_peers,
+            node=self._config.node.id,
+            may_have_missed=control.has_peers,
         )
         edge.replicate_invalidations(lambda: control.has_peers)
         pattern_recorder = self._make_pattern_recorder(plane.patterns, edge, store)

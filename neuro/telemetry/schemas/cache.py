@@ -76,7 +76,7 @@ class PurgeReport(TypedDict):
     """The result of a purge or of its dry run."""
 
     sequence: Annotated[
-        int | None, "Sequence number of the purge in the cluster; null on a node without a cluster"
+        int | None, "Sequence number in the cluster, or on a node that has never had a peer"
     ]
     nodes: Annotated[PurgeNodes | None, "Null on a node without a cluster"]
     soft: bool

@@ -152,8 +152,8 @@ class Shared(TypedDict):
         int, "Entries in the object directory, for all nodes: large, popular and uploaded objects"
     ]
     entry_bytes: Annotated[int, "Memory used by the object directory"]
-    purge_position: Annotated[int, "Sequence number of the last purge applied on this node"]
-    purge_last: Annotated[int, "Sequence number of the last known purge"]
+    purge_position: Annotated[int, "Sequence number of the last replicated purge applied here"]
+    purge_last: Annotated[int, "Sequence number of the last known replicated purge"]
     purge_catchup: Annotated[
         bool, "Whether objects from before the restart are withheld until missed purges are applied"
     ]

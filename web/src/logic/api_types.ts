@@ -1019,7 +1019,7 @@ export interface PurgeNodes {
 
 /** The result of a purge or of its dry run. */
 export interface PurgeReport {
-  /** Sequence number of the purge in the cluster; null on a node without a cluster */
+  /** Sequence number in the cluster, or on a node that has never had a peer */
   sequence: number | null;
   /** Null on a node without a cluster */
   nodes: PurgeNodes | null;
@@ -1382,9 +1382,9 @@ export interface Shared {
   entries: number;
   /** Memory used by the object directory */
   entry_bytes: number;
-  /** Sequence number of the last purge applied on this node */
+  /** Sequence number of the last replicated purge applied here */
   purge_position: number;
-  /** Sequence number of the last known purge */
+  /** Sequence number of the last known replicated purge */
   purge_last: number;
   /** Whether objects from before the restart are withheld until missed purges are applied */
   purge_catchup: boolean;
