@@ -22,10 +22,11 @@ def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) 
         cluster = SharingCluster(tmp_path, origin, "--peers", first)
         cluster.spawn(1)
         stack.callback(cluster.kill, 1)
-        cluster.spawn(2, "--join", "--peers", peers)
+        cluster.spawn(2, "--join", "--peers", peers, "--set", "cluster.purge_lag_max=0s")
         stack.callback(cluster.kill, 2)
         cluster.nodes[1].wait_until_ready()
         cluster.nodes[2].wait_until_listening()
+        cluster.get(2, "/first")  # Purge catch-up also hides the first object of an empty cache.
         kept, purged = cluster.get(1, "/kept"), {cluster.get(node, "/page") for node in (1, 2)}
 
         for _ in range(3):
