@@ -171,15 +171,18 @@ def test_the_disk_of_the_raft_log_becomes_slow_and_full(small_disk: Path) -> Non
     node = ServedNode(small_disk, launcher=("env", f"{sync_delay_injection.VARIABLE}={delay}"))
     try:
         node.wait_until_ready()
+        ready = node.find("ready")
+        assert ready is not None
+        options = ("--endpoints", ready["client"], "--timeout=60s")
 
-        def purge() -> None:
-            assert not main(["ctl", "purge", "--all", "--admin", str(node.admin), "--timeout=60s"])
+        def write_to_log() -> None:
+            assert not main(["ctl", "put", "k", "v", *options])
 
         with observe(node) as healthy:
-            purge()
+            write_to_log()
         with observe(node) as faulty:
             delay.write_text("300000")
-            purge()
+            write_to_log()
             subprocess.run(["mount", "-o", "remount,size=96M", str(small_disk)], check=True)
             wait_until(lambda: has_metric(node, "neurocache_store_alarm", 1), "the alarm")
     finally:
