@@ -90,6 +90,7 @@ class BuildExtensions(build_ext):
     """A `build_ext` command that builds the Zig archive and the changed Cython extensions."""
 
     archive: Future[Path]
+    link_inputs: Future[list[str]]
 
     def finalize_options(self) -> None:
         """Default to one parallel compile job per CPU."""
@@ -106,12 +107,14 @@ class BuildExtensions(build_ext):
 
     def run(self) -> None:
         """Build the archive and the extensions that are out of date."""
-        with ThreadPoolExecutor(1) as beside:
+        with ThreadPoolExecutor(2) as beside:
             if self.extensions:
+                protocol_libraries.library_folder()  # Both jobs would otherwise fetch it.
                 self.archive = beside.submit(zig_archive.build_archive)
                 if IS_DRAFT:
                     # Zig takes longest, so it gets priority. On Linux, this affects one thread.
                     os.nice(5)
+                self.link_inputs = beside.submit(zig_archive.build_libraries)
                 translate(self.extensions)
             super().run()
 
@@ -127,7 +130,7 @@ class BuildExtensions(build_ext):
         if extension.name == f"{PACKAGE}.{NATIVE_OWNER}":
             if IS_DRAFT and not built.exists():
                 self.compile_early(extension)
-            link_archive(extension, self.archive.result())
+            link_archive(extension, self.archive.result(), self.link_inputs.result())
         draft_mark = zig_archive.OUT / f"{built.name}.draft"
         if IS_DRAFT:
             extension.extra_compile_args.append("-O0")
@@ -170,10 +173,10 @@ def translate(modules: list[Extension]) -> None:
         module.sources = result.sources
 
 
-def link_archive(extension: Extension, archive: Path) -> None:
+def link_archive(extension: Extension, archive: Path, libraries: list[str]) -> None:
     """Link the archive and its libraries into `extension`, and track them and the Zig sources."""
     path = str(archive.relative_to(ROOT))
-    extension.extra_objects += [path, *protocol_libraries.link_inputs()]
+    extension.extra_objects += [path, *libraries]
     extension.libraries.append("m")  # Brotli calls log2.
     extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
     # After a change of the optimization mode, the archive can be older than the extension.

@@ -1,14 +1,16 @@
 """Fetches and locates the TLS, HTTP/2, HTTP/3 and compression libraries that the engine links.
 
 Debian 13's static libnghttp2, libngtcp2, libnghttp3, zlib, libbrotli and libzstd are unpacked
-into build/out/libraries. libssl, libcrypto and libgnutls come from the host; only their headers
-are unpacked. The engine may call only what OpenSSL 3.0 and GnuTLS 3.7 (Debian 12) provide.
+into build/out/libraries, and boringssl.py compiles BoringSSL there. libgnutls comes from the host;
+only its headers are unpacked. The engine may call only what GnuTLS 3.7 (Debian 12) provides.
 
 The same packages are used on Debian 12. libngtcp2 and libnghttp3 come from Debian 13's backports,
 because the releases in both distributions let a client abort the server. No version is pinned, so
-each fetch picks up updates; `make clean` forces a fetch, and so does raising `VERSIONS_MIN`. Run as
-a program, this fetches the libraries and prints the include directory and the linker's inputs, one
-per line, for zig/build.zig.
+each fetch picks up updates; `make clean` forces a fetch, and so does raising `VERSIONS_MIN`.
+
+Usage: `python build/protocol_libraries.py [ZIG]` fetches the libraries and prints the include
+directories, one per line. With the path of the Zig compiler, as from zig/build.zig, it also prints
+an empty line and the linker's inputs.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
+import boringssl
 import debian_packages
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -35,7 +38,7 @@ PACKAGES = (
     *("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev"),
     *("zlib1g-dev", "libbrotli-dev", "libzstd-dev"),
 )
-HEADERS = {"openssl/ssl.h": "libssl-dev", "gnutls/gnutls.h": "libgnutls28-dev"}
+HEADERS = {"gnutls/gnutls.h": "libgnutls28-dev"}
 """A header of each shared library, and its Debian package."""
 VERSIONS_MIN = {"nghttp2": "1.64.0", "nghttp3": "1.15.0", "ngtcp2": "1.22.1"}
 """The oldest releases that the engine is tested with. Raise them when a fault becomes known."""
@@ -48,11 +51,7 @@ ARCHIVES = (
 """In link order: each library comes before those that it depends on."""
 DESCRIPTIONS = ("zlib.pc", "libbrotlienc.pc", "libzstd.pc")
 """pkg-config files, which are kept in lib/pkgconfig. The SBOM reads the versions from them."""
-SHARED = {
-    "libssl.so.3": "libssl3",
-    "libcrypto.so.3": "libssl3",
-    "libgnutls.so.30": "libgnutls30",
-}
+SHARED = {"libgnutls.so.30": "libgnutls30"}
 """Shared libraries and their Debian packages. Linking by file name needs no -dev package."""
 
 
@@ -105,15 +104,21 @@ def _find_problem(folder: Path) -> str | None:
 def _describe_own_folder() -> str:
     versions = ", ".join(f"{library} {minimum}" for library, minimum in VERSIONS_MIN.items())
     return (
-        f"Put {', '.join(ARCHIVES)} into DIR/lib, their headers and those of OpenSSL and GnuTLS "
+        f"Put {', '.join(ARCHIVES)} into DIR/lib, their headers and those of GnuTLS "
         f"into DIR/include, and set {FOLDER_VARIABLE}=DIR (at least {versions})"
     )
 
 
-def link_inputs() -> list[str]:
-    """Return the paths of the static and shared libraries to pass to the linker."""
-    folder = library_folder() / "lib"
-    archives = [folder / name for name in ARCHIVES]
+def include_directories() -> list[Path]:
+    """Return the directories with the libraries' headers, in search order."""
+    folder = library_folder().resolve()
+    return [boringssl.fetch(folder) / "include", folder / "include"]
+
+
+def link_inputs(zig: str) -> list[str]:
+    """Return the paths of the libraries to link. The program `zig` compiles BoringSSL if needed."""
+    folder = library_folder()
+    archives = [*(folder / "lib" / name for name in ARCHIVES), boringssl.build(folder, zig)]
     return [*map(str, archives), *map(_shared_library, SHARED)]
 
 
@@ -150,9 +155,6 @@ def _fetch(folder: Path) -> None:
             (found,) = (work / "root").rglob(name)
             found.rename(staging / "lib" / "pkgconfig" / name)
         (work / "root" / "usr" / "include").rename(staging / "include")
-        # Debian keeps OpenSSL's configuration headers in a directory for each architecture.
-        for header in list(staging.glob("include/*/openssl/*.h")):
-            header.rename(staging / "include" / "openssl" / header.name)
         linked = {name: versions[name] for name in PACKAGES}
         (staging / PACKAGE_VERSIONS).write_text(json.dumps(linked))
         shutil.rmtree(folder, ignore_errors=True)
@@ -160,4 +162,6 @@ def _fetch(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    print(library_folder().resolve() / "include", *link_inputs(), sep="\n")
+    print(*include_directories(), sep="\n")
+    if sys.argv[1:]:
+        print("", *link_inputs(sys.argv[1]), sep="\n")

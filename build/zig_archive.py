@@ -130,6 +130,11 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
     stamp.write_text(state)
 
 
+def build_libraries() -> list[str]:
+    """Return the libraries to link with the archive, and compile any that are missing."""
+    return protocol_libraries.link_inputs(*zig_command())
+
+
 def run_zig(*arguments: str, output: BinaryIO | None = None) -> None:
     """Run Zig in the repository root, with its caches under build/out.
 
@@ -148,9 +153,9 @@ def translate_modules(root: Path, directory: Path) -> list[str]:
     """
     directory.mkdir(parents=True, exist_ok=True)
     bindings = directory / "c.zig"
-    include = protocol_libraries.library_folder() / "include"
+    includes = [f"-I{each}" for each in protocol_libraries.include_directories()]
     with bindings.open("wb") as output:
-        flags = ("-lc", "-target", zig_target(), f"-I{include}")
+        flags = ("-lc", "-target", zig_target(), *includes)
         run_zig("translate-c", *flags, str(root.with_name("c.h")), output=output)
     return ["--dep", "c", f"-Mroot={root.relative_to(ROOT)}", f"-Mc={bindings.relative_to(ROOT)}"]
 
@@ -183,8 +188,8 @@ def _inputs(mode: str) -> Iterator[bytes]:
     for source in zig_sources():
         yield str(source.relative_to(ROOT)).encode()
         yield source.read_bytes()
-    for header in sorted((protocol_libraries.library_folder() / "include").rglob("*.h")):
-        yield header.read_bytes()
+    for include in protocol_libraries.include_directories():
+        yield from map(Path.read_bytes, sorted(include.rglob("*.h")))
 
 
 def main(arguments: Sequence[str]) -> None:

@@ -201,9 +201,9 @@ def describe_compiled_code(include: Path) -> Iterator[Notice]:
         "GPL-2.0-or-later WITH Bootloader-exception",
         _read_texts(metadata.distribution("pyinstaller")),
     )
-    # These are compiled into Python packages that do not ship their license. The engine links
-    # zstd too.
+    # These come from Python packages that do not ship their license. The engine links zstd too.
     for name, license_name in (
+        ("boringssl", "Apache-2.0"),
         ("libuv", "MIT"),
         ("libvips", "LGPL-3.0-or-later"),
         ("zstd", "BSD-3-Clause"),

@@ -59,14 +59,15 @@ const Project = struct {
         const python = b.option([]const u8, "python", "Interpreter that fetches the C libraries");
         const script = b.fmt("{f}/../build/protocol_libraries.py", .{b.root});
         b.graph.poisonCache();
-        const listing = b.run(&.{ python orelse "python3", script });
-        const include, const libraries = std.mem.cutScalar(u8, listing, '\n').?;
+        const listing = b.run(&.{ python orelse "python3", script, b.graph.zig_exe });
+        const includes, const libraries = std.mem.cut(u8, listing, "\n\n").?;
         const headers = b.addTranslateC(.{
             .root_source_file = b.path("src/c.h"),
             .target = b.resolveTargetQuery(.{ .os_tag = .linux, .abi = .gnu }),
             .optimize = .debug,
         });
-        headers.addIncludePath(b.graph.cwdRelativePath(include));
+        var paths = std.mem.tokenizeScalar(u8, includes, '\n');
+        while (paths.next()) |path| headers.addIncludePath(b.graph.cwdRelativePath(path));
         return .{ .b = b, .bindings = headers.getOutput(), .libraries = libraries };
     }
 

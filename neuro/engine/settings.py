@@ -339,7 +339,7 @@ class Certificate:
     """The leaf certificate followed by the intermediates, without the root."""
     key_pem: bytes = field(repr=False)
     kind: bytes = field(default=b"", repr=False)
-    """Identifier shared by certificates that OpenSSL either all accepts or all rejects. A caller
+    """Identifier shared by certificates that the engine all accepts or all rejects. A caller
     that sets it must have verified that the key matches. The engine immediately test-loads only the
     first certificate of each kind, and every certificate without a kind.
     """

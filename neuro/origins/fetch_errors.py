@@ -71,6 +71,7 @@ def _find_connect_error(pool: Endpoint, failure: Failure, event: FetchEvent) -> 
     if failure is Failure.CONNECT_FAILED:
         return OSError(errno, os.strerror(errno)) if errno else pool.setup_error
     if failure is Failure.TLS_FAILED:
+        reason = reason.replace("_", " ").lower()  # BoringSSL reports the name of a constant.
         return ssl.SSLError(ssl.SSL_ERROR_SSL, f"TLS handshake failed: {reason}")
     if failure is not Failure.TLS_UNTRUSTED:
         return None

@@ -45,7 +45,7 @@ FILE_COUNT_MAX: Final = 100_000
 INDEX_CERTIFICATES_MIN: Final = 100
 """Fewer certificates need no index file: parsing them takes less than 0.1 s."""
 CHAIN_LENGTH_MAX: Final = 10
-RSA_BITS_MIN: Final = 2_048  # The minimum at OpenSSL's usual security level.
+RSA_BITS_MIN: Final = 2_048  # As in zig/src/tls/ssl_operations.zig.
 _ENDINGS: Final = (".pem", ".crt", ".cer", ".cert", ".key")
 ServerKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
 _BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----")
@@ -102,7 +102,7 @@ class _Certificate(NamedTuple):
     is_ca: bool
     has_issuer_url: bool
     strength: bytes
-    """Everything that OpenSSL's security level check depends on; empty if that is unknown."""
+    """Everything that the engine's check for weak chains depends on; empty if that is unknown."""
 
 
 _CERTIFICATE_ROW_TYPES: Final[tuple[Any, ...]] = tuple(

@@ -19,6 +19,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import neuro
+import boringssl
 import protocol_libraries
 
 if TYPE_CHECKING:
@@ -100,6 +101,7 @@ def _package(name: str) -> dict[str, Any]:
 
 def _linked() -> Iterator[dict[str, Any]]:
     folder = protocol_libraries.library_folder()
+    yield _component("boringssl", f"grpc-{boringssl.GRPC_VERSION}", "generic", "Apache-2.0")
     for name in protocol_libraries.VERSIONS_MIN:
         yield _component(name, str(protocol_libraries.read_version(folder, name)), "generic", "MIT")
     for name, version in protocol_libraries.read_package_versions(folder).items():

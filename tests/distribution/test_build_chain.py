@@ -23,7 +23,7 @@ def source_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     copy = tmp_path / "copy"
     shutil.copytree(ROOT / "zig", copy / "zig")
     (copy / "build").mkdir()
-    for name in ("debian_packages.py", "protocol_libraries.py", "zig_archive.py"):
+    for name in ("boringssl.py", "debian_packages.py", "protocol_libraries.py", "zig_archive.py"):
         shutil.copy(ROOT / "build" / name, copy / "build")
     monkeypatch.setenv("NEUROCACHE_LIBRARIES", str(protocol_libraries.library_folder()))
     monkeypatch.setenv("ZIG_GLOBAL_CACHE_DIR", str(ROOT / "build/out/zig-cache/global"))

@@ -34,11 +34,9 @@
 #include <ngtcp2/ngtcp2_crypto.h>
 #include <ngtcp2/ngtcp2_crypto_gnutls.h>
 
+/* BoringSSL. */
 #include <openssl/err.h>
+#include <openssl/hmac.h>
 #include <openssl/rand.h>
+#include <openssl/sha2.h>
 #include <openssl/ssl.h>
-#include <openssl/x509v3.h>
-
-/* The original shifts by a uint64_t, which translates to invalid Zig. */
-#undef SSL_OP_BIT
-#define SSL_OP_BIT(n) (1ULL << (n))

@@ -1,11 +1,8 @@
-//! SHA-256 and SHA-512 for bodies, computed by OpenSSL.
+//! SHA-256 and SHA-512 for bodies, computed by BoringSSL.
 //!
 //! The engine is compiled for the baseline CPU, so `std.crypto` cannot use the SHA or AVX2
-//! instructions. OpenSSL selects them at run time. `std.crypto` is fast enough for keys and
+//! instructions. BoringSSL selects them at run time. `std.crypto` is fast enough for keys and
 //! headers.
-//!
-//! OpenSSL 3 deprecates these functions in favor of EVP. They are used because they cannot fail,
-//! and because their state is a plain value that can be copied and need not be freed.
 const std = @import("std");
 const c = @import("c");
 

@@ -404,6 +404,11 @@ def read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
             "and Ed25519 CAs are not supported",
             path=str(key_path),
         )
+    if not isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1 | ec.SECP521R1):
+        raise CertificateError(
+            f"`{key_path}` uses the curve {key.curve.name}: expected P-256, P-384 or P-521",
+            path=str(key_path),
+        )
     if key.public_key() != certificate.public_key():
         raise CertificateError(
             f"the key `{key_path}` does not match the certificate `{certificate_path}`",

@@ -56,6 +56,7 @@ def test_intermediate_needs_its_root(tmp_path: Path, capsys: pytest.CaptureFixtu
     ("options", "reason"),
     [
         ("-newkey rsa:2048", "expected an ECDSA key"),
+        ("-newkey ec -pkeyopt ec_paramgen_curve:brainpoolP256r1", "expected P-256, P-384 or"),
         ("-newkey ed25519", "expected an ECDSA key"),
         (f"{P256} -addext basicConstraints=CA:false", "would not verify"),
         (f"{P256} -addext keyUsage=digitalSignature", "would not verify"),

@@ -130,12 +130,12 @@ def test_ticket_from_an_acme_challenge_grants_no_access(
     context.set_alpn_protocols(["acme-tls/1"])
     client = SecureClient(driver.engine.port, context=context)
     driver.clients.append(client)
-    client.socket.settimeout(0.02)
-    deadline = time.monotonic() + WAIT_S
-    while not ((session := client.socket.session) and session.has_ticket):
-        assert time.monotonic() < deadline, "no session ticket has arrived"
-        with suppress(TimeoutError, ssl.SSLError):
-            client.socket.recv(1)  # TLS 1.3 sends tickets after the handshake.
+    # A TLS 1.3 ticket precedes the server's first record, which here is close_notify.
+    client.get("/a")
+    client.assert_closed()
+    session = client.socket.session
+    assert session is not None
+    assert session.has_ticket
     context.set_alpn_protocols(["http/1.1"])
     with pytest.raises(ssl.SSLError):
         get(driver, context, session)

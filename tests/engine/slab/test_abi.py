@@ -31,7 +31,7 @@ def test_c_program_agrees_with_the_library(zig_archive: object, tmp_path: Path) 
             *find_c_compiler(),
             *("-std=c11", "-Wall", "-Wextra", "-Werror", "-Izig/include"),
             *("zig/test/abi_check.c", str(archive)),
-            *zig_archive.protocol_libraries.link_inputs(),  # type: ignore[attr-defined]
+            *zig_archive.build_libraries(),  # type: ignore[attr-defined]
             "-lm",
             *("-o", str(program)),
         ],

@@ -109,7 +109,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             wait_until(lambda: node.find(refused), "refused")
             assert get(node.edge, "b.example", authority)[0] == 200
 
-            # Neither does a key that OpenSSL finds too weak after the new sites are already active.
+            # Neither does a key that the engine rejects after the new sites are already active.
             weak = issue("a.example", names=("a.example",), key=ec.generate_private_key(SHORT))
             write(tmp_path / "weak.pem", weak.pem, weak.key_pem())
             changed = HTTPS.replace('"certificates"', '"weak.pem"').replace("5m", "9m")

@@ -52,10 +52,9 @@ pub fn authenticate(worker: *Worker, socket: *Socket) bool {
     }
     if (socket.peer.awaits_verification) return false;
     socket.peer.awaits_verification = true;
-    var buffer: [origin_tls.certificate_bytes_max]u8 = undefined;
     request_events.pushFetchEvent(&worker.loop, .{
         .fetch_event = .verify,
-        .payload = origin_tls.copyCertificate(ssl, &buffer),
+        .payload = origin_tls.peerCertificate(ssl),
     }) catch teardown.closeSocket(worker, socket);
     return false;
 }

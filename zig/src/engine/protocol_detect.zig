@@ -3,7 +3,6 @@
 //! It handles the socket phases before `http1` and `http2`, so that no protocol depends on another.
 
 const std = @import("std");
-const c = @import("c");
 const proxy_protocol = @import("../net/proxy_protocol.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -12,7 +11,8 @@ const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
 const http2_session = @import("../http2/session.zig");
 const peer_connections = @import("peer_connections.zig");
-const Channel = @import("../tls/server_connection.zig").Channel;
+const server_connection = @import("../tls/server_connection.zig");
+const Channel = server_connection.Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 
@@ -79,7 +79,7 @@ fn detect(worker: *const Worker, socket: *const Socket) enum { undecided, http1,
     const bytes = socket.link.input.slice();
     if (std.mem.startsWith(u8, bytes, http2_session.preface)) return .http2;
     if (std.mem.startsWith(u8, http2_session.preface, bytes)) return .undecided;
-    if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) return .tls;
+    if (bytes[0] == 22 and worker.tls.credentials.isEnabled()) return .tls;
     return .http1;
 }
 
@@ -88,7 +88,7 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
     const ssl = if (socket.peer.is_node)
         worker.tls.peer_credentials.accept()
     else
-        c.SSL_new(worker.tls.credentials.findFirstContext().?);
+        server_connection.accept();
     if (socket.peer.is_node) worker.tls.hello_count += 1;
     const channel = Channel.create(
         link.memory,

@@ -216,7 +216,7 @@ pub const Endpoint = struct {
     fn acceptInitial(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
         var head: c.ngtcp2_pkt_hd = undefined;
         if (c.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
-        if (self.worker.tls.credentials.findFirstContext() == null) return;
+        if (!self.worker.tls.credentials.isEnabled()) return;
         self.tls.follow(
             self.worker.tls.credentials,
             self.worker.tls.credentials_seen.load(.monotonic),

@@ -1,28 +1,27 @@
-//! OpenSSL handshake callbacks: certificate selection (SNI), ALPN and session tickets.
+//! BoringSSL handshake callbacks: certificate selection (SNI), ALPN and session tickets.
 //!
 //! Tickets are encrypted as in RFC 5077 section 4. The callbacks run within an event loop iteration
 //! on the connection's thread, so they may read the current credentials table.
 
 const std = @import("std");
 const c = @import("c");
-const ssl_operations = @import("ssl_operations.zig");
 const char_scan = @import("../http/char_scan.zig");
+const Certificate = @import("certificate_table.zig").Certificate;
 const Channel = @import("server_connection.zig").Channel;
 const Choice = @import("certificate_table.zig").Choice;
-const ClientAuth = @import("client_auth.zig").ClientAuth;
 const TicketKey = @import("certificate_table.zig").TicketKey;
 
 const protocol_challenge = "acme-tls/1";
 pub const protocol_http2 = "h2";
 const protocol_http1 = "http/1.1";
 const name_bytes_max = 255;
-/// The name of a certificate authority can take 4 bytes, and about 200 once OpenSSL has parsed it.
+/// The name of a certificate authority can take 4 bytes, and about 200 once it is parsed.
 const authorities_expansion = 50;
 
 pub fn install(context: *c.SSL_CTX) void {
-    c.SSL_CTX_set_client_hello_cb(context, chooseCertificate, null);
+    c.SSL_CTX_set_select_certificate_cb(context, chooseCertificate);
     c.SSL_CTX_set_alpn_select_cb(context, chooseProtocol, null);
-    _ = c.SSL_CTX_set_tlsext_ticket_key_evp_cb(context, onTicketKey);
+    _ = c.SSL_CTX_set_tlsext_ticket_key_cb(context, onTicketKey);
 }
 
 fn channelOf(ssl: ?*const c.SSL) *Channel {
@@ -31,47 +30,50 @@ fn channelOf(ssl: ?*const c.SSL) *Channel {
 
 // ---------------------------------------------------------------- ClientHello
 
-fn chooseCertificate(ssl: ?*c.SSL, alert: [*c]c_int, _: ?*anyopaque) callconv(.c) c_int {
+fn chooseCertificate(hello: [*c]const c.SSL_CLIENT_HELLO) callconv(.c) c_int {
+    const ssl = hello.*.ssl.?;
     const channel = channelOf(ssl);
     const credentials = channel.thread_state.credentials;
     channel.thread_state.hello_count += 1;
-    const authorities = extensionOf(ssl, c.TLSEXT_TYPE_certificate_authorities);
+    const authorities = extensionOf(hello, c.TLSEXT_TYPE_certificate_authorities);
     channel.authorities_bytes += authorities_expansion * authorities.len;
     var buffer: [name_bytes_max]u8 = undefined;
-    const name = readName(extensionOf(ssl, c.TLSEXT_TYPE_server_name), &buffer);
+    const name = readName(extensionOf(hello, c.TLSEXT_TYPE_server_name), &buffer);
     var protocols = Protocols{
-        .rest = listOf(extensionOf(ssl, c.TLSEXT_TYPE_application_layer_protocol_negotiation)),
+        .rest = listOf(extensionOf(hello, c.TLSEXT_TYPE_application_layer_protocol_negotiation)),
     };
     channel.is_challenge = protocols.has(protocol_challenge);
     const found = if (channel.is_challenge)
         credentials.findChallenge(name)
     else
         credentials.find(name);
-    const choice = found orelse {
-        alert.* = c.SSL_AD_UNRECOGNIZED_NAME;
-        return c.SSL_CLIENT_HELLO_ERROR;
-    };
-    const is_offered = offer(ssl, choice);
-    const is_auth_set = if (channel.is_challenge)
-        ClientAuth.disable(ssl.?)
-    else
-        credentials.clients.apply(ssl.?);
-    if (is_offered and is_auth_set) return c.SSL_CLIENT_HELLO_SUCCESS;
-    alert.* = c.SSL_AD_INTERNAL_ERROR;
-    return c.SSL_CLIENT_HELLO_ERROR;
+    const is_ready = offer(ssl, found orelse return reject(ssl, c.SSL_AD_UNRECOGNIZED_NAME)) and
+        (channel.is_challenge or credentials.clients.apply(ssl));
+    return if (is_ready) c.ssl_select_cert_success else reject(ssl, c.SSL_AD_INTERNAL_ERROR);
 }
 
-fn offer(ssl: ?*c.SSL, choice: Choice) bool {
-    _ = c.SSL_set_SSL_CTX(ssl, choice.first.open() orelse return false);
-    const other = choice.other orelse return true;
-    return ssl_operations.offerCertificateOf(ssl.?, other.open() orelse return false);
+fn reject(ssl: *c.SSL, alert: u8) c_int {
+    _ = c.SSL_send_fatal_alert(ssl, alert);
+    return c.ssl_select_cert_error;
 }
 
-fn extensionOf(ssl: ?*c.SSL, kind: c_uint) []const u8 {
+/// Add the certificates to a connection. BoringSSL uses the first one that the client supports, so
+/// RSA, which is much slower, comes last.
+fn offer(ssl: *c.SSL, choice: Choice) bool {
+    var order = [_]?*Certificate{ choice.first, choice.other };
+    if (choice.first.key_kind == c.EVP_PKEY_RSA) std.mem.reverse(?*Certificate, &order);
+    for (order) |entry| {
+        const certificate = entry orelse continue;
+        if (c.SSL_add1_credential(ssl, certificate.open() orelse return false) != 1) return false;
+    }
+    return true;
+}
+
+fn extensionOf(hello: *const c.SSL_CLIENT_HELLO, kind: u16) []const u8 {
     var start: [*c]const u8 = undefined;
     var length: usize = 0;
-    if (c.SSL_client_hello_get0_ext(ssl, kind, &start, &length) == 1) return start[0..length];
-    return "";
+    if (c.SSL_early_callback_ctx_extension_get(hello, kind, &start, &length) != 1) return "";
+    return start[0..length];
 }
 
 /// Return the lowercase host name in a server_name extension (RFC 6066 section 3), or an empty
@@ -148,7 +150,7 @@ fn onTicketKey(
     name: [*c]u8,
     iv: [*c]u8,
     cipher: ?*c.EVP_CIPHER_CTX,
-    mac: ?*c.EVP_MAC_CTX,
+    mac: ?*c.HMAC_CTX,
     is_new: c_int,
 ) callconv(.c) c_int {
     const keys = channelOf(ssl).thread_state.credentials.ticket_keys;
@@ -171,23 +173,9 @@ fn onTicketKey(
     return 0;
 }
 
-fn authenticate(mac: ?*c.EVP_MAC_CTX, key: *const TicketKey) bool {
-    const parameters = [_]c.OSSL_PARAM{
-        .{
-            .key = "key",
-            .data_type = c.OSSL_PARAM_OCTET_STRING,
-            .data = @constCast(&key.authentication),
-            .data_size = key.authentication.len,
-        },
-        .{
-            .key = "digest",
-            .data_type = c.OSSL_PARAM_UTF8_STRING,
-            .data = @constCast("SHA256"),
-            .data_size = 6,
-        },
-        .{},
-    };
-    return c.EVP_MAC_CTX_set_params(mac, &parameters) == 1;
+fn authenticate(mac: ?*c.HMAC_CTX, key: *const TicketKey) bool {
+    const secret = &key.authentication;
+    return c.HMAC_Init_ex(mac, secret, secret.len, c.EVP_sha256(), null) == 1;
 }
 
 const testing = std.testing;

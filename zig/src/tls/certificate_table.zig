@@ -4,16 +4,15 @@
 //! A certificate is chosen by exact name, then by `*.parent`, and otherwise the first one is used.
 //! Python loads, validates and renews certificates before they get here.
 //!
-//! An OpenSSL context takes milliseconds to create, and there may be thousands. So a new table
-//! reuses its predecessor's contexts, and eagerly creates one for each kind of certificate, which
-//! rejects the table if OpenSSL finds that kind too weak. The others are created on first use, the
-//! only mutation of a published table.
+//! There may be thousands of certificates to parse. So a new table reuses its predecessor's parsed
+//! credentials, and eagerly creates one for each kind of certificate, which rejects the table if
+//! that kind is too weak. The others are created on first use, the only mutation of a published
+//! table.
 
 const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
 const ssl_operations = @import("ssl_operations.zig");
-const callbacks = @import("callbacks.zig");
 const ClientAuth = @import("client_auth.zig").ClientAuth;
 const Reader = @import("../shared/binary_reader.zig").Reader;
 
@@ -44,35 +43,38 @@ pub const Certificate = struct {
     /// The leaf and intermediate certificates, in PEM.
     chain: []const u8,
     key: []const u8,
-    /// OpenSSL's key type ID, for RSA or ECDSA.
+    /// BoringSSL's key type ID, for RSA or ECDSA.
     key_kind: c_int = 0,
     /// Null until first use.
-    context: std.atomic.Value(?*c.SSL_CTX) = .init(null),
+    credential: std.atomic.Value(?*c.SSL_CREDENTIAL) = .init(null),
 
-    pub fn findContext(self: *const Certificate) ?*c.SSL_CTX {
-        return self.context.load(.acquire);
+    pub fn findCredential(self: *const Certificate) ?*c.SSL_CREDENTIAL {
+        return self.credential.load(.acquire);
     }
 
-    /// Return the OpenSSL context, creating it on first use, or null if OpenSSL rejects the
-    /// certificate. Lock-free: racing threads get the same context.
-    pub fn open(self: *Certificate) ?*c.SSL_CTX {
-        if (self.findContext()) |context| return context;
-        const made = makeContext(self.chain, self.key) orelse return null;
-        const first = self.context.cmpxchgStrong(null, made, .acq_rel, .acquire) orelse return made;
-        c.SSL_CTX_free(made);
+    /// Return the parsed chain and key, or null if they are rejected. Lock-free: racing threads get
+    /// the same result.
+    pub fn open(self: *Certificate) ?*c.SSL_CREDENTIAL {
+        if (self.findCredential()) |credential| return credential;
+        const made = makeCredential(self.chain, self.key) orelse return null;
+        const first = self.credential.cmpxchgStrong(null, made, .acq_rel, .acquire) orelse {
+            return made;
+        };
+        c.SSL_CREDENTIAL_free(made);
         return first;
     }
 
     fn takeOver(self: *Certificate, former: *const Certificate) void {
-        const context = former.findContext() orelse return;
+        const credential = former.findCredential() orelse return;
         if (!std.mem.eql(u8, self.chain, former.chain) or !std.mem.eql(u8, self.key, former.key)) {
             return;
         }
-        if (c.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
+        c.SSL_CREDENTIAL_up_ref(credential);
+        self.credential = .init(credential);
     }
 
     fn deinit(self: *const Certificate) void {
-        c.SSL_CTX_free(self.findContext());
+        c.SSL_CREDENTIAL_free(self.findCredential());
     }
 };
 
@@ -106,13 +108,15 @@ const Index = struct {
             one.* = .{ .names = names, .chain = chain, .key = key };
             if (former.findOwn(one)) |choice| {
                 one.takeOver(choice.first);
-                if (one.findContext() == null) {
+                if (one.findCredential() == null) {
                     if (choice.other) |other| one.takeOver(other);
                 }
             }
             one.key_kind = key_kinds.get(kind) orelse tried: {
-                const context = one.open() orelse return error.Invalid;
-                const key_kind = c.EVP_PKEY_get_base_id(c.SSL_CTX_get0_privatekey(context));
+                if (one.open() == null) return error.Invalid;
+                const parsed = parseKey(key) orelse return error.Invalid;
+                defer c.EVP_PKEY_free(parsed);
+                const key_kind = c.EVP_PKEY_id(parsed);
                 if (kind.len > 0) try key_kinds.put(memory, kind, key_kind);
                 break :tried key_kind;
             };
@@ -154,7 +158,7 @@ pub const Table = struct {
     generation: u64 = 0,
     next: ?*Table = null,
 
-    /// Deserialize a table; empty `bytes` disable TLS. Contexts are reused from `former`, the
+    /// Deserialize a table; empty `bytes` disable TLS. Credentials are reused from `former`, the
     /// active table, if given.
     pub fn create(bytes: []const u8, former: ?*const Table) error{ Invalid, OutOfMemory }!*Table {
         const self = try sys.allocator.create(Table);
@@ -164,7 +168,7 @@ pub const Table = struct {
         return self;
     }
 
-    /// Free the table. Contexts are reference counted, so open connections keep theirs.
+    /// Free the table. Credentials are reference counted, so open connections keep theirs.
     pub fn destroy(self: *Table) void {
         self.certificates.deinit();
         self.challenges.deinit();
@@ -173,11 +177,8 @@ pub const Table = struct {
         sys.allocator.destroy(self);
     }
 
-    /// Return the context that a handshake uses until the server name is known, or null if TLS is
-    /// disabled.
-    pub fn findFirstContext(self: *const Table) ?*c.SSL_CTX {
-        const all = self.certificates.all.items;
-        return if (all.len > 0) all[0].findContext() else null;
+    pub fn isEnabled(self: *const Table) bool {
+        return self.certificates.all.items.len > 0;
     }
 
     /// Return the certificates for a lowercase or empty server name, or null if TLS is disabled.
@@ -222,45 +223,46 @@ pub const Table = struct {
     }
 };
 
-/// Create a server context. Returns null for invalid PEM, a mismatched key, or a key that OpenSSL
-/// finds too weak.
-fn makeContext(chain: []const u8, key_text: []const u8) ?*c.SSL_CTX {
+/// Parse a chain and its key. Returns null for invalid PEM, a mismatched key, or a weak chain.
+fn makeCredential(chain: []const u8, key_text: []const u8) ?*c.SSL_CREDENTIAL {
     defer c.ERR_clear_error();
-    const context = c.SSL_CTX_new(c.TLS_server_method()) orelse return null;
-    if (ssl_operations.harden(context) and useChain(context, chain) and useKey(context, key_text)) {
-        // Otherwise each handshake searches an empty store for missing intermediate certificates.
-        _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_MODE, c.SSL_MODE_NO_AUTO_CHAIN, null);
-        // An HTTP/2 client needs only one connection. OpenSSL's default is two tickets.
-        _ = c.SSL_CTX_set_num_tickets(context, 1);
-        callbacks.install(context);
-        return context;
+    const key = parseKey(key_text) orelse return null;
+    defer c.EVP_PKEY_free(key);
+    const credential = c.SSL_CREDENTIAL_new_x509() orelse return null;
+    if (useChain(credential, chain) and c.SSL_CREDENTIAL_set1_private_key(credential, key) == 1) {
+        return credential;
     }
-    c.SSL_CTX_free(context);
+    c.SSL_CREDENTIAL_free(credential);
     return null;
 }
 
-fn useChain(context: *c.SSL_CTX, text: []const u8) bool {
-    const length = std.math.cast(c_int, text.len) orelse return false;
-    const bio = c.BIO_new_mem_buf(text.ptr, length) orelse return false;
+fn useChain(credential: *c.SSL_CREDENTIAL, text: []const u8) bool {
+    const bio = c.BIO_new_mem_buf(text.ptr, @intCast(text.len)) orelse return false;
     defer _ = c.BIO_free(bio);
-    // Pass an empty password, or OpenSSL would prompt on the terminal.
-    const own = c.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
-    defer c.X509_free(own);
-    if (c.SSL_CTX_use_certificate(context, own) != 1) return false;
-    while (c.PEM_read_bio_X509(bio, null, null, @constCast(""))) |above| {
-        if (ssl_operations.addToChain(context, above)) continue;
-        c.X509_free(above);
-        return false;
+    var chain: std.ArrayList(?*c.CRYPTO_BUFFER) = .empty;
+    defer chain.deinit(sys.allocator);
+    defer for (chain.items) |buffer| c.CRYPTO_BUFFER_free(buffer);
+    var der: [*c]u8 = null;
+    var length: c_long = 0;
+    while (c.PEM_bytes_read_bio(&der, &length, null, c.PEM_STRING_X509, bio, null, null) == 1) {
+        defer c.OPENSSL_free(der);
+        const buffer = chain.addOne(sys.allocator) catch return false;
+        buffer.* = c.CRYPTO_BUFFER_new(der, @intCast(length), null);
+        if (!isAcceptable(buffer.* orelse return false)) return false;
     }
-    return true;
+    return c.SSL_CREDENTIAL_set1_cert_chain(credential, chain.items.ptr, chain.items.len) == 1;
 }
 
-fn useKey(context: *c.SSL_CTX, text: []const u8) bool {
-    const length = std.math.cast(c_int, text.len) orelse return false;
-    const bio = c.BIO_new_mem_buf(text.ptr, length) orelse return false;
+fn isAcceptable(der: *c.CRYPTO_BUFFER) bool {
+    const certificate = c.X509_parse_from_buffer(der) orelse return false;
+    defer c.X509_free(certificate);
+    const is_self_issued = c.X509_get_extension_flags(certificate) & c.EXFLAG_SI != 0;
+    return !ssl_operations.hasWeakKey(certificate) and
+        (is_self_issued or !ssl_operations.hasWeakSignature(certificate));
+}
+
+fn parseKey(text: []const u8) ?*c.EVP_PKEY {
+    const bio = c.BIO_new_mem_buf(text.ptr, @intCast(text.len)) orelse return null;
     defer _ = c.BIO_free(bio);
-    const key = c.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
-    defer c.EVP_PKEY_free(key);
-    return c.SSL_CTX_use_PrivateKey(context, key) == 1 and
-        c.SSL_CTX_check_private_key(context) == 1;
+    return c.PEM_read_bio_PrivateKey(bio, null, null, null);
 }

@@ -1,11 +1,10 @@
-//! Client certificate authentication (mutual TLS) for OpenSSL, with one policy for all server
+//! Client certificate authentication (mutual TLS) for BoringSSL, with one policy for all server
 //! names.
 //!
 //! The GnuTLS counterpart is in http3/gnutls_credentials.zig.
 
 const std = @import("std");
 const c = @import("c");
-const ssl_operations = @import("ssl_operations.zig");
 const Reader = @import("../shared/binary_reader.zig").Reader;
 
 /// Whether client certificates are requested. The values are those that Python serializes.
@@ -66,8 +65,7 @@ pub const ClientAuth = struct {
     /// out of memory.
     pub fn apply(self: *const ClientAuth, ssl: *c.SSL) bool {
         const mode: c_int = switch (self.mode) {
-            // The connection may have been created under an older table.
-            .none => return disable(ssl),
+            .none => return true,
             .optional => c.SSL_VERIFY_PEER,
             .required => c.SSL_VERIFY_PEER | c.SSL_VERIFY_FAIL_IF_NO_PEER_CERT,
         };
@@ -76,13 +74,6 @@ pub const ClientAuth = struct {
             if (c.SSL_add_client_CA(ssl, one) != 1) return false;
         }
         return c.SSL_set_session_id_context(ssl, &self.mark, self.mark.len) == 1 and
-            ssl_operations.useVerifyStore(ssl, self.store.?);
-    }
-
-    /// Request no client certificate. The resulting session cannot be resumed where one is
-    /// requested.
-    pub fn disable(ssl: *c.SSL) bool {
-        c.SSL_set_verify(ssl, c.SSL_VERIFY_NONE, null);
-        return c.SSL_set_session_id_context(ssl, "", 0) == 1;
+            c.SSL_set1_verify_cert_store(ssl, self.store) == 1;
     }
 };

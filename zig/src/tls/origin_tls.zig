@@ -9,13 +9,11 @@ const ssl_operations = @import("ssl_operations.zig");
 const Mutex = @import("../threads.zig").Mutex;
 
 const protocols = "\x08http/1.1";
-/// Forward-secret ciphers, as in Python's `ssl`. The list is broader than for clients, because
-/// origins tend to be older than browsers.
-const ciphers =
-    "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM";
+/// The list is broader than for clients, because origins tend to be older than browsers.
+const ciphers = ssl_operations.aead_ciphers ++ ":ECDHE-RSA-AES128-SHA256:ECDHE-ECDSA-AES128-SHA256";
 
 const name_bytes_max = 255;
-pub const certificate_bytes_max = 16384;
+const certificate_bytes_max = 16384;
 
 pub const Fingerprint = @import("../shared/cluster.zig").Fingerprint;
 
@@ -48,21 +46,16 @@ pub const Client = struct {
         if (name) |text| {
             if (text.len == 0 or text.len > name_bytes_max) return error.Invalid;
         }
-        const context = c.SSL_CTX_new(c.TLS_method()) orelse return error.Invalid;
+        const context = ssl_operations.createContext(ciphers) orelse return error.Invalid;
         errdefer c.SSL_CTX_free(context);
         defer c.ERR_clear_error();
-        if (!ssl_operations.harden(context) or c.SSL_CTX_set_cipher_list(context, ciphers) != 1) {
-            return error.Invalid;
-        }
-        ssl_operations.enablePartialWrites(context);
+        c.SSL_CTX_sess_set_new_cb(context, saveSession);
         const loaded = if (files.authorities) |path|
-            c.SSL_CTX_load_verify_file(context, path)
+            c.SSL_CTX_load_verify_locations(context, path, null)
         else
             c.SSL_CTX_set_default_verify_paths(context);
         if (loaded != 1) return error.Invalid;
         if (files.certificate) |path| {
-            // Prevents a terminal prompt.
-            c.SSL_CTX_set_default_passwd_cb_userdata(context, @constCast(""));
             if (c.SSL_CTX_use_certificate_chain_file(context, path) != 1) return error.Invalid;
             const key_path = files.key orelse path;
             if (c.SSL_CTX_use_PrivateKey_file(context, key_path, c.SSL_FILETYPE_PEM) != 1) {
@@ -90,7 +83,8 @@ pub const Client = struct {
         @memcpy(self.name.?[0..text.len], text);
     }
 
-    /// Create the TLS state for a socket, or return null on failure.
+    /// Create the TLS state for a socket, or return null on failure. It refers to this client
+    /// until `detach`.
     pub fn begin(self: *Client, fd: c_int) ?*c.SSL {
         self.mutex.lock();
         defer self.mutex.unlock();
@@ -98,18 +92,16 @@ pub const Client = struct {
         const ssl = c.SSL_new(self.context orelse return null) orelse return null;
         c.SSL_set_verify(ssl, c.SSL_VERIFY_PEER, null);
         c.SSL_set_connect_state(ssl);
+        _ = c.SSL_set_mode(ssl, c.SSL_MODE_ENABLE_PARTIAL_WRITE);
         if (c.SSL_set_fd(ssl, fd) != 1 or
+            c.SSL_set_ex_data(ssl, 0, self) != 1 or
             c.SSL_set_alpn_protos(ssl, protocols, protocols.len) != 0 or
             !expect(ssl, name))
         {
             c.SSL_free(ssl);
             return null;
         }
-        // Use a copy, because OpenSSL invalidates the session of a connection that closes
-        // uncleanly.
-        const session = c.SSL_SESSION_dup(self.session orelse return ssl) orelse return ssl;
-        _ = c.SSL_set_session(ssl, session);
-        c.SSL_SESSION_free(session);
+        _ = c.SSL_set_session(ssl, self.session);
         return ssl;
     }
 
@@ -120,54 +112,57 @@ pub const Client = struct {
         defer self.mutex.unlock();
         const ssl = c.SSL_new(self.context orelse return null) orelse return null;
         c.SSL_set_verify(ssl, c.SSL_VERIFY_PEER | c.SSL_VERIFY_FAIL_IF_NO_PEER_CERT, null);
-        _ = c.SSL_ctrl(ssl, c.SSL_CTRL_SET_MIN_PROTO_VERSION, c.TLS1_3_VERSION, null);
-        _ = c.SSL_ctrl(ssl, c.SSL_CTRL_CLEAR_MODE, c.SSL_MODE_ENABLE_PARTIAL_WRITE, null);
-        _ = c.SSL_set_num_tickets(ssl, 0);
+        _ = c.SSL_set_min_proto_version(ssl, c.TLS1_3_VERSION);
+        _ = c.SSL_set_options(ssl, c.SSL_OP_NO_TICKET);
         return ssl;
     }
 
-    /// Save a connection's session for resumption. Call this from any thread after data has
-    /// arrived, since tickets follow the handshake.
-    pub fn remember(self: *Client, ssl: *c.SSL) void {
-        const session = c.SSL_get_session(ssl) orelse return;
-        if (c.SSL_SESSION_is_resumable(session) == 1) self.keep(c.SSL_SESSION_dup(session));
-    }
-
-    fn keep(self: *Client, session: ?*c.SSL_SESSION) void {
+    /// Save a server's new session for resumption. Returns 1 if it takes ownership of the session.
+    fn saveSession(ssl: ?*c.SSL, session: ?*c.SSL_SESSION) callconv(.c) c_int {
+        if (c.SSL_is_server(ssl) != 0) return 0;
+        const self: *Client = @ptrCast(@alignCast(c.SSL_get_ex_data(ssl, 0) orelse return 0));
         self.mutex.lock();
         defer self.mutex.unlock();
+        // The server may have been verified against CAs that were replaced since then.
+        if (c.SSL_get_SSL_CTX(ssl) != self.context) return 0;
         c.SSL_SESSION_free(self.session);
         self.session = session;
+        return 1;
     }
 };
+
+/// Allow a connection to outlive the client that began it.
+pub fn detach(ssl: *c.SSL) void {
+    _ = c.SSL_set_ex_data(ssl, 0, null);
+}
 
 /// Set the name to verify. An IP address is not sent as SNI (RFC 6066 section 3).
 fn expect(ssl: *c.SSL, wanted: ?[*:0]const u8) bool {
     const name = wanted orelse return true;
-    if (c.X509_VERIFY_PARAM_set1_ip_asc(c.SSL_get0_param(ssl), name) == 1) return true;
-    c.SSL_set_hostflags(ssl, c.X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
-    return c.SSL_ctrl(ssl, c.SSL_CTRL_SET_TLSEXT_HOSTNAME, 0, @constCast(name)) == 1 and
-        c.SSL_set1_host(ssl, name) == 1;
+    // After a failed attempt to set an address, BoringSSL would reject every certificate.
+    if (c.a2i_IPADDRESS(name)) |address| {
+        c.ASN1_OCTET_STRING_free(address);
+        return c.X509_VERIFY_PARAM_set1_ip_asc(c.SSL_get0_param(ssl), name) == 1;
+    }
+    return c.SSL_set_tlsext_host_name(ssl, name) == 1 and c.SSL_set1_host(ssl, name) == 1;
 }
 
-/// Return the other side's certificate in DER, or an empty slice if it does not fit into `buffer`.
-pub fn copyCertificate(ssl: *c.SSL, buffer: []u8) []const u8 {
-    const certificate = c.SSL_get0_peer_certificate(ssl) orelse return "";
-    if (c.i2d_X509(certificate, null) > buffer.len) return "";
-    var cursor: [*c]u8 = buffer.ptr;
-    return buffer[0..@intCast(@max(0, c.i2d_X509(certificate, &cursor)))];
+/// Return the other side's certificate in DER, or an empty slice if it is missing or too large. It
+/// lives as long as the connection.
+pub fn peerCertificate(ssl: *c.SSL) []const u8 {
+    const leaf = c.sk_CRYPTO_BUFFER_value(c.SSL_get0_peer_certificates(ssl), 0) orelse return "";
+    const length = c.CRYPTO_BUFFER_len(leaf);
+    return if (length > certificate_bytes_max) "" else c.CRYPTO_BUFFER_data(leaf)[0..length];
 }
 
 pub fn fingerprint(ssl: *c.SSL) Fingerprint {
-    var buffer: [certificate_bytes_max]u8 = undefined;
     var digest: Fingerprint = undefined;
-    std.crypto.hash.sha2.Sha256.hash(copyCertificate(ssl, &buffer), &digest, .{});
+    std.crypto.hash.sha2.Sha256.hash(peerCertificate(ssl), &digest, .{});
     return digest;
 }
 
 /// Advance the handshake without blocking.
 pub fn handshake(ssl: *c.SSL) HandshakeResult {
-    c.ERR_clear_error();
     defer c.ERR_clear_error();
     const result = c.SSL_do_handshake(ssl);
     if (result == 1) return .done;
@@ -175,11 +170,15 @@ pub fn handshake(ssl: *c.SSL) HandshakeResult {
         c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => return .pending,
         else => {},
     }
-    const verify_result = c.SSL_get_verify_result(ssl);
-    const reason: ?[*:0]const u8 = if (verify_result != 0)
-        c.X509_verify_cert_error_string(verify_result)
-    else
-        c.ERR_reason_error_string(c.ERR_peek_error());
-    const text = std.mem.span(reason orelse "the connection was closed");
-    return if (verify_result != 0) .{ .untrusted = text } else .{ .failed = text };
+    return switch (c.SSL_get_verify_result(ssl)) {
+        // The second value means that verification has not run.
+        c.X509_V_OK, c.X509_V_ERR_INVALID_CALL => .{ .failed = describeError(c.ERR_peek_error()) },
+        ssl_operations.weak_chain_error => .{ .untrusted = "a key or signature is too weak" },
+        else => |code| .{ .untrusted = std.mem.span(c.X509_verify_cert_error_string(code)) },
+    };
+}
+
+fn describeError(code: u32) []const u8 {
+    if (code == 0) return "the connection was closed";
+    return std.mem.span(c.ERR_reason_error_string(code));
 }

@@ -1,8 +1,8 @@
-//! Server-side TLS on one client connection, using OpenSSL with a custom BIO.
+//! Server-side TLS on one client connection, using BoringSSL with a custom BIO.
 //!
 //! All of the socket's I/O passes through the channel, so the HTTP code is the same with and
 //! without TLS. Written records are batched in a per-thread buffer and sent in one call. A read
-//! drains all complete records, because epoll cannot report data buffered in OpenSSL.
+//! drains all complete records, because epoll cannot report data buffered in BoringSSL.
 //!
 //! See "TLS" in docs/development/internals/edge-engine.md.
 
@@ -29,12 +29,12 @@ const burst_bytes = 5 * record_bytes;
 const cipher_bytes = burst_bytes + 16384;
 /// Limit on unsent ciphertext, against a client that triggers TLS replies without reading them.
 const pending_bytes_max = 4 * cipher_bytes;
-/// The most plaintext that one socket read can yield, since OpenSSL's buffer holds one record and
-/// its header.
+/// The least space for a read: a record that earlier reads have begun, and some new bytes.
 pub const receive_bytes = record_bytes + 2048;
-/// ClientHellos per event loop iteration. Each costs a signature and perhaps a new context, so this
+/// ClientHellos per event loop iteration. Each costs a signature and a key exchange, so this
 /// bounds the delay to cache hits.
 const hellos_per_iteration_max = 8;
+const ticket_lifetime_s = 2 * std.time.s_per_hour;
 
 /// State and scratch buffers shared by all TLS channels of a thread.
 pub const ThreadState = struct {
@@ -51,6 +51,9 @@ pub const ThreadState = struct {
     cipher_length: usize = 0,
     cipher: [cipher_bytes]u8 = undefined,
     record: [record_bytes]u8 = undefined,
+    /// BoringSSL reads the header and body of each record separately. This buffer saves those
+    /// system calls.
+    incoming: [3 * record_bytes]u8 = undefined,
 
     /// Whether further handshakes must wait for the next iteration.
     pub fn isBusy(self: *const ThreadState) bool {
@@ -58,29 +61,25 @@ pub const ThreadState = struct {
     }
 };
 
-/// Estimated state of a connection in OpenSSL, whose allocator is the same for the whole process.
+/// Estimated state of a connection in BoringSSL, including a partly received record.
 const library_bytes = 20 << 10;
-/// The buffers that OpenSSL frees at the end of the handshake.
+/// The buffers that BoringSSL frees at the end of the handshake.
 const handshake_bytes = 32 << 10;
-/// OpenSSL allocates 4/3 of the length that a handshake message declares, which may be 128 KiB.
-const declared_message_bytes = 172 << 10;
 
 pub const Channel = struct {
     ssl: *c.SSL,
     thread_state: *ThreadState,
     descriptor: *Descriptor,
-    /// Bytes that were received before TLS was detected.
-    early: []const u8 = "",
+    /// Received ciphertext that BoringSSL has yet to read. Empty between calls.
+    unread: []const u8 = "",
     /// Ciphertext that the kernel has not accepted yet.
     pending: Pending = .{},
-    may_receive: bool = false,
-    is_end: bool = false,
     is_established: bool = false,
-    /// After a fatal error, OpenSSL allows only `SSL_free`.
+    /// After a fatal error, BoringSSL allows only `SSL_free`.
     is_failed: bool = false,
     /// Whether the client requests an ACME TLS-ALPN challenge response instead of HTTP.
     is_challenge: bool = false,
-    /// The estimate of OpenSSL's memory that is charged to the connection.
+    /// The estimate of BoringSSL's memory that is charged to the connection.
     charged_bytes: u64 = 0,
     /// Its part for the certificate authorities that the ClientHello lists.
     authorities_bytes: u64 = 0,
@@ -104,45 +103,30 @@ pub const Channel = struct {
     /// connection.
     pub fn begin(self: *Channel, first: []const u8) bool {
         const ssl = self.ssl;
-        self.early = first;
         const bio = c.BIO_new(method orelse return false) orelse return false;
         c.BIO_set_data(bio, self);
         c.BIO_set_init(bio, 1);
         c.SSL_set_bio(ssl, bio, bio);
         c.SSL_set_accept_state(ssl);
         if (c.SSL_set_ex_data(ssl, 0, self) != 1) return false;
-        // The client cannot continue before our reply, so any unconsumed bytes are an error.
-        const is_going = self.stepHandshake() and self.early.len == 0;
-        self.early = "";
+        c.SSL_set_shed_handshake_config(ssl, 1);
+        self.unread = first;
+        // The handshake cannot complete before the client has seen our reply.
+        self.is_failed = c.SSL_get_error(ssl, c.SSL_do_handshake(ssl)) != c.SSL_ERROR_WANT_READ;
+        self.unread = "";
         self.chargeHandshake(0);
-        return self.push() and is_going;
+        return self.push() and !self.is_failed;
     }
 
-    /// Update the estimate of OpenSSL's memory after a step of the handshake.
+    /// Update the estimate of BoringSSL's memory after a step of the handshake.
     fn chargeHandshake(self: *Channel, plaintext_bytes: usize) void {
         const account = MemoryAccount.of(self);
         account.refund(self.charged_bytes);
-        // OpenSSL keeps parts of the client's messages, both as received and parsed.
+        // BoringSSL keeps parts of the client's messages, both as received and parsed.
         const message_bytes = self.descriptor.received -| plaintext_bytes;
         self.charged_bytes = library_bytes + 2 * message_bytes + self.authorities_bytes;
         if (!self.is_established) self.charged_bytes += handshake_bytes;
-        if (ssl_operations.isReadingLargeMessage(self.ssl)) {
-            self.charged_bytes += declared_message_bytes;
-        }
         account.charge(self.charged_bytes);
-    }
-
-    fn stepHandshake(self: *Channel) bool {
-        ssl_operations.clearErrors();
-        const result = c.SSL_do_handshake(self.ssl);
-        return result == 1 or self.isWaitingForMore(result);
-    }
-
-    fn isWaitingForMore(self: *Channel, result: c_int) bool {
-        const code = c.SSL_get_error(self.ssl, result);
-        if (code == c.SSL_ERROR_WANT_READ) return true;
-        self.is_failed = code != c.SSL_ERROR_ZERO_RETURN;
-        return false;
     }
 
     /// Whether the handshake failed with client authentication enabled. The first request may
@@ -166,8 +150,7 @@ pub const Channel = struct {
     /// Send close_notify, so that the client can distinguish a normal close from truncation.
     pub fn end(self: *Channel) void {
         if (self.is_failed or !self.is_established) return;
-        ssl_operations.clearErrors();
-        _ = c.SSL_shutdown(self.ssl);
+        ssl_operations.sendCloseNotify(self.ssl);
         _ = self.push();
     }
 
@@ -176,29 +159,24 @@ pub const Channel = struct {
     /// Read and decrypt into a buffer of at least `receive_bytes`.
     pub fn receive(self: *Channel, buffer: []u8) Received {
         std.debug.assert(buffer.len >= receive_bytes);
+        if (self.is_failed) return .failed;
+        // Read no more than can be decrypted into `buffer`.
+        const incoming = &self.thread_state.incoming;
+        const space = incoming[0..@min(incoming.len, buffer.len - record_bytes)];
+        var state = self.descriptor.take(space, &self.thread_state.stats.bytes_received);
+        self.unread = if (state == .bytes) space[0..state.bytes] else "";
         var count: usize = 0;
-        self.is_end = false;
-        var is_drained = false;
-        const state: Received = while (count < buffer.len) {
-            self.may_receive = !is_drained and buffer.len - count >= receive_bytes;
-            ssl_operations.clearErrors();
-            const result = c.SSL_read(self.ssl, buffer[count..].ptr, @intCast(buffer.len - count));
-            if (result > 0) {
-                count += @intCast(result);
-                is_drained = is_drained or !self.may_receive;
-                // The common case is a single request. Skip the call that would only report no more
-                // data.
-                if (is_drained and c.SSL_has_pending(self.ssl) == 0) break .nothing;
-                continue;
-            }
-            if (self.isWaitingForMore(result)) break .nothing;
-            break if (self.is_failed) .failed else .end;
-        } else .nothing;
+        while (state == .bytes and self.unread.len > 0) {
+            state = ssl_operations.read(self.ssl, buffer[count..]);
+            if (state == .bytes) count += state.bytes;
+        }
+        self.unread = "";
+        self.is_failed = state == .failed;
         if (!self.is_established) {
             self.is_established = c.SSL_is_init_finished(self.ssl) == 1;
             self.chargeHandshake(count);
         }
-        // Send any alerts, tickets and remaining handshake messages.
+        // Send any alerts and handshake messages. TLS 1.3 tickets wait for the first write.
         if (!self.push()) return .failed;
         if (self.is_challenge and count > 0) return .failed;
         // Return the bytes that preceded an EOF or error. The next call reports it again.
@@ -211,30 +189,6 @@ pub const Channel = struct {
         var length: c_uint = 0;
         c.SSL_get0_alpn_selected(self.ssl, &name, &length);
         return length == callbacks.protocol_http2.len;
-    }
-
-    /// Read ciphertext for OpenSSL. Returns the count, 0 on EOF, -1 on error, or null if it would
-    /// block.
-    fn take(self: *Channel, to: []u8) ?isize {
-        if (self.early.len > 0) {
-            const count = @min(self.early.len, to.len);
-            @memcpy(to[0..count], self.early[0..count]);
-            self.early = self.early[count..];
-            return @intCast(count);
-        }
-        if (!self.may_receive) return null;
-        const count = switch (self.descriptor.take(to, &self.thread_state.stats.bytes_received)) {
-            .bytes => |count| count,
-            .nothing => 0,
-            .end => {
-                self.is_end = true;
-                return 0;
-            },
-            .failed => return -1,
-        };
-        // A short read means that the socket is empty, so skip the call that would return EAGAIN.
-        if (count < to.len) self.may_receive = false;
-        return if (count == 0) null else @intCast(count);
     }
 
     // ------------------------------------------------------------ to the client
@@ -284,7 +238,6 @@ pub const Channel = struct {
 
     fn write(self: *Channel, plain: []const u8) bool {
         if (self.is_failed) return false;
-        ssl_operations.clearErrors();
         if (c.SSL_write(self.ssl, plain.ptr, @intCast(plain.len)) == plain.len) return true;
         self.is_failed = true;
         return false;
@@ -333,13 +286,19 @@ pub const Channel = struct {
     }
 };
 
-// ---------------------------------------------------------------- custom BIO
+// ---------------------------------------------------------------- context and BIO
 
+var context: ?*c.SSL_CTX = null;
 var method: ?*const c.BIO_METHOD = null;
 
-/// Create the BIO method before any thread starts. Returns false if out of memory.
+/// Create the context and BIO method before any thread starts. Returns false if out of memory.
 pub fn prepare() bool {
     if (method != null) return true;
+    context = context orelse ssl_operations.createContext(ssl_operations.aead_ciphers);
+    callbacks.install(context orelse return false);
+    // An HTTP/2 client needs only one connection. The default is two tickets.
+    _ = c.SSL_CTX_set_num_tickets(context, 1);
+    c.SSL_CTX_set_session_psk_dhe_timeout(context, ticket_lifetime_s);
     const made = c.BIO_meth_new(c.BIO_get_new_index() | c.BIO_TYPE_SOURCE_SINK, "edge") orelse {
         return false;
     };
@@ -350,28 +309,32 @@ pub fn prepare() bool {
     return true;
 }
 
+/// Create the TLS state for a client's connection, or return null if out of memory.
+pub fn accept() ?*c.SSL {
+    return c.SSL_new(context);
+}
+
 fn channelOf(bio: ?*c.BIO) *Channel {
     return @ptrCast(@alignCast(c.BIO_get_data(bio).?));
 }
 
 fn readBytes(bio: ?*c.BIO, to: [*c]u8, length: c_int) callconv(.c) c_int {
-    c.BIO_clear_flags(bio, c.BIO_FLAGS_RWS | c.BIO_FLAGS_SHOULD_RETRY);
-    const result = channelOf(bio).take(to[0..@intCast(length)]) orelse {
-        c.BIO_set_flags(bio, c.BIO_FLAGS_READ | c.BIO_FLAGS_SHOULD_RETRY);
+    const unread = &channelOf(bio).unread;
+    if (unread.len == 0) {
+        c.BIO_set_retry_read(bio);
         return -1;
-    };
-    return @intCast(result);
+    }
+    const count = @min(unread.len, @as(usize, @intCast(length)));
+    @memcpy(to[0..count], unread.*[0..count]);
+    unread.* = unread.*[count..];
+    return @intCast(count);
 }
 
 fn writeBytes(bio: ?*c.BIO, from: [*c]const u8, length: c_int) callconv(.c) c_int {
-    c.BIO_clear_flags(bio, c.BIO_FLAGS_RWS | c.BIO_FLAGS_SHOULD_RETRY);
+    c.BIO_clear_retry_flags(bio);
     return if (channelOf(bio).put(from[0..@intCast(length)])) length else -1;
 }
 
-fn control(bio: ?*c.BIO, command: c_int, _: c_long, _: ?*anyopaque) callconv(.c) c_long {
-    return @intFromBool(switch (command) {
-        c.BIO_CTRL_FLUSH => true,
-        c.BIO_CTRL_EOF => channelOf(bio).is_end,
-        else => false,
-    });
+fn control(_: ?*c.BIO, command: c_int, _: c_long, _: ?*anyopaque) callconv(.c) c_long {
+    return @intFromBool(command == c.BIO_CTRL_FLUSH);
 }

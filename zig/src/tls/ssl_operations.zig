@@ -1,92 +1,99 @@
-//! Operations on OpenSSL contexts and connections that clients and servers share.
+//! Operations on BoringSSL contexts and connections that clients and servers share.
 //!
-//! The library is the same copy that Python's `ssl` module loads.
+//! The library is linked statically and hidden from the OpenSSL that Python's `ssl` module loads.
 
-const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 
-/// Apply the engine's TLS settings to a context, and return whether that succeeded.
+/// Forward-secret AEAD ciphers for TLS 1.2, as HTTP/2 requires (RFC 9113 section 9.2.2).
+pub const aead_ciphers = "ECDHE+AESGCM:ECDHE+CHACHA20";
+const groups = "X25519MLKEM768:X25519:P-256:P-384:P-521";
+/// BoringSSL's default includes SHA-1, and accepts neither P-521 nor Ed25519 from the peer.
+const signature_algorithms = "ECDSA+SHA256:ECDSA+SHA384:ECDSA+SHA512:ed25519:" ++
+    "PSS+SHA256:PSS+SHA384:PSS+SHA512:RSA+SHA256:RSA+SHA384:RSA+SHA512";
+const rsa_bits_min = 2048;
+const curve_bits_min = 256;
+
+/// The verification result for a chain that is valid, but has a weak key or signature.
+pub const weak_chain_error = c.X509_V_ERR_APPLICATION_VERIFICATION;
+
+/// Create a context with the engine's TLS settings, or return null if out of memory.
 ///
-/// TLS 1.2 is limited to forward-secret AEAD ciphers, as HTTP/2 requires (RFC 9113 section 9.2.2);
-/// TLS 1.3 keeps OpenSSL's defaults. The client's cipher order wins, because it knows its hardware,
-/// and browsers prefer AES-128 where OpenSSL would choose AES-256. Resumption uses only tickets, so
-/// threads never contend for a session cache.
-pub fn harden(context: *c.SSL_CTX) bool {
-    const options = c.SSL_OP_IGNORE_UNEXPECTED_EOF | c.SSL_OP_NO_COMPRESSION |
-        c.SSL_OP_NO_RENEGOTIATION;
-    _ = c.SSL_CTX_set_options(context, options);
-    _ = c.SSL_CTX_ctrl(
-        context,
-        c.SSL_CTRL_MODE,
-        c.SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | c.SSL_MODE_RELEASE_BUFFERS,
-        null,
-    );
-    _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_SESS_CACHE_MODE, c.SSL_SESS_CACHE_OFF, null);
-    _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_READ_AHEAD, 1, null);
-    const status = c.SSL_CTX_ctrl(
-        context,
-        c.SSL_CTRL_SET_MIN_PROTO_VERSION,
-        c.TLS1_2_VERSION,
-        null,
-    );
-    return status == 1 and
-        c.SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20") == 1;
+/// `ciphers` apply to TLS 1.2. The client's order wins, because it knows its hardware. Servers
+/// resume sessions only from tickets, so threads never contend for a session cache.
+pub fn createContext(ciphers: [*:0]const u8) ?*c.SSL_CTX {
+    const context = c.SSL_CTX_new(c.TLS_method()) orelse return null;
+    _ = c.SSL_CTX_set_mode(context, c.SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
+    _ = c.SSL_CTX_set_session_cache_mode(context, c.SSL_SESS_CACHE_CLIENT);
+    c.SSL_CTX_set_cert_verify_callback(context, verifyChain, null);
+    const is_configured = c.SSL_CTX_set_min_proto_version(context, c.TLS1_2_VERSION) == 1 and
+        c.SSL_CTX_set_strict_cipher_list(context, ciphers) == 1 and
+        c.SSL_CTX_set1_groups_list(context, groups) == 1 and
+        c.SSL_CTX_set1_sigalgs_list(context, signature_algorithms) == 1;
+    if (is_configured) return context;
+    c.SSL_CTX_free(context);
+    return null;
 }
 
-/// Whether the end that SSL_read reported was a bare TCP close, without a close_notify alert.
-/// `harden` makes OpenSSL report both alike, but it never reads as far as the end of the socket
-/// once it has the alert.
-pub fn endedWithoutAlert(ssl: *const c.SSL) bool {
-    return c.BIO_ctrl(c.SSL_get_rbio(ssl), c.BIO_CTRL_EOF, 0, null) != 0;
-}
-
-/// Whether a server has begun to read a ClientHello or a client certificate. The numbers of these
-/// states differ between versions of OpenSSL 3, but their names do not.
-pub fn isReadingLargeMessage(ssl: *const c.SSL) bool {
-    const state = std.mem.span(c.SSL_state_string(ssl));
-    for ([_][]const u8{ "TRCH", "TRCC", "TRCCC" }) |name| {
-        if (std.mem.eql(u8, state, name)) return true;
+/// Verify the peer's chain, and also its strength, which BoringSSL leaves to the application.
+fn verifyChain(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c) c_int {
+    if (c.X509_verify_cert(verification) != 1) return 0;
+    const chain = c.X509_STORE_CTX_get0_chain(verification);
+    const length = c.sk_X509_num(chain);
+    for (0..length) |depth| {
+        const certificate = c.sk_X509_value(chain, depth).?;
+        const is_trust_anchor = depth == length - 1;
+        if (hasWeakKey(certificate) or (!is_trust_anchor and hasWeakSignature(certificate))) {
+            c.X509_STORE_CTX_set_error(verification, weak_chain_error);
+            return 0;
+        }
     }
-    return false;
+    return 1;
 }
 
-/// Allow SSL_write to report partial writes.
-pub fn enablePartialWrites(context: *c.SSL_CTX) void {
-    _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_MODE, c.SSL_MODE_ENABLE_PARTIAL_WRITE, null);
+/// Whether a certificate's key is of a known type, and shorter than browsers accept.
+pub fn hasWeakKey(certificate: *const c.X509) bool {
+    const key = c.X509_get0_pubkey(certificate) orelse return false;
+    return switch (c.EVP_PKEY_id(key)) {
+        c.EVP_PKEY_RSA, c.EVP_PKEY_RSA_PSS, c.EVP_PKEY_DSA => c.EVP_PKEY_bits(key) < rsa_bits_min,
+        c.EVP_PKEY_EC => c.EVP_PKEY_bits(key) < curve_bits_min,
+        else => false,
+    };
 }
 
-/// Clear the thread's error queue, so that old errors are not attributed to the next call. Peeking
-/// first is much cheaper than clearing an empty queue.
-pub fn clearErrors() void {
-    if (c.ERR_peek_error() != 0) c.ERR_clear_error();
+/// Whether a certificate is signed with a hash function that has known collisions.
+pub fn hasWeakSignature(certificate: *const c.X509) bool {
+    var digest: c_int = c.NID_undef;
+    _ = c.OBJ_find_sigid_algs(c.X509_get_signature_nid(certificate), &digest, null);
+    return digest == c.NID_sha1 or digest == c.NID_md5 or digest == c.NID_md4;
 }
 
-/// Append an intermediate certificate to the chain. On success, the context owns it.
-pub fn addToChain(context: *c.SSL_CTX, certificate: *c.X509) bool {
-    return c.SSL_CTX_ctrl(context, c.SSL_CTRL_CHAIN_CERT, 0, certificate) == 1;
+/// Read plaintext from at most one record. `.end` is a close_notify alert or a bare TCP close.
+pub fn read(ssl: *c.SSL, buffer: []u8) sys.Received {
+    const result = c.SSL_read(ssl, buffer.ptr, @intCast(buffer.len));
+    if (result > 0) return .{ .bytes = @intCast(result) };
+    return switch (c.SSL_get_error(ssl, result)) {
+        c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => .nothing,
+        c.SSL_ERROR_ZERO_RETURN => .end,
+        c.SSL_ERROR_SYSCALL => if (result == 0) .end else .failed,
+        else => .failed,
+    };
 }
 
-/// Add the certificate of `context`, which has a different key type, to a connection. OpenSSL picks
-/// the one that the client supports.
-pub fn offerCertificateOf(ssl: *c.SSL, context: *c.SSL_CTX) bool {
-    var chain: ?*c.struct_stack_st_X509 = null;
-    if (c.SSL_CTX_ctrl(context, c.SSL_CTRL_GET_CHAIN_CERTS, 0, @ptrCast(&chain)) != 1) return false;
-    const certificate = c.SSL_CTX_get0_certificate(context);
-    const key = c.SSL_CTX_get0_privatekey(context);
-    return c.SSL_use_cert_and_key(ssl, certificate, key, chain, 1) == 1;
+/// Whether the end that `read` reported was a bare TCP close, without a close_notify alert.
+pub fn endedWithoutAlert(ssl: *const c.SSL) bool {
+    return c.SSL_get_shutdown(ssl) & c.SSL_RECEIVED_SHUTDOWN == 0;
 }
 
-/// Verify the peer against `store` instead of the context's store. The connection takes a
-/// reference.
-pub fn useVerifyStore(ssl: *c.SSL, store: *c.X509_STORE) bool {
-    return c.SSL_ctrl(ssl, c.SSL_CTRL_SET_VERIFY_CERT_STORE, 1, store) == 1;
+/// Send close_notify, at most once. A second SSL_shutdown would read from the connection.
+pub fn sendCloseNotify(ssl: *c.SSL) void {
+    if (c.SSL_get_shutdown(ssl) & c.SSL_SENT_SHUTDOWN == 0) _ = c.SSL_shutdown(ssl);
 }
 
 /// Write to a nonblocking socket. Returns how many bytes were accepted, or null after an error. The
 /// next call must begin with the remaining bytes.
 pub fn write(ssl: *c.SSL, bytes: []const u8) ?usize {
     var count: usize = 0;
-    clearErrors();
     while (count < bytes.len) {
         const result = c.SSL_write(ssl, bytes[count..].ptr, @intCast(bytes.len - count));
         if (result <= 0) {

@@ -1,7 +1,7 @@
 //! An origin connection after a protocol upgrade, with or without TLS.
 //!
-//! It is used with level-triggered epoll, which cannot report bytes that OpenSSL has buffered.
-//! Read-ahead is therefore off, and each read takes one whole record.
+//! It is used with level-triggered epoll, which cannot report bytes that BoringSSL has buffered.
+//! Each read therefore takes one whole record.
 
 const std = @import("std");
 const c = @import("c");
@@ -20,16 +20,15 @@ pub const UpgradedSocket = struct {
         return .{ .fd = pipe.origin_fd, .ssl = @ptrCast(pipe.origin_tls) };
     }
 
-    /// Turn read-ahead off, and append the bytes that OpenSSL has already read to `out`.
-    pub fn drainReadAhead(
+    /// Append the rest of a partly read record to `out`.
+    pub fn drainRecord(
         self: UpgradedSocket,
         memory: std.mem.Allocator,
         out: *std.ArrayList(u8),
     ) error{OutOfMemory}!void {
         const ssl = self.ssl orelse return;
-        c.SSL_set_read_ahead(ssl, 0);
         var record: [record_bytes_max]u8 = undefined;
-        while (c.SSL_has_pending(ssl) != 0) switch (self.receive(&record)) {
+        while (c.SSL_pending(ssl) != 0) switch (self.receive(&record)) {
             .bytes => |count| try out.appendSlice(memory, record[0..count]),
             else => return,
         };
@@ -37,14 +36,7 @@ pub const UpgradedSocket = struct {
 
     pub fn receive(self: UpgradedSocket, buffer: *[record_bytes_max]u8) sys.Received {
         const ssl = self.ssl orelse return sys.tryReceive(self.fd, buffer);
-        ssl_operations.clearErrors();
-        const result = c.SSL_read(ssl, buffer, buffer.len);
-        if (result > 0) return .{ .bytes = @intCast(result) };
-        return switch (c.SSL_get_error(ssl, result)) {
-            c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => .nothing,
-            c.SSL_ERROR_ZERO_RETURN => .end,
-            else => .failed,
-        };
+        return ssl_operations.read(ssl, buffer);
     }
 
     /// Return how many bytes were accepted, or null if the connection is broken.
@@ -55,7 +47,7 @@ pub const UpgradedSocket = struct {
 
     /// Send EOF. The socket can still be read.
     pub fn shutDown(self: UpgradedSocket) void {
-        if (self.ssl) |ssl| _ = c.SSL_shutdown(ssl);
+        if (self.ssl) |ssl| ssl_operations.sendCloseNotify(ssl);
         _ = sys.os.shutdown(self.fd, linux.SHUT.WR);
     }
 

@@ -7,6 +7,7 @@ const std = @import("std");
 const c = @import("c");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
+const origin_tls = @import("../tls/origin_tls.zig");
 const ssl_operations = @import("../tls/ssl_operations.zig");
 const Origin = @import("origin_state.zig").Origin;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
@@ -14,8 +15,6 @@ const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
 pub const watched = linux.EPOLL.IN | linux.EPOLL.OUT | linux.EPOLL.RDHUP | linux.EPOLL.ET;
-
-const short_read_bytes = 8192;
 
 /// The state of a connection and the epoll registration that it belongs to. A thread that owned the
 /// connection earlier may still have an event for it, so both are read in one atomic operation.
@@ -93,32 +92,11 @@ pub const Transport = struct {
 
     fn decrypt(self: *Transport, ssl: *c.SSL, buffer: []u8) sys.Received {
         var count: usize = 0;
-        const was_empty = c.SSL_has_pending(ssl) == 0;
-        ssl_operations.clearErrors();
         const state: sys.Received = while (count < buffer.len) {
-            const result = c.SSL_read(ssl, buffer[count..].ptr, @intCast(buffer.len - count));
-            if (result > 0) {
-                count += @intCast(result);
-                // OpenSSL reads ahead by at least one full record, so a result this small means
-                // that the socket is empty.
-                if (was_empty and
-                    count < @min(short_read_bytes, buffer.len) and
-                    !self.is_ending and
-                    c.SSL_has_pending(ssl) == 0)
-                {
-                    self.is_readable = false;
-                    break .nothing;
-                }
-            } else {
-                switch (c.SSL_get_error(ssl, result)) {
-                    c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => {
-                        self.is_readable = false;
-                        break .nothing;
-                    },
-                    c.SSL_ERROR_ZERO_RETURN => break .end,
-                    else => break .failed,
-                }
-            }
+            const received = ssl_operations.read(ssl, buffer[count..]);
+            if (received == .nothing) self.is_readable = false;
+            if (received != .bytes) break received;
+            count += received.bytes;
         } else .nothing;
         if (state == .failed) self.is_broken = true;
         // Return the bytes that preceded an EOF or error. The next call reports it again.
@@ -145,7 +123,8 @@ pub const Transport = struct {
         early: *std.ArrayList(u8),
     ) error{OutOfMemory}!UpgradedSocket {
         const socket = UpgradedSocket{ .fd = self.fd, .ssl = self.ssl };
-        try socket.drainReadAhead(memory, early);
+        try socket.drainRecord(memory, early);
+        if (self.ssl) |ssl| origin_tls.detach(ssl);
         sys.unwatch(epoll, self.fd);
         self.fd = -1;
         self.ssl = null;

@@ -237,7 +237,7 @@ pub const Dial = struct {
         const transport = &attempt.connection.?.transport;
         switch (origin_tls.handshake(transport.ssl orelse return true)) {
             .done => {
-                // OpenSSL may have buffered input, which epoll would not report.
+                // Input may have arrived with the handshake, and epoll would not report it again.
                 transport.is_readable = true;
                 return true;
             },
@@ -255,8 +255,7 @@ pub const Dial = struct {
         if (origin.options.is_peer == 0) return self.takeWinner();
         const ssl = self.attempts[index].connection.?.transport.ssl orelse return self.takeWinner();
         if (self.isKnownPeer(origin_tls.fingerprint(ssl))) return self.takeWinner();
-        var buffer: [origin_tls.certificate_bytes_max]u8 = undefined;
-        try self.notifyPython(.verify, origin_tls.copyCertificate(ssl, &buffer));
+        try self.notifyPython(.verify, origin_tls.peerCertificate(ssl));
         self.state = .verifying;
         self.resume_ms = never;
         return .{ .pending = never };

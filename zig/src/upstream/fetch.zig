@@ -540,10 +540,6 @@ pub const Fetch = struct {
         const status = self.reading.head.status;
         self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
         self.stats().recordHead(status, self.first_byte_us);
-        const transport = &self.connection.?.transport;
-        if (!transport.is_reused) {
-            if (transport.ssl) |ssl| self.origin.tls.remember(ssl);
-        }
         // The origin would parse any unread part of this request as the next one.
         const is_complete = self.isSent() and !self.flags.has_more_body and !self.is_send_aborted;
         const is_read = is_complete and

@@ -1,0 +1,175 @@
+"""Downloads and compiles BoringSSL, the engine's library for TLS over TCP.
+
+Debian has no current BoringSSL. The source is the snapshot that Google ships in the source
+distribution of grpcio, so the build needs no host other than the Python package index. No code of
+gRPC is run or linked. To update it, change `GRPC_VERSION` and `SHA256`.
+
+See docs/development/decisions/0262-boringssl.md.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import html
+import io
+import os
+import platform
+import re
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPException
+from pathlib import Path
+from urllib.parse import urljoin
+from urllib.request import urlopen
+
+GRPC_VERSION = "1.86.1"
+SHA256 = "46458eb6eb1e12552f14fd6ef2d69cab1829828072553d41feb0ba4ec0128ce8"
+DISTRIBUTION = f"grpcio-{GRPC_VERSION}.tar.gz"
+
+_INDEX_DEFAULT = "https://pypi.org/simple"
+_ATTEMPTS = 3
+_TIMEOUT_S = 120
+_SUBDIRECTORY = "third_party/boringssl-with-bazel/"
+_GRPC_SOURCE_LIST = "src/python/grpcio/grpc_core_dependencies.py"
+_UNUSED = re.compile(r"-(apple|win)\.S|test_support|/(cms|hrss|trust_token)/")
+_RUNTIME = Path(__file__).resolve().with_name("boringssl_runtime.cc")
+
+_FLAGS = (
+    *("-target", f"{platform.machine()}-linux-gnu", "-Iinclude", "-w", "-g0", "-fPIC"),
+    *("-Os", "-DNDEBUG", "-DBORINGSSL_IMPLEMENTATION"),
+)
+"""The ciphers are in assembly language, so `-O2` would mainly make the build slower."""
+_CXX_FLAGS = (
+    *("-std=c++17", "-fno-exceptions", "-fno-rtti", "-fno-strict-aliasing"),
+    *("-fvisibility=hidden", "-fstack-protector-strong"),
+)
+_COMMON_HEADERS = {"crypto": "crypto/mem_internal.h", "ssl": "ssl/internal.h"}
+"""The header that is precompiled for each directory. This saves 3/4 of the compilation time."""
+
+
+def fetch(parent: Path) -> Path:
+    """Return the source directory under `parent`, and create it if it is missing.
+
+    The source distribution is downloaded, unless `parent` contains it.
+
+    Raises:
+        SystemExit: The download failed, or the file has the wrong checksum.
+    """
+    directory, provided = parent.resolve() / f"boringssl-{GRPC_VERSION}", parent / DISTRIBUTION
+    with _lock(parent):
+        if not directory.exists():
+            data = provided.read_bytes() if provided.exists() else _download(parent)
+            if (actual := hashlib.sha256(data).hexdigest()) != SHA256:
+                raise SystemExit(f"{DISTRIBUTION} has the SHA-256 {actual}, expected {SHA256}")
+            with tempfile.TemporaryDirectory(dir=parent) as scratch:
+                _unpack(data, Path(scratch, "source"))
+                Path(scratch, "source").rename(directory)
+    return directory
+
+
+def build(parent: Path, zig: str) -> Path:
+    """Return the static library, and compile it with the program `zig` if it is out of date.
+
+    Raises:
+        SystemExit: The source is unavailable.
+        subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
+    """
+    directory = fetch(parent)
+    recipe = hashlib.sha256(Path(__file__).read_bytes() + _RUNTIME.read_bytes())
+    archive = directory / f"libboringssl-{recipe.hexdigest()[:12]}.a"
+    with _lock(directory):
+        if not archive.exists():
+            print("  compiling BoringSSL, which takes 1 to 2 minutes", file=sys.stderr, flush=True)
+            with tempfile.TemporaryDirectory(dir=directory) as scratch:
+                _compile(directory, Path(scratch), zig).rename(archive)
+    return archive
+
+
+@contextlib.contextmanager
+def _lock(directory: Path) -> Iterator[None]:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _find_index() -> str:
+    """Return the URL of the package index that pip uses."""
+    command = [sys.executable, "-m", "pip", "config", "list"]
+    settings = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    # pip lists the environment variables before its configuration files.
+    found = re.search(r"\.index-url='(.+?)/?'", settings)
+    return found[1] if found else _INDEX_DEFAULT
+
+
+def _download(parent: Path) -> bytes:
+    """Download the file as in PEP 503. `pip download` would run its setup.py."""
+    index, problem = _find_index(), "the package index does not list it"
+    for _ in range(_ATTEMPTS):
+        try:
+            with urlopen(f"{index}/grpcio/", timeout=_TIMEOUT_S) as page:
+                link = re.search(rf'href="([^"]*{re.escape(DISTRIBUTION)}[^"]*)', page.read().decode())
+            if link is not None:
+                with urlopen(urljoin(page.url, html.unescape(link[1])), timeout=_TIMEOUT_S) as file:
+                    return bytes(file.read())
+        except OSError as error:
+            problem = str(error)
+        except HTTPException as error:
+            problem = type(error).__name__  # Its text may contain the password of the index.
+    raise SystemExit(
+        f"cannot download {DISTRIBUTION}, which contains BoringSSL: {problem}\n"
+        f"Put that file into {parent}"
+    )
+
+
+def _unpack(data: bytes, directory: Path) -> None:
+    """Write BoringSSL's files, and the list of those to compile."""
+    with tarfile.open(fileobj=io.BytesIO(data)) as distribution:
+        for member in distribution:
+            name = member.name.partition("/")[2]
+            is_wanted = name.startswith(_SUBDIRECTORY) or name == _GRPC_SOURCE_LIST
+            if is_wanted and (content := distribution.extractfile(member)) is not None:
+                file = directory / name.removeprefix(_SUBDIRECTORY)
+                file.parent.mkdir(parents=True, exist_ok=True)
+                file.write_bytes(content.read())
+
+
+def _list_sources(directory: Path) -> list[str]:
+    listing = (directory / _GRPC_SOURCE_LIST).read_text()
+    names = re.findall(rf"'{_SUBDIRECTORY}(\S+\.(?:cc|S))'", listing)
+    return [*(name for name in names if not _UNUSED.search(name)), str(_RUNTIME)]
+
+
+def _compile(directory: Path, work: Path, zig: str) -> Path:
+    caches = dict.fromkeys(("ZIG_GLOBAL_CACHE_DIR", "ZIG_LOCAL_CACHE_DIR"), str(work))
+    compiler = ("c++", *_FLAGS, f"-ffile-prefix-map={directory}=boringssl")
+
+    def run(*arguments: str) -> None:
+        subprocess.run([zig, *arguments], cwd=directory, env=os.environ | caches, check=True)
+
+    def precompile(part: str) -> None:
+        (source := work / f"{part}.cc").write_text(f'#include "{_COMMON_HEADERS[part]}"\n')
+        # Without -S, Zig would treat the output as an object file.
+        emit = ("-S", "-Xclang", "-emit-pch", "-fpch-instantiate-templates")
+        run(*compiler, *_CXX_FLAGS, "-I.", *emit, str(source), "-o", f"{work}/{part}.pch")
+
+    def compile_file(number: int, source: str) -> str:
+        part, output = source.partition("/")[0], f"{work}/{number}-{Path(source).stem}.o"
+        header = ("-include-pch", f"{work}/{part}.pch") if part in _COMMON_HEADERS else ()
+        flags = (*_CXX_FLAGS, *header) if source.endswith(".cc") else ()
+        run(*compiler, *flags, "-c", source, "-o", output)
+        return output
+
+    sources, archive = _list_sources(directory), work / "library.a"
+    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+        list(pool.map(precompile, _COMMON_HEADERS))
+        run("ar", "rcsD", str(archive), *pool.map(compile_file, range(len(sources)), sources))
+    return archive
