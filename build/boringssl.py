@@ -49,8 +49,11 @@ _CXX_FLAGS = (
     *("-std=c++17", "-fno-exceptions", "-fno-rtti", "-fno-strict-aliasing"),
     *("-fvisibility=hidden", "-fstack-protector-strong"),
 )
-_COMMON_HEADERS = {"crypto": "crypto/mem_internal.h", "ssl": "ssl/internal.h"}
-"""The header that is precompiled for each directory. This saves 3/4 of the compilation time."""
+_COMMON_HEADERS = {
+    "crypto": ("crypto/mem_internal.h", "crypto/bytestring/internal.h", "crypto/x509/internal.h"),
+    "ssl": ("ssl/internal.h", "crypto/bytestring/internal.h"),
+}
+"""The headers that are precompiled for each directory. Parsing them takes most of the time."""
 
 
 def fetch(parent: Path) -> Path:
@@ -116,8 +119,8 @@ def _download(parent: Path) -> bytes:
     for _ in range(_ATTEMPTS):
         try:
             with urlopen(f"{index}/grpcio/", timeout=_TIMEOUT_S) as page:
-                link = re.search(rf'href="([^"]*{re.escape(DISTRIBUTION)}[^"]*)', page.read().decode())
-            if link is not None:
+                listing = page.read().decode()
+            if link := re.search(rf'href="([^"]*{re.escape(DISTRIBUTION)}[^"]*)', listing):
                 with urlopen(urljoin(page.url, html.unescape(link[1])), timeout=_TIMEOUT_S) as file:
                     return bytes(file.read())
         except OSError as error:
@@ -156,7 +159,8 @@ def _compile(directory: Path, work: Path, zig: str) -> Path:
         subprocess.run([zig, *arguments], cwd=directory, env=os.environ | caches, check=True)
 
     def precompile(part: str) -> None:
-        (source := work / f"{part}.cc").write_text(f'#include "{_COMMON_HEADERS[part]}"\n')
+        source = work / f"{part}.cc"
+        source.write_text("".join(f'#include "{name}"\n' for name in _COMMON_HEADERS[part]))
         # Without -S, Zig would treat the output as an object file.
         emit = ("-S", "-Xclang", "-emit-pch", "-fpch-instantiate-templates")
         run(*compiler, *_CXX_FLAGS, "-I.", *emit, str(source), "-o", f"{work}/{part}.pch")

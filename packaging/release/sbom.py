@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-import neuro
 import boringssl
+import neuro
 import protocol_libraries
 
 if TYPE_CHECKING:

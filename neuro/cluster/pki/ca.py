@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -274,12 +275,35 @@ def _load(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
         context.load_verify_locations(files.ca)
         # Without a callback, OpenSSL would block on a passphrase prompt.
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")
-    except (OSError, ValueError) as error:
+        if context.protocol == ssl.PROTOCOL_TLS_SERVER:
+            for file in (files.ca, files.certificate):
+                for certificate in x509.load_pem_x509_certificates(file.read_bytes()):
+                    _check_engine_support(certificate)
+    except (OSError, ValueError, UnsupportedAlgorithm) as error:
         where = f"`{files.ca}`, `{files.certificate}` or `{files.key}`"
         raise CertificateError(
             f"cannot load {where}: {error}", path=str(files.certificate)
         ) from error
     return context
+
+
+def _check_engine_support(certificate: x509.Certificate) -> None:
+    """Raise ValueError for a feature that OpenSSL supports, but the engine's BoringSSL does not."""
+    title = f"`{certificate.subject.rfc4514_string()}`"
+    curve = getattr(certificate.public_key(), "curve", None)
+    other_types = (x509.PublicKeyAlgorithmOID.RSAES_PKCS1_v1_5, x509.PublicKeyAlgorithmOID.ED25519)
+    if (
+        not isinstance(curve, ec.SECP256R1 | ec.SECP384R1 | ec.SECP521R1)
+        and certificate.public_key_algorithm_oid not in other_types
+    ):
+        raise ValueError(
+            f"{title} has an unsupported key type: expected P-256, P-384, P-521, RSA or Ed25519"
+        )
+    with contextlib.suppress(x509.ExtensionNotFound):
+        constraints = certificate.extensions.get_extension_for_class(x509.NameConstraints).value
+        names = (*(constraints.permitted_subtrees or ()), *(constraints.excluded_subtrees or ()))
+        if any(isinstance(name, x509.IPAddress) for name in names):
+            raise ValueError(f"{title} has unsupported name constraints for IP addresses")
 
 
 def _issue(
@@ -402,11 +426,6 @@ def read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
         raise CertificateError(
             f"`{key_path}` is not an elliptic curve key: expected an ECDSA key such as P-256; RSA "
             "and Ed25519 CAs are not supported",
-            path=str(key_path),
-        )
-    if not isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1 | ec.SECP521R1):
-        raise CertificateError(
-            f"`{key_path}` uses the curve {key.curve.name}: expected P-256, P-384 or P-521",
             path=str(key_path),
         )
     if key.public_key() != certificate.public_key():

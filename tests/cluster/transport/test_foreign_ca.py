@@ -56,9 +56,10 @@ def test_intermediate_needs_its_root(tmp_path: Path, capsys: pytest.CaptureFixtu
     ("options", "reason"),
     [
         ("-newkey rsa:2048", "expected an ECDSA key"),
-        ("-newkey ec -pkeyopt ec_paramgen_curve:brainpoolP256r1", "expected P-256, P-384 or"),
+        ("-newkey ec -pkeyopt ec_paramgen_curve:brainpoolP256r1", "unsupported key type"),
         ("-newkey ed25519", "expected an ECDSA key"),
         (f"{P256} -addext basicConstraints=CA:false", "would not verify"),
+        (f"{P256} -addext nameConstraints=excluded;IP:10.0.0.0/255.0.0.0", "for IP addresses"),
         (f"{P256} -addext keyUsage=digitalSignature", "would not verify"),
         (f"{P256} -addext extendedKeyUsage=serverAuth", "would not verify"),
         (f"{P256} -addext nameConstraints=permitted;DNS:example.org", "would not verify"),

@@ -6,6 +6,7 @@ import asyncio
 import socket
 import ssl
 import struct
+import subprocess
 import threading
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -177,3 +178,53 @@ async def test_a_reset_behind_the_last_bytes_is_no_end_of_a_body(
     with pytest.raises(UpstreamClosed):
         while await response.read():
             pass
+
+
+P256 = "ec -pkeyopt ec_paramgen_curve:P-256"
+
+
+@pytest.mark.parametrize(
+    ("ca_options", "leaf_options", "cipher", "is_accepted"),
+    [
+        (P256, "ec -pkeyopt ec_paramgen_curve:P-521", None, True),
+        ("ed25519", "ed25519", None, True),
+        (P256, "rsa:2048", "ECDHE-RSA-AES128-SHA256", True),
+        (f"{P256} -sha1", P256, None, True),
+        (P256, f"{P256} -sha1", None, False),
+        (P256, "rsa:1024", None, False),
+        ("rsa:1024", P256, None, False),
+        (None, f"{P256} -addext keyUsage=digitalSignature", None, True),
+    ],
+)
+async def test_only_strong_chains_are_accepted(
+    tmp_path: Path, ca_options: str | None, leaf_options: str, cipher: str | None, is_accepted: bool
+) -> None:
+    """Without a CA, the leaf is self-signed and trusted directly."""
+    leaf = f"{leaf_options} -addext subjectAltName=IP:127.0.0.1"
+    chain = [("leaf", leaf)]
+    if ca_options:
+        chain = [("ca", ca_options), ("leaf", f"{leaf} -CA ca.pem -CAkey ca.key")]
+    for name, options in chain:
+        files = f"-keyout {name}.key -out {name}.pem"
+        command = f"openssl req -x509 -nodes -subj /CN={name} {files} -newkey {options}"
+        await asyncio.to_thread(
+            subprocess.run, command.split(), cwd=tmp_path, check=True, capture_output=True
+        )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers(f"{cipher or 'DEFAULT'}:@SECLEVEL=0")
+    context.maximum_version = ssl.TLSVersion.TLSv1_2 if cipher else ssl.TLSVersion.TLSv1_3
+    context.load_cert_chain(tmp_path / "leaf.pem", tmp_path / "leaf.key")
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.0 200 OK\r\nContent-Length: 6\r\n\r\nsecret")
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        pool = open_pool(OriginSettings(url, None, f"{tmp_path}/{chain[0][0]}.pem", timeouts=CALM))
+        if is_accepted:
+            assert await fetch(pool) == b"secret"
+        else:
+            with pytest.raises(UpstreamConnectError, match="too weak"):
+                await fetch(pool)

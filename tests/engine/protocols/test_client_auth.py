@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import ssl
-import time
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from aioquic.quic.events import ConnectionTerminated
+from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from neuro.engine.settings import ClientVerification
 from neuro.errors import InvalidArgument
-from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
+from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.protocols.tls_client import SecureClient
 from tests.support.certificate_files import Issued, issue, write
@@ -28,6 +27,7 @@ GOOD = issue("client", ROOT)
 UNTRUSTED = issue("client", OTHER_ROOT)
 SERVER = issue("a server", ROOT, purposes=(ExtendedKeyUsageOID.SERVER_AUTH,))
 EXPIRED = issue("client", ROOT, days=-1)
+WEAK = issue("client", ROOT, key=rsa.generate_private_key(65_537, 1_024))
 TLS_VERSIONS = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
 CRYPTO_ERROR = 0x100
 CERTIFICATE_REQUIRED = 116
@@ -51,6 +51,7 @@ def make_context(
 ) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=OWN.chain_pem.decode())
     context.maximum_version = version
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")  # Allows the weak certificate.
     if client is not None:
         context.load_cert_chain(write(directory / "client.pem", client.pem, client.key_pem()))
     return context
@@ -78,6 +79,7 @@ def test_only_certificates_signed_by_the_ca_are_accepted(
         (UNTRUSTED, "unknown ca"),
         (SERVER, "unsupported certificate|certificate unknown|bad certificate"),
         (EXPIRED, "certificate expired"),
+        (WEAK, "handshake failure"),
     ):
         with pytest.raises(ssl.SSLError, match=f"(?i){alert.replace(' ', '[ _]')}"):
             get(driver, make_context(tmp_path, client, version))

@@ -246,8 +246,8 @@ def make_client_hello(authority_count: int) -> bytes:
     return b"\x16\3\1" + sized(b"\1\0" + sized(body))
 
 
-PARTIAL_HELLO = bytes.fromhex("160301 0006 01 01ff00 0303")
-"""The first bytes of a ClientHello that declares a length of 130,816 bytes."""
+PARTIAL_HELLO = bytes.fromhex("160301 3e86 01 004000 0303") + bytes(16_000)
+"""Most of a ClientHello of 16,384 bytes. A longer one is rejected immediately."""
 WEBSOCKET = ("Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13")
 PADDING = "X-Padding: " + "x" * 30_000
 UPLOAD = head("/up", f"Content-Length: {len(LARGE)}", method="POST") + LARGE

@@ -89,7 +89,6 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
         worker.tls.peer_credentials.accept()
     else
         server_connection.accept();
-    if (socket.peer.is_node) worker.tls.hello_count += 1;
     const channel = Channel.create(
         link.memory,
         &worker.tls,

@@ -34,7 +34,6 @@ fn chooseCertificate(hello: [*c]const c.SSL_CLIENT_HELLO) callconv(.c) c_int {
     const ssl = hello.*.ssl.?;
     const channel = channelOf(ssl);
     const credentials = channel.thread_state.credentials;
-    channel.thread_state.hello_count += 1;
     const authorities = extensionOf(hello, c.TLSEXT_TYPE_certificate_authorities);
     channel.authorities_bytes += authorities_expansion * authorities.len;
     var buffer: [name_bytes_max]u8 = undefined;

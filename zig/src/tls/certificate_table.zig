@@ -256,9 +256,8 @@ fn useChain(credential: *c.SSL_CREDENTIAL, text: []const u8) bool {
 fn isAcceptable(der: *c.CRYPTO_BUFFER) bool {
     const certificate = c.X509_parse_from_buffer(der) orelse return false;
     defer c.X509_free(certificate);
-    const is_self_issued = c.X509_get_extension_flags(certificate) & c.EXFLAG_SI != 0;
     return !ssl_operations.hasWeakKey(certificate) and
-        (is_self_issued or !ssl_operations.hasWeakSignature(certificate));
+        (ssl_operations.isSelfIssued(certificate) or !ssl_operations.hasWeakSignature(certificate));
 }
 
 fn parseKey(text: []const u8) ?*c.EVP_PKEY {

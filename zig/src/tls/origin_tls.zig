@@ -53,7 +53,7 @@ pub const Client = struct {
         const loaded = if (files.authorities) |path|
             c.SSL_CTX_load_verify_locations(context, path, null)
         else
-            c.SSL_CTX_set_default_verify_paths(context);
+            loadSystemAuthorities(context);
         if (loaded != 1) return error.Invalid;
         if (files.certificate) |path| {
             if (c.SSL_CTX_use_certificate_chain_file(context, path) != 1) return error.Invalid;
@@ -130,6 +130,15 @@ pub const Client = struct {
         return 1;
     }
 };
+
+/// Trust the host's CAs, or those that SSL_CERT_FILE and SSL_CERT_DIR name. Returns 1 on success.
+fn loadSystemAuthorities(context: *c.SSL_CTX) c_int {
+    // BoringSSL's default file, /etc/ssl/cert.pem, does not exist on Debian.
+    if (c.getenv("SSL_CERT_FILE") == null) {
+        _ = c.SSL_CTX_load_verify_locations(context, "/etc/ssl/certs/ca-certificates.crt", null);
+    }
+    return c.SSL_CTX_set_default_verify_paths(context);
+}
 
 /// Allow a connection to outlive the client that began it.
 pub fn detach(ssl: *c.SSL) void {

@@ -115,7 +115,15 @@ pub const Channel = struct {
         self.is_failed = c.SSL_get_error(ssl, c.SSL_do_handshake(ssl)) != c.SSL_ERROR_WANT_READ;
         self.unread = "";
         self.chargeHandshake(0);
+        self.countHello();
         return self.push() and !self.is_failed;
+    }
+
+    /// Count the ClientHello if this step of the handshake has replied to one. A client sends a
+    /// second one after a HelloRetryRequest.
+    fn countHello(self: *Channel) void {
+        const has_replied = !self.is_established and self.thread_state.cipher_length > 0;
+        self.thread_state.hello_count += @intFromBool(has_replied);
     }
 
     /// Update the estimate of BoringSSL's memory after a step of the handshake.
@@ -160,6 +168,7 @@ pub const Channel = struct {
     pub fn receive(self: *Channel, buffer: []u8) Received {
         std.debug.assert(buffer.len >= receive_bytes);
         if (self.is_failed) return .failed;
+        if (c.SSL_get_shutdown(self.ssl) & c.SSL_RECEIVED_SHUTDOWN != 0) return .end;
         // Read no more than can be decrypted into `buffer`.
         const incoming = &self.thread_state.incoming;
         const space = incoming[0..@min(incoming.len, buffer.len - record_bytes)];
@@ -175,6 +184,7 @@ pub const Channel = struct {
         if (!self.is_established) {
             self.is_established = c.SSL_is_init_finished(self.ssl) == 1;
             self.chargeHandshake(count);
+            self.countHello();
         }
         // Send any alerts and handshake messages. TLS 1.3 tickets wait for the first write.
         if (!self.push()) return .failed;

@@ -37,6 +37,10 @@ pub fn createContext(ciphers: [*:0]const u8) ?*c.SSL_CTX {
 
 /// Verify the peer's chain, and also its strength, which BoringSSL leaves to the application.
 fn verifyChain(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c) c_int {
+    // Otherwise a trusted self-signed certificate would need the key usage of a CA.
+    if (isSelfIssued(c.X509_STORE_CTX_get0_cert(verification).?)) {
+        c.X509_STORE_CTX_set_flags(verification, c.X509_V_FLAG_PARTIAL_CHAIN);
+    }
     if (c.X509_verify_cert(verification) != 1) return 0;
     const chain = c.X509_STORE_CTX_get0_chain(verification);
     const length = c.sk_X509_num(chain);
@@ -49,6 +53,11 @@ fn verifyChain(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c) c_
         }
     }
     return 1;
+}
+
+/// Whether the subject and issuer of a certificate are equal.
+pub fn isSelfIssued(certificate: *c.X509) bool {
+    return c.X509_get_extension_flags(certificate) & c.EXFLAG_SI != 0;
 }
 
 /// Whether a certificate's key is of a known type, and shorter than browsers accept.
