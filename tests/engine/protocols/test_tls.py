@@ -188,6 +188,11 @@ def test_acme_alpn_challenge_gets_its_certificate(driver: EngineDriver) -> None:
         connect(driver, alpn=("acme-tls/1",))
 
 
+def test_alpn_name_of_maximum_length_is_skipped(driver: EngineDriver) -> None:
+    client = connect(driver, alpn=("a" * 255, "http/1.1"))
+    assert client.socket.selected_alpn_protocol() == "http/1.1"
+
+
 def test_unknown_alpn_protocols_are_rejected(driver: EngineDriver) -> None:
     with pytest.raises(ssl.SSLError, match="(?i)no application protocol|alert"):
         connect(driver, alpn=("imap",))

@@ -98,8 +98,9 @@ const Protocols = struct {
 
     fn next(self: *Protocols) ?[]const u8 {
         if (self.rest.len == 0 or self.rest.len - 1 < self.rest[0]) return null;
-        defer self.rest = self.rest[1 + self.rest[0] ..];
-        return self.rest[1..][0..self.rest[0]];
+        const name = self.rest[1..][0..self.rest[0]];
+        self.rest = self.rest[1 + name.len ..];
+        return name;
     }
 
     fn has(self: Protocols, wanted: []const u8) bool {
@@ -190,6 +191,19 @@ test "the server name is lowercased and never read out of bounds" {
         "\x00\x04\x01\x00\x01a",
     }) |odd| {
         try testing.expectEqualStrings("", readName(odd, &out));
+    }
+}
+
+test "extensions are parsed safely with every length byte and truncation" {
+    var out: [name_bytes_max]u8 = undefined;
+    for (0..256) |length| {
+        var bytes: [520]u8 = @splat(@intCast(length));
+        bytes[2..4].* = .{ 0, 0 };
+        for (0..bytes.len) |end| {
+            const expected = if (end >= 5 + length) length else 0;
+            try testing.expectEqual(expected, readName(bytes[0..end], &out).len);
+            try testing.expect(!(Protocols{ .rest = listOf(bytes[0..end]) }).has("h2"));
+        }
     }
 }
 
