@@ -80,7 +80,8 @@ $(COMPILERS_STAMP): $(ZIG_STAMP)
 	@touch $@
 
 # This runs while the engine compiles, which takes longer and therefore gets priority.
-$(RUNTIME_STAMP): $(COMPILERS_STAMP)
+# It waits for `libraries`, which runs pip too.
+$(RUNTIME_STAMP): $(COMPILERS_STAMP) | libraries
 	@echo "setup: installing the node's packages"
 	@$(PYTHON) -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
 		<pyproject.toml | nice -n 5 $(PIP_INSTALL) --requirement /dev/stdin
@@ -113,7 +114,7 @@ extensions: $(COMPILERS_STAMP) libraries
 bindings archive: $(ZIG_STAMP) libraries
 	@$(PYTHON) build/zig_archive.py $@ >/dev/null
 
-libraries: | $(PYTHON)
+libraries: $(COMPILERS_STAMP)
 	@$(PYTHON) build/protocol_libraries.py >/dev/null
 
 # The lock excludes the build that `make serve` starts in the background.

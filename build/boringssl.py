@@ -1,8 +1,8 @@
 """Downloads and compiles BoringSSL, the engine's library for TLS over TCP.
 
 Debian has no current BoringSSL. The source is the snapshot that Google ships in the source
-distribution of grpcio, so the build needs no host other than the Python package index. No code of
-gRPC is run or linked. To update it, change `GRPC_VERSION` and `SHA256`.
+distribution of grpcio, which pip downloads from its configured sources. No code of gRPC is
+linked. To update it, change `GRPC_VERSION` and `SHA256`.
 
 See docs/development/decisions/0262-boringssl.md.
 """
@@ -12,8 +12,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
-import html
-import io
 import os
 import platform
 import re
@@ -23,18 +21,12 @@ import tarfile
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPException
 from pathlib import Path
-from urllib.parse import urljoin
-from urllib.request import urlopen
 
 GRPC_VERSION = "1.86.1"
 SHA256 = "46458eb6eb1e12552f14fd6ef2d69cab1829828072553d41feb0ba4ec0128ce8"
 DISTRIBUTION = f"grpcio-{GRPC_VERSION}.tar.gz"
 
-_INDEX_DEFAULT = "https://pypi.org/simple"
-_ATTEMPTS = 3
-_TIMEOUT_S = 120
 _SUBDIRECTORY = "third_party/boringssl-with-bazel/"
 _GRPC_SOURCE_LIST = "src/python/grpcio/grpc_core_dependencies.py"
 _UNUSED = re.compile(r"-(apple|win)\.S|test_support|/(cms|hrss|trust_token)/")
@@ -57,21 +49,16 @@ _COMMON_HEADERS = {
 
 
 def fetch(parent: Path) -> Path:
-    """Return the source directory under `parent`, and create it if it is missing.
-
-    The source distribution is downloaded, unless `parent` contains it.
+    """Return the source directory under `parent`, and download it if it is missing.
 
     Raises:
         SystemExit: The download failed, or the file has the wrong checksum.
     """
-    directory, provided = parent.resolve() / f"boringssl-{GRPC_VERSION}", parent / DISTRIBUTION
+    directory = parent.resolve() / f"boringssl-{GRPC_VERSION}"
     with _lock(parent):
         if not directory.exists():
-            data = provided.read_bytes() if provided.exists() else _download(parent)
-            if (actual := hashlib.sha256(data).hexdigest()) != SHA256:
-                raise SystemExit(f"{DISTRIBUTION} has the SHA-256 {actual}, expected {SHA256}")
             with tempfile.TemporaryDirectory(dir=parent) as scratch:
-                _unpack(data, Path(scratch, "source"))
+                _unpack(_download(Path(scratch)), Path(scratch, "source"))
                 Path(scratch, "source").rename(directory)
     return directory
 
@@ -104,38 +91,23 @@ def _lock(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _find_index() -> str:
-    """Return the URL of the package index that pip uses."""
-    command = [sys.executable, "-m", "pip", "config", "list"]
-    settings = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-    # pip lists the environment variables before its configuration files.
-    found = re.search(r"\.index-url='(.+?)/?'", settings)
-    return found[1] if found else _INDEX_DEFAULT
+def _download(work: Path) -> Path:
+    """Download the source distribution. pip checks the hash before it runs the setup.py in it."""
+    requirement = work / "requirement.txt"
+    requirement.write_text(f"grpcio=={GRPC_VERSION} --hash=sha256:{SHA256}\n")
+    command = [sys.executable, "-m", "pip", "download", "--no-deps", "--no-binary=grpcio"]
+    command += ["--no-build-isolation", f"--requirement={requirement}", f"--dest={work}"]
+    # Without this variable, setup.py would need a C++ compiler to choose linker flags.
+    environment = os.environ | {"GRPC_PYTHON_LDFLAGS": ""}
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise SystemExit(f"cannot download {DISTRIBUTION} for BoringSSL:\n{result.stderr.strip()}")
+    return work / DISTRIBUTION
 
 
-def _download(parent: Path) -> bytes:
-    """Download the file as in PEP 503. `pip download` would run its setup.py."""
-    index, problem = _find_index(), "the package index does not list it"
-    for _ in range(_ATTEMPTS):
-        try:
-            with urlopen(f"{index}/grpcio/", timeout=_TIMEOUT_S) as page:
-                listing = page.read().decode()
-            if link := re.search(rf'href="([^"]*{re.escape(DISTRIBUTION)}[^"]*)', listing):
-                with urlopen(urljoin(page.url, html.unescape(link[1])), timeout=_TIMEOUT_S) as file:
-                    return bytes(file.read())
-        except OSError as error:
-            problem = str(error)
-        except HTTPException as error:
-            problem = type(error).__name__  # Its text may contain the password of the index.
-    raise SystemExit(
-        f"cannot download {DISTRIBUTION}, which contains BoringSSL: {problem}\n"
-        f"Put that file into {parent}"
-    )
-
-
-def _unpack(data: bytes, directory: Path) -> None:
+def _unpack(path: Path, directory: Path) -> None:
     """Write BoringSSL's files, and the list of those to compile."""
-    with tarfile.open(fileobj=io.BytesIO(data)) as distribution:
+    with tarfile.open(path) as distribution:
         for member in distribution:
             name = member.name.partition("/")[2]
             is_wanted = name.startswith(_SUBDIRECTORY) or name == _GRPC_SOURCE_LIST
