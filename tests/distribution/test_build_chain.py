@@ -23,7 +23,8 @@ def source_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     copy = tmp_path / "copy"
     shutil.copytree(ROOT / "zig", copy / "zig")
     (copy / "build").mkdir()
-    for name in ("boringssl.py", "debian_packages.py", "protocol_libraries.py", "zig_archive.py"):
+    scripts = ("boringssl.py", "debian_packages.py", "protocol_libraries.py", "zig_archive.py")
+    for name in (*scripts, "boringssl_runtime.cc"):
         shutil.copy(ROOT / "build" / name, copy / "build")
     monkeypatch.setenv("NEUROCACHE_LIBRARIES", str(protocol_libraries.library_folder()))
     monkeypatch.setenv("ZIG_GLOBAL_CACHE_DIR", str(ROOT / "build/out/zig-cache/global"))
