@@ -285,6 +285,11 @@ _DENIAL: Final = (
     ),
     Rule("no-route", "site.origins", "the site has no origin, and no rule responds to the request"),
     Rule("challenge", "site.challenge", "the client has no valid pass, and got the challenge page"),
+    Rule(
+        "retry-page",
+        "site.challenge",
+        "the node repeats another site's navigation after a challenge or a waiting page",
+    ),
     Rule("auth-denied", "site.forward_auth", "the authentication server denied the request"),
     Rule(
         "auth-unavailable",

@@ -84,7 +84,7 @@ class SlotQueries:
             # A peer queues its client's request itself, and a stale response replaces the page.
             is_shown = not (wanted.is_from_peer or wanted.has_stale_fallback)
             if classifier.try_challenge(admission, slots.url, is_shown=is_shown):
-                query.reply(encode(("shed", make_challenge_response(admission))))
+                query.reply(encode(("shed", make_challenge_response())))
                 return
         holder = SlotHolder(
             info.client_address, query.request.has_body, bool(wanted.is_shared), admission

@@ -2,13 +2,11 @@
 
 All are 503 and never stored, so that search engines and monitors do not mistake them for the site.
 The page works without scripts or cookies, which only improve the client's priority. It has no
-external resources, and includes a link for clients that ignore `Refresh`.
+external resources. The engine adds the `Refresh` header (zig/src/rules/navigation_retry.zig).
 """
 
 from __future__ import annotations
 
-import base64
-import hashlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.sites.access import ChallengeRule
@@ -16,6 +14,7 @@ from neuro.config.sites.site_value_types import Rate
 from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
 from neuro.sites.challenge_page import CONTENT_SECURITY_POLICY, render_page
 from neuro.sites.compiler import encode_challenge_policy
+from neuro.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy
 
 if TYPE_CHECKING:
     from neuro.engine.http.headers import Header
@@ -26,30 +25,44 @@ REASON_SHED: Final = "overload-shed"
 REASON_CHALLENGE: Final = "overload-challenge"
 CHALLENGE_POLICY: Final = encode_challenge_policy(ChallengeRule(rate=Rate(20, 60_000)), burst=20)
 """A pass admits as many uncached pages as a user can read. Beyond that, it gets a new puzzle."""
-_CHALLENGE_PAGE: Final = render_page(RETRY_AFTER_S).encode()
 
-# The script mirrors `compute_js_check` in client_history.py. It also preserves the URL fragment,
-# which `Refresh` would lose.
+# The script mirrors `compute_js_check` in client_history.py. It retries just before `Refresh` does.
 _SCRIPT: Final = (
-    b"var m=/(?:^|; )%b=([^;]+)/.exec(document.cookie),h=7,i=0;"
-    b"if(m){for(;i<m[1].length;i++)h=h*31+m[1].charCodeAt(i)>>>0;"
-    b'document.cookie="%b="+h+";path=/;max-age=%d;samesite=lax"}'
-    % (QUEUE_COOKIE, JS_CHECK_COOKIE, DAY_S)
-) + b"if(location.hash)setTimeout(function(){location.reload()},%d)" % (1_000 * RETRY_AFTER_S - 100)
-PAGE: Final = (
-    b'<!doctype html><html lang="en"><meta charset="utf-8">'
-    b'<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
-    b'<meta name="color-scheme" content="light dark"><title>Please wait</title>\n'
-    b'<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;'
-    b'padding:1em"><h1>Please wait</h1>\n'
-    b"<p>This site is receiving more traffic than it can handle. This page will reload "
-    b"automatically in a few seconds, and your request will then have priority.</p>\n"
-    b'<p><a href="">Try again now</a></p></main>\n'
-    b"<script>" + _SCRIPT + b"</script></html>\n"
+    f"var m=/(?:^|; ){QUEUE_COOKIE.decode()}=([^;]+)/.exec(document.cookie),h=7,i=0;"
+    "if(m){for(;i<m[1].length;i++)h=h*31+m[1].charCodeAt(i)>>>0;"
+    f'document.cookie="{JS_CHECK_COOKIE.decode()}="+h+";path=/;max-age={DAY_S};samesite=lax"}}'
+    f"{RETRY_SCRIPT}setTimeout(function(){{stop();retry()}},{1_000 * RETRY_AFTER_S - 100})"
 )
-_POLICY: Final = (
-    b"default-src 'none'; img-src data:; style-src 'unsafe-inline'; script-src 'sha256-%b'"
-    % base64.b64encode(hashlib.sha256(_SCRIPT).digest())
+_HTML: Final = (
+    '<!doctype html><html lang="en" data-retry="{mode}"><meta charset="utf-8">'
+    '<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
+    '<meta name="color-scheme" content="light dark"><title>Please wait</title>\n'
+    '<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;'
+    'padding:1em"><h1>Please wait</h1>\n'
+    "<p>This site is receiving more traffic than it can handle. This page will reload "
+    "automatically in a few seconds, and your request will then have priority.</p></main>\n"
+    "<script>{script}</script></html>\n"
+)
+
+
+class Page(NamedTuple):
+    """A page that repeats a GET request, with its HTML for the two modes that do so."""
+
+    reload_html: bytes
+    sandbox_html: bytes
+    security_policy: bytes
+    delay_s: int = RETRY_AFTER_S
+
+
+WAITING_PAGE: Final = Page(
+    _HTML.format(mode=Mode.RELOAD, script=_SCRIPT).encode(),
+    _HTML.format(mode=Mode.SANDBOX, script=_SCRIPT).encode(),
+    make_security_policy(_SCRIPT).encode(),
+)
+_CHALLENGE_PAGE: Final = Page(
+    render_page(Mode.RELOAD, RETRY_AFTER_S).encode(),
+    render_page(Mode.SANDBOX, RETRY_AFTER_S).encode(),
+    CONTENT_SECURITY_POLICY.encode(),
 )
 
 
@@ -58,8 +71,7 @@ class ShedResponse(NamedTuple):
 
     reason: str
     headers: list[Header]
-    page: bytes = b""  # If this is empty, the body is plain text.
-    page_policy: bytes = b""  # The Content-Security-Policy of `page`.
+    page: list[Page]  # At most one. Without it, the body is plain text.
 
 
 def make_shed_response(admission: Admission) -> ShedResponse:
@@ -68,23 +80,20 @@ def make_shed_response(admission: Admission) -> ShedResponse:
     assert priority is not None
     headers = [(b"Retry-After", b"%d" % RETRY_AFTER_S)]
     if not priority.is_page:
-        return ShedResponse(REASON_SHED, headers)
-    headers.append(_make_refresh(admission.info.target))
+        return ShedResponse(REASON_SHED, headers, [])
     if not priority.queue_cookie:
         cookie = (QUEUE_COOKIE, admission.site.clients.cookies.make(), DAY_S)
         headers.append((b"Set-Cookie", b"%b=%b; Path=/; Max-Age=%d; SameSite=Lax" % cookie))
-    return ShedResponse(REASON_WAITING_PAGE, headers, PAGE, _POLICY)
+    return ShedResponse(REASON_WAITING_PAGE, headers, [WAITING_PAGE])
 
 
-def make_challenge_response(admission: Admission) -> ShedResponse:
+def make_challenge_response() -> ShedResponse:
     """Return the challenge page, to which the engine adds the puzzle.
 
     It has no queue cookie, which a crawler could present from its next address.
     """
-    headers = [(b"Retry-After", b"%d" % RETRY_AFTER_S), _make_refresh(admission.info.target)]
-    return ShedResponse(
-        REASON_CHALLENGE, headers, _CHALLENGE_PAGE, CONTENT_SECURITY_POLICY.encode()
-    )
+    headers = [(b"Retry-After", b"%d" % RETRY_AFTER_S)]
+    return ShedResponse(REASON_CHALLENGE, headers, [_CHALLENGE_PAGE])
 
 
 def record_shed(admission: Admission) -> None:
@@ -98,13 +107,3 @@ def record_shed(admission: Admission) -> None:
         controller.counts.waiting_page += priority.is_page
         controller.counts.shed += not priority.is_page
         controller.counts.returning_delayed += priority.is_returning
-
-
-def _make_refresh(target: bytes) -> Header:
-    """Return the header that reloads the request target by a relative URL.
-
-    Without a URL, browsers only scroll if the location has a fragment. A relative URL works behind
-    any proxy and cannot point to another host.
-    """
-    path, mark, query = target.partition(b"?")
-    return b"Refresh", b"%d; url=./%b" % (RETRY_AFTER_S, path.rpartition(b"/")[2] + mark + query)

@@ -1,15 +1,15 @@
 """The page of the proof-of-work challenge, and the keys that sign its puzzles.
 
-zig/src/rules/challenge.zig issues the puzzles and verifies the passes. The page is the same for all
-clients, because its script reads the puzzle from a cookie. It loads nothing and needs no input.
+zig/src/rules/challenge.zig issues the puzzles and verifies the passes. The page does not depend on
+the client, because its script reads the puzzle from a cookie. It loads nothing and needs no input.
 """
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import hmac
 from typing import TYPE_CHECKING, Final
+
+from neuro.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -19,7 +19,7 @@ _KEY_BYTES: Final = 16
 
 # The script has its own SHA-256 (FIPS 180-4), because `crypto.subtle` is unavailable without HTTPS
 # and is slow for short messages. The message is one block: the puzzle's MAC and a counter.
-_SCRIPT: Final = """
+_SOLVER: Final = """
 "use strict";
 const primes = [];
 for (let n = 2; primes.length < 64; n++) if (primes.every((p) => n % p)) primes.push(n);
@@ -28,6 +28,7 @@ const H = Int32Array.from(primes.slice(0, 8), (p) => (Math.sqrt(p) % 1) * 2 ** 3
 const w = new Int32Array(64);
 const rotate = (x, n) => (x >>> n) | (x << (32 - n));
 const show = (text) => (document.getElementById("status").textContent = text);
+const isForm = document.documentElement.dataset.retry === "never";
 const puzzle = (/^(?:.*; )?neurocache_puzzle=([0-9a-f]{80})/.exec(document.cookie) || [])[1];
 
 function countZeroBits(counter) {
@@ -53,7 +54,10 @@ function search(counter) {
   }
   const pass = puzzle + counter.toString(16).padStart(8, "0");
   document.cookie = `neurocache_pass=${pass}; path=/; max-age=86400; samesite=lax`;
-  location.reload();
+  // This copy is also sent with forms and frames of other sites. It needs HTTPS.
+  document.cookie = `neurocache_pass_secure=${pass}; path=/; max-age=86400; samesite=none; secure`;
+  if (isForm) show("The check is complete. Please go back and send the form again.");
+  retry();
 }
 
 function isLooping() {
@@ -72,38 +76,40 @@ if (!puzzle) {
 } else if (isLooping()) {
   show("The check has failed several times. Please try again in a minute.");
 } else {
-  show("This takes a few seconds. The page will then load automatically.");
+  show("This takes a few seconds." + (isForm ? "" : " The page will then load automatically."));
   for (let i = 0; i < 4; i++) w[i] = parseInt(puzzle.slice(48 + 8 * i, 56 + 8 * i), 16);
   w[5] = 1 << 31;
   w[15] = 160;
-  setTimeout(search, 0, 0);
+  onload = () => setTimeout(() => {
+    stop(); // The Refresh header is for browsers that cannot solve the puzzle.
+    search(0);
+  });
 }
 """
+_SCRIPT: Final = _SOLVER + RETRY_SCRIPT
 _PAGE: Final = """\
-<!doctype html><html lang="en"><meta charset="utf-8">
+<!doctype html><html lang="en" data-retry="{mode}"><meta charset="utf-8">
 <meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">
-<meta name="color-scheme" content="light dark"><title>Checking your browser</title>{refresh}
+<meta name="color-scheme" content="light dark"><title>Checking your browser</title>
 <main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;padding:1em">
 <h1>Checking your browser</h1>
-<p>This site uses a short computation to protect itself from automated traffic.</p>
-<p id="status" role="status"></p><noscript><p>{without_script}</p></noscript>
-<p><a href="">Try again</a></p></main>
+<p>This site uses a short computation to protect itself from automated traffic.</p>{notice}
+<p id="status" role="status"></p><noscript><p>{without_script}</p></noscript></main>
 <script>{script}</script></html>
 """
-CONTENT_SECURITY_POLICY: Final = (
-    "default-src 'none'; img-src data:; style-src 'unsafe-inline'; script-src "
-    f"'sha256-{base64.b64encode(hashlib.sha256(_SCRIPT.encode()).digest()).decode()}'"
-)
+CONTENT_SECURITY_POLICY: Final = make_security_policy(_SCRIPT)
 
 
-def render_page(wait_s: int | None) -> str:
-    """Return the HTML. Without JavaScript, it reloads itself after `wait_s` unless that is None."""
+def render_page(mode: Mode, wait_s: int | None) -> str:
+    """Return the HTML. `wait_s` is the wait that admits a client without JavaScript, if any."""
     if wait_s is None:
-        refresh, text = "", "Please enable JavaScript and cookies to continue."
+        text = "Please enable JavaScript and cookies to continue."
+    elif mode is Mode.NEVER:
+        text = f"Please wait {wait_s} seconds, go back and send the form again."
     else:
-        refresh = f'<noscript><meta http-equiv="refresh" content="{wait_s}"></noscript>'
         text = f"Without JavaScript, please wait. This page will reload in {wait_s} seconds."
-    return _PAGE.format(refresh=refresh, without_script=text, script=_SCRIPT)
+    notice = "<p><strong>Your form has not been sent.</strong></p>" if mode is Mode.NEVER else ""
+    return _PAGE.format(mode=mode, notice=notice, without_script=text, script=_SCRIPT)
 
 
 def derive_keys(secrets: Sequence[bytes]) -> bytes:

@@ -30,6 +30,7 @@ from neuro.engine.abi_constants import encode
 from neuro.engine.http.semantics import CONTENT_STATUSES, HEURISTIC_STATUSES
 from neuro.sites.challenge_page import CONTENT_SECURITY_POLICY, render_page
 from neuro.sites.condition_encoding import ANY_PATH, PathMode, encode_clauses
+from neuro.sites.navigation_retry import Mode
 from neuro.telemetry.access_records import SYNTHETIC_REASONS
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ FALLBACK_RATE: Final = Rate(1, 1_000)
 FALLBACK_CLIENT_RATE: Final = Rate(15, 60_000)
 FALLBACK_CLIENT_BURST: Final = PAGE_LOAD_BURST // 4
 """One such client may use 25% of that limit."""
+SUBRESOURCE_PASSES: Final = 4
+"""The subresources of all clients without a pass share the rate limit of this many passes."""
 LIFETIME_HEADERS: Final = frozenset(
     ("cache-control", "cdn-cache-control", "surrogate-control", "expires", "last-modified")
 )
@@ -72,6 +75,8 @@ _NONE: Final[Action] = ("none",)
 _ALL: Final = RequestRule()
 _TEXT: Final = "text/plain; charset=utf-8"
 _NO_STORE: Final = ("Cache-Control", "no-store")
+_NEVER_STORED: Final = (_NO_STORE, ("Vary", "*"))
+"""The Cache API of service workers ignores `no-store`, but rejects `Vary: *`."""
 _NS_PER_MS: Final = 1_000_000
 
 
@@ -185,7 +190,8 @@ def _template(
 
 
 def _error(status: int, reason: str, text: str, *lines: tuple[str, str]) -> Action:
-    return _template(status, reason, (_NO_STORE, *lines), (_TEXT, f"{text}\n"), accepts_page=True)
+    content = (_TEXT, f"{text}\n")
+    return _template(status, reason, (*_NEVER_STORED, *lines), content, accepts_page=True)
 
 
 def _bodiless(status: int, reason: str, *lines: tuple[str, str]) -> Action:
@@ -368,22 +374,39 @@ def encode_challenge_policy(rule: ChallengeRule, burst: int) -> Action:
     )
 
 
+def _challenge_page(mode: Mode, wait_s: int | None) -> Action:
+    lines = (*_NEVER_STORED, ("Content-Security-Policy", CONTENT_SECURITY_POLICY))
+    content = ("text/html; charset=utf-8", render_page(mode, wait_s))
+    return _template(403, "challenge", lines, content, accepts_page=False)
+
+
+def _subresource_limits(rule: ChallengeRule, burst: int) -> Action:
+    shared_rate = Rate(SUBRESOURCE_PASSES * rule.rate.events, rule.rate.period_ms)
+    name = (rule, "subresources")
+    return (
+        _limit(name, rule.rate, burst, is_per_client=True),
+        _limit(name, shared_rate, SUBRESOURCE_PASSES * burst, is_per_client=False),
+    )
+
+
 def _challenges(site: SiteConfig) -> Iterator[Row]:
-    lines = (_NO_STORE, ("Content-Security-Policy", CONTENT_SECURITY_POLICY))
     for index, rule in enumerate(site.challenge):
         burst_min = PAGE_LOAD_BURST if _covers_site(rule) else STRICT_BURST
-        policy = encode_challenge_policy(rule, _choose_burst(rule, rule.rate, burst_min))
+        burst = _choose_burst(rule, rule.rate, burst_min)
+        policy = encode_challenge_policy(rule, burst)
         limit = _limit((rule, "fallback"), FALLBACK_RATE, PAGE_LOAD_BURST, is_per_client=False)
         own = _limit(
             (rule, "client"), FALLBACK_CLIENT_RATE, FALLBACK_CLIENT_BURST, is_per_client=True
         )
         fallback = [(FALLBACK_WAIT_S, own, limit)] if rule.fallback else []
-        content = ("text/html; charset=utf-8", render_page(FALLBACK_WAIT_S if fallback else None))
-        page = _template(403, "challenge", lines, content, accepts_page=False)
+        is_for_misses = rule.applies_to == "misses"
+        subresources = [_subresource_limits(rule, burst)] if is_for_misses else []
+        pages = (_challenge_page(mode, FALLBACK_WAIT_S if fallback else None) for mode in Mode)
+        action = ("challenge", policy, fallback, subresources, *pages, _too_many())
         yield Row(
-            *("challenge", index, rule, ("challenge", policy, fallback, page, _too_many())),
+            *("challenge", index, rule, action),
             group=Group.CHALLENGE,
-            is_for_misses=rule.applies_to == "misses",
+            is_for_misses=is_for_misses,
             exempts_robots_txt=True,
         )
 

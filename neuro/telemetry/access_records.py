@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 _TEXT: Final = struct.Struct("=QQIHHHHBBBB16s")  # nc_access_text
 SYNTHETIC_REASONS: Final = (
     *("prefetch-declined", "speculation-rules"),  # Indexed in zig/src/proxy/browser_prefetch.zig.
-    *("unknown-host", "not-encoded", "object-api"),  # Indexed in zig/src/proxy/synthetic.zig.
+    *("unknown-host", "not-encoded", "object-api", "retry-page"),  # Indexed in synthetic.zig.
     *("access", "method-denied", "rate-limited", "client-denied", "client-throttled"),
     *("https-redirect", "redirect", "preflight", "password", "body-too-large", "fixed-response"),
     *("signature-missing", "signature-malformed", "signature-wrong", "signature-expired"),

@@ -11,10 +11,13 @@ from typing import Any
 
 from neuro.config.sites.site_loader import read_sites
 from neuro.overload.admission import AdmissionController
+from neuro.overload.waiting_page import WAITING_PAGE
 from neuro.util.clock import SystemClock
 from tests.support.edge import Edge, Reply, poll_until, run_edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
+PAGE = WAITING_PAGE.sandbox_html
+"""The waiting page for `BROWSER`, whose headers do not say which site has started a request."""
 BROWSER = (b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)", b"Accept: text/html,*/*;q=0.8")
 _addresses = (f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}" for n in itertools.count(1))
 

@@ -11,11 +11,11 @@ import pytest
 from neuro.explain.query_parser import parse_explain_query
 from neuro.overload.client_history import JS_CHECK_COOKIE, compute_js_check
 from neuro.overload.concurrency_limit import RECOVERY_S
-from neuro.overload.waiting_page import PAGE
 from neuro.rollout.state_machine import Counts
 from neuro.telemetry.request_stats_history import COLUMNS, read_counters
 from tests.engine.overload.overloaded_edge import (
     BROWSER,
+    PAGE,
     FrozenClock,
     OverloadedSite,
     open_overloaded_site,
@@ -97,7 +97,10 @@ async def test_new_client_gets_an_uncacheable_waiting_page(site: OverloadedSite)
     reply = await site.response_after(site.browse(b"/cached"), 1)
     assert (reply.status, reply.body) == (503, PAGE)
     assert len(PAGE) < 1_024
-    assert (reply.get(b"refresh"), reply.get(b"retry-after")) == (b"3; url=./cached", b"3")
+    assert (reply.get(b"refresh"), reply.get(b"retry-after")) == (
+        b"3; url=./cached?neurocache_retry",
+        b"3",
+    )
     assert reply.get(b"cache-control") == b"no-store"
     assert reply.cache_status.endswith(b"detail=overload-waiting-page")
     site.clock.pass_s(3)

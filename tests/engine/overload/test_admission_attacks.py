@@ -17,8 +17,7 @@ from neuro.overload.client_history import (
     ClientHistory,
     QueueCookies,
 )
-from neuro.overload.waiting_page import PAGE
-from tests.engine.overload.overloaded_edge import BROWSER, OverloadedSite
+from tests.engine.overload.overloaded_edge import BROWSER, PAGE, OverloadedSite
 from tests.support.edge import poll_until
 from tests.support.manual_clock import ManualClock
 from tests.support.scripted_origin import OriginRequest
@@ -347,7 +346,7 @@ async def test_early_retries_forged_cookies_and_detours_give_no_priority(
 async def test_waiting_page_cannot_redirect_to_another_host(site: OverloadedSite) -> None:
     await site.fill()
     reply = await site.response_after(site.browse(b"//evil.example?a=//b"), 1)
-    assert reply.get(b"refresh") == b"3; url=./evil.example?a=//b"
+    assert reply.get(b"refresh") == b"3; url=./evil.example?a=//b&neurocache_retry"
 
 
 def test_queue_cookie_is_valid_for_a_day_on_nodes_with_its_key() -> None:

@@ -12,6 +12,7 @@ const http_headers = @import("../http/headers.zig");
 const binary_reader = @import("../shared/binary_reader.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const challenge = @import("../rules/challenge.zig");
+const navigation_retry = @import("../rules/navigation_retry.zig");
 const collapsing = @import("collapsing.zig");
 const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
@@ -61,8 +62,12 @@ pub const Admission = struct {
 const ShedResponse = struct {
     reason: []const u8,
     headers: []const http_headers.Header,
-    page: []const u8,
-    page_policy: []const u8,
+    page: ?struct {
+        reload_html: []const u8,
+        sandbox_html: []const u8,
+        security_policy: []const u8,
+        delay_s: u32,
+    },
 };
 const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
 
@@ -283,16 +288,25 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
         .status = synthetic.status,
         .content_type = "text/plain",
     });
-    if (response.page.len > 0 and (is_challenge or custom_pages.next() == null)) {
-        synthetic.text = std.mem.trimEnd(u8, response.page, "\n");
-        synthetic.media_type = "text/html; charset=utf-8";
-        headers = try headers.extend(
-            scratch,
-            &.{.{ .name = "Content-Security-Policy", .value = response.page_policy }},
-        );
+    var retry_lines = std.Io.Writer.Allocating.init(scratch.fixed.allocator());
+    if (response.page) |page| {
+        const request = &miss.input.snapshot.request;
+        navigation_retry.writeLines(&retry_lines.writer, request, page.delay_s) catch
+            return error.OutOfMemory;
+        if (is_challenge or custom_pages.next() == null) {
+            const may_reload = navigation_retry.Mode.of(request) == .reload;
+            const html = if (may_reload) page.reload_html else page.sandbox_html;
+            synthetic.text = std.mem.trimEnd(u8, html, "\n");
+            synthetic.media_type = "text/html; charset=utf-8";
+            headers = try headers.extend(
+                scratch,
+                &.{.{ .name = "Content-Security-Policy", .value = page.security_policy }},
+            );
+        }
     }
     const puzzle = if (is_challenge) try issuePuzzle(miss, scratch) else "";
-    synthetic.lines = try scratch.concat(&.{ try headers.serialize(scratch), puzzle });
+    synthetic.lines =
+        try scratch.concat(&.{ try headers.serialize(scratch), retry_lines.written(), puzzle });
     if (!miss.admission.is_from_peer) peer_client.setResult(miss, .plain);
     try failure.send(miss, scratch, synthetic);
 }

@@ -225,7 +225,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
             })
         else
             "",
-        "Cache-Control: no-store\r\nCache-Status: " ++ head_writer.cache_name ++ "; ",
+        head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++ "; ",
         response.cache_status orelse try scratch.concat(&.{ "detail=", response.reason.code() }),
         "\r\n",
         if (response.proxy_error) |name|

@@ -12,6 +12,9 @@ const Exchange = @import("exchange.zig").Exchange;
 pub const overhead_bytes_max = 512;
 /// This cache's name in Cache-Status (RFC 9211).
 pub const cache_name = "NeuroCache";
+/// Header lines for the node's own responses. The Cache API of service workers ignores `no-store`,
+/// but rejects `Vary: *` (Service Workers section 5.4.5).
+pub const never_stored = "Cache-Control: no-store\r\nVary: *\r\n";
 
 /// Reason phrase of RFC 9110 section 15, or of the RFC that registered the code.
 pub fn reason(status: u16) []const u8 {

@@ -6,6 +6,7 @@ const body_decoder = @import("../http/body_decoder.zig");
 const dictionary_negotiation = @import("../dictionary/negotiation.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
+const navigation_retry = @import("../rules/navigation_retry.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const site_table = @import("../rules/site_table.zig");
@@ -130,19 +131,7 @@ pub fn route(
     // Apply the site's rules.
     const evaluation, const decision = .{ &loop.evaluation, &loop.evaluation.decision };
     const limiter = limiterFor(loop, exchange, &host);
-    try evaluation.evaluate(if (request.is_object_api) &.{} else site.rules, .{
-        .request = request,
-        .key = key,
-        .address = limiter.address,
-        .location = .{ .databases = &loop.geo },
-        .challenge_issuer = loop.challengeIssuer(),
-        .limiter = if (is_from_peer or loop.is_dry_run) null else &limiter,
-        .now_s = loop.wall_s,
-        .skipped_tags = exchange.from_peer.skippedTags(),
-    }, &loop.rule_scratch);
-    if (!is_from_peer and (response_headers.hasEffect(decision) or decision.body_limit != null)) {
-        exchange.decision = decision;
-    }
+    try applyRules(loop, exchange, request, site, key, &limiter);
     dictionary_negotiation.negotiate(loop, exchange, request, site, key);
 
     // Look up the cache, and apply the rules that count only misses.
@@ -180,6 +169,39 @@ pub fn route(
     };
     if (routed.next == .control_plane and !is_from_peer) try routeToNode(loop, request, &routed);
     return routed;
+}
+
+/// Set `loop.evaluation`, and make the exchange apply its decision to the response if necessary.
+fn applyRules(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *Request,
+    site: *const Site,
+    key: []const u8,
+    limiter: *const Limiter,
+) error{UrlTooLong}!void {
+    const decision, const is_from_peer = .{ &loop.evaluation.decision, exchange.peer.is_node };
+    // The rules apply to the request that follows. A header rule could remove this page's sandbox.
+    if (navigation_retry.findTarget(request)) |target| {
+        var lines = std.Io.Writer.fixed(&loop.rule_scratch.lines);
+        navigation_retry.writeRefresh(&lines, 0, target, "") catch return error.UrlTooLong;
+        decision.* = .{ .response = &synthetic.retry_page, .response_lines = lines.buffered() };
+        return;
+    }
+    try loop.evaluation.evaluate(if (request.is_object_api) &.{} else site.rules, .{
+        .request = request,
+        .key = key,
+        .address = limiter.address,
+        .location = .{ .databases = &loop.geo },
+        .challenge_issuer = loop.challengeIssuer(),
+        .limiter = if (is_from_peer or loop.is_dry_run) null else limiter,
+        .now_s = loop.wall_s,
+        .skipped_tags = exchange.from_peer.skippedTags(),
+    }, &loop.rule_scratch);
+    if (is_from_peer) return;
+    if (response_headers.hasEffect(decision) or decision.body_limit != null) {
+        exchange.decision = decision;
+    }
 }
 
 /// Keep a request from the control plane if the engine has the response to it.

@@ -7,6 +7,7 @@ const request_events = @import("request_events.zig");
 const request_logging = @import("request_logging.zig");
 const head_writer = @import("head_writer.zig");
 const hit = @import("hit.zig");
+const navigation_retry = @import("../rules/navigation_retry.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Decision = @import("../rules/rule_table.zig").Decision;
 const Exchange = @import("exchange.zig").Exchange;
@@ -137,7 +138,7 @@ pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Er
 
 // Any scanner can send these requests, so they must not reach Python.
 
-const common_lines = "Cache-Control: no-store\r\nCache-Status: " ++ cache_name;
+const common_lines = head_writer.never_stored ++ "Cache-Status: " ++ cache_name;
 const plain_text = "text/plain; charset=utf-8";
 /// `BLOB_PATH_PREFIX` in neuro/engine/cache/key.py.
 const blob_path = "/cache/.nodes/";
@@ -178,6 +179,14 @@ pub const missing_object = Template{
     .reason = 4,
     .lines = common_lines ++ "\r\n",
     .content = .{ .media_type = plain_text, .body = "No object is stored under this key\n" },
+    .accepts_page = false,
+};
+
+pub const retry_page = Template{
+    .status = 200,
+    .reason = 5,
+    .lines = common_lines ++ "; detail=retry-page\r\n" ++ navigation_retry.page_lines,
+    .content = .{ .media_type = "text/html; charset=utf-8", .body = navigation_retry.page },
     .accepts_page = false,
 };
 
@@ -267,7 +276,7 @@ pub fn formatRejection(loop: *LoopContext, status: u16, has_body: bool, out: []u
     writer.text("\r\nContent-Type: text/plain\r\n");
     writer.contentLength(phrase.len + 1);
     if (status == 503) writer.text("Retry-After: 1\r\n");
-    writer.text("Cache-Status: " ++ cache_name ++ "; detail=");
+    writer.text(common_lines ++ "; detail=");
     writer.text(if (status == 503) "overloaded" else "bad-request");
     writer.text("\r\n");
     writer.endHead(.linger);
@@ -294,7 +303,7 @@ pub fn shed(
     writer.text("Date: ");
     writer.text(loop.dateText());
     writer.text("\r\nContent-Length: 0\r\nRetry-After: 1\r\n");
-    writer.text("Cache-Status: " ++ cache_name ++ "; detail=overloaded\r\n");
+    writer.text(common_lines ++ "; detail=overloaded\r\n");
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
     const access = abi_types.Access{

@@ -9,6 +9,7 @@ const cors = @import("cors.zig");
 const header_edit = @import("origin/header_edit.zig");
 const http_headers = @import("../http/headers.zig");
 const location_rewrite = @import("../http/proxying/location_rewrite.zig");
+const navigation_retry = @import("navigation_retry.zig");
 const rate_limit = @import("rate_limit.zig");
 const request_buffering = @import("request_buffering.zig");
 const signed_url = @import("signed_url.zig");
@@ -253,7 +254,10 @@ const Challenge = struct {
     policy: challenge.Policy,
     /// Admits clients without JavaScript after a wait. The limits are for each and for all of them.
     fallback: ?struct { wait_s: u32, limits: [2]rate_limit.Limit },
-    page: Template,
+    /// Set if cached pages need no pass. Their subresources and scripts cannot show a puzzle, so
+    /// these limits admit them instead.
+    subresource_limits: ?[2]rate_limit.Limit,
+    pages: [navigation_retry.Mode.count]Template,
     too_many: Template,
 
     fn run(self: *const Challenge, evaluation: *Evaluation) Error!bool {
@@ -269,13 +273,24 @@ const Challenge = struct {
             try evaluation.rejectFor(wait_ns, &self.too_many);
             return true;
         }
+        if (self.admitsSubresource(evaluation)) return true;
         if (gate.findWaitedS()) |waited_s| {
             if (self.admitsAfter(waited_s, evaluation)) return true;
         } else {
             try gate.writePuzzle(&evaluation.lines);
         }
-        evaluation.respond(&self.page);
+        const wait_s = if (self.fallback) |fallback| fallback.wait_s else null;
+        try navigation_retry.writeLines(&evaluation.lines, gate.request, wait_s);
+        evaluation.respond(&self.pages[@backingInt(navigation_retry.Mode.of(gate.request))]);
         return true;
+    }
+
+    fn admitsSubresource(self: *const Challenge, evaluation: *const Evaluation) bool {
+        const limits = self.subresource_limits orelse return false;
+        const request = evaluation.subject.request;
+        if (navigation_retry.isNavigation(request)) return false;
+        if (!navigation_retry.isSameOrigin(request)) return false;
+        return (evaluation.limiter orelse return true).take(&limits) == 0;
     }
 
     fn admitsAfter(self: *const Challenge, waited_s: u64, evaluation: *const Evaluation) bool {

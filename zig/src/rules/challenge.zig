@@ -159,12 +159,13 @@ pub const Gate = struct {
         return self.issuer.keys.sign(key, &.{ "client", self.address.bytes[0..8], salt })[0..8].*;
     }
 
-    /// Decode the last cookie with this name, which is the newest.
+    /// Decode the last cookie whose name starts with `name`, which is the newest. Over HTTPS, the
+    /// pass has a copy with a longer name and `SameSite=None`.
     fn readCookie(self: *const Gate, comptime T: type, name: []const u8) ?T {
         var text: []const u8 = "";
         var cookies = parameters.cookiesIn(self.request.values(.cookie));
         while (cookies.next()) |cookie| {
-            if (std.mem.eql(u8, cookie.name, name)) text = cookie.value;
+            if (std.mem.startsWith(u8, cookie.name, name)) text = cookie.value;
         }
         if (text.len != 2 * @sizeOf(T)) return null;
         var value: T = undefined;

@@ -1,0 +1,99 @@
+//! How the challenge page and the waiting page repeat the navigation that they have replaced.
+//!
+//! These pages have the site's origin. A request that they start therefore has the site's
+//! `SameSite=Strict` cookies and `Sec-Fetch-Site: same-origin`, even if another site has started
+//! the first one. That would defeat the application's CSRF protection. Such a navigation is instead
+//! repeated by the *retry page*, whose sandbox gives it an opaque origin, so that browsers treat
+//! its request as cross-site. An unsafe request is never repeated.
+//!
+//! neuro/sites/navigation_retry.py has the script that does the same as the `Refresh` header.
+//!
+//! Source: Fetch Metadata Request Headers section 2.3; HTML Standard section 7.1.5 (sandboxing).
+
+const std = @import("std");
+const Request = @import("../http/request_semantics.zig").Request;
+const Writer = std.Io.Writer;
+
+/// Mirrors `Mode` in neuro/sites/navigation_retry.py.
+pub const Mode = enum {
+    /// The site or the user has started the request, so the page may reload itself.
+    reload,
+    /// Another origin may have started the request, so the retry page repeats it.
+    sandbox,
+    /// The request is not repeated.
+    never,
+
+    pub const count = std.enums.values(Mode).len;
+
+    pub fn of(request: *const Request) Mode {
+        if (request.method != .get and request.method != .head) return .never;
+        const is_by_user = std.mem.eql(u8, request.valueNamed("sec-fetch-site") orelse "", "none");
+        return if (is_by_user or isSameOrigin(request)) .reload else .sandbox;
+    }
+};
+
+/// The last query parameter in the URL of the retry page. The rest is the URL that it loads.
+const parameter = "neurocache_retry";
+const no_referrer = "Referrer-Policy: no-referrer\r\n";
+
+pub const page_lines = no_referrer ++ "Content-Security-Policy: sandbox allow-scripts\r\n";
+pub const page = "<!doctype html><html lang=\"en\"><title>Redirecting</title>" ++
+    "<meta name=\"color-scheme\" content=\"light dark\"><link rel=\"icon\" href=\"data:,\">" ++
+    "<script>location.replace(location.href.replace(/[?&]" ++ parameter ++ "(?=#|$)/,\"\"))" ++
+    "</script></html>\n";
+
+/// Whether a page of the request's own origin has started it. Browsers send `Sec-Fetch-Site` only
+/// over HTTPS. Other clients can forge both headers.
+pub fn isSameOrigin(request: *const Request) bool {
+    const initiator = request.valueNamed("sec-fetch-site") orelse return hasOwnReferer(request);
+    return std.mem.eql(u8, initiator, "same-origin");
+}
+
+/// Whether a browser would display a page that it gets as the response.
+pub fn isNavigation(request: *const Request) bool {
+    if (request.valueNamed("sec-fetch-mode")) |mode| return std.mem.eql(u8, mode, "navigate");
+    return request.has(.accept) and
+        std.ascii.startsWithIgnoreCase(request.value(.accept), "text/html");
+}
+
+/// Write the header lines of a page that replaces the response to `request`. Unless `delay_s` is
+/// null, they make the browser repeat a safe request without JavaScript.
+pub fn writeLines(out: *Writer, request: *const Request, delay_s: ?u32) Writer.Error!void {
+    if (!hasOwnReferer(request)) try out.writeAll(no_referrer);
+    const suffix = switch (Mode.of(request)) {
+        .reload => "",
+        .sandbox => suffixFor(request.target),
+        .never => return,
+    };
+    try writeRefresh(out, delay_s orelse return, request.target, suffix);
+}
+
+/// If the request is for the retry page, return the target that it must load.
+pub fn findTarget(request: *const Request) ?[]const u8 {
+    if (!std.mem.endsWith(u8, request.target, parameter)) return null;
+    if (request.method != .get or request.is_object_api or !request.head.is_encoded) return null;
+    const target = request.target[0 .. request.target.len - parameter.len - 1];
+    return if (std.mem.endsWith(u8, request.target, suffixFor(target))) target else null;
+}
+
+/// Write a `Refresh` line. Without a URL, browsers would only scroll if the location has a
+/// fragment. A relative URL works behind any proxy and cannot point to another host.
+pub fn writeRefresh(out: *Writer, delay_s: u32, target: []const u8, suffix: []const u8) !void {
+    const slash = std.mem.lastIndexOfScalar(u8, std.mem.sliceTo(target, '?'), '/') orelse return;
+    try out.print("Refresh: {d}; url=.{s}{s}\r\n", .{ delay_s, target[slash..], suffix });
+}
+
+fn suffixFor(target: []const u8) []const u8 {
+    const has_query = std.mem.indexOfScalar(u8, target, '?') != null;
+    return if (has_query) "&" ++ parameter else "?" ++ parameter;
+}
+
+fn hasOwnReferer(request: *const Request) bool {
+    if (!request.has(.referer)) return false;
+    var rest = request.value(.referer);
+    for ([_][]const u8{ @tagName(request.scheme), "://", request.authority.slice(), "/" }) |part| {
+        if (!std.mem.startsWith(u8, rest, part)) return false;
+        rest = rest[part.len..];
+    }
+    return true;
+}
