@@ -27,6 +27,7 @@ Consumer = Literal[
     "top_lists",
     "popular_keys",
     "owner_hits",
+    "links",
 ]
 LIMITS: Final[dict[Consumer, tuple[int, int]]] = {
     "predictor": (24, 2_048),
@@ -38,8 +39,9 @@ LIMITS: Final[dict[Consumer, tuple[int, int]]] = {
     "top_lists": (96, 2_048),
     "popular_keys": (48, 2_048),
     "owner_hits": (48, 2_048),
+    "links": (256, 8_192),
 }
-"""Events per second, and burst. The predictor takes about 1% of a core, and all others 2%."""
+"""Events per second, and burst. The predictor takes about 1% of a core, and all others 4%."""
 HALVING_S: Final = 3
 """With less, a single page view would move the share enough to interrupt many sessions."""
 HALVINGS_MAX: Final = 16

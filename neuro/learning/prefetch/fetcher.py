@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
     from neuro.engine.internal_request_info import RequestInfo
     from neuro.explain.query_parser import ExplainQuery
-    from neuro.native import Engine, Slab
+    from neuro.native import Engine, Object, Slab
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
     from neuro.util.clock import Clock
@@ -101,13 +101,15 @@ class PrefetchFetcher:
         """Whether the site's rules allow prediction, and let any client use a cached response."""
         return self._find_site(make_anonymous_request(key)) is not None
 
-    def is_public_hit(self, key: bytes) -> bool:
-        """Whether any browser would get a URL from the cache without waiting."""
+    def pin_public_hit(self, key: bytes) -> Object | None:
+        """Pin the response that any browser would get from the cache without waiting, if any."""
         request = make_anonymous_request(key)
         if self._find_site(request) is None:
-            return False
+            return None
         lookup = dry_run(self._engine, request, _BROWSER_HEADERS).lookup
-        return lookup is not None and self._is_hit(lookup)
+        if lookup is None or lookup.handle is None or not self._is_hit(lookup):
+            return None
+        return self._slab.pin(lookup.handle)
 
     def has_keyed_variants(self, authority: bytes) -> bool:
         """Whether a site's cache key includes cookies or headers. True for an unknown site."""

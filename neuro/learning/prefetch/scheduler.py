@@ -23,6 +23,7 @@ from neuro.engine.cache.key import both_schemes
 from neuro.engine.work_budget import Consumer, WorkBudget
 from neuro.explain.query_parser import ExplainInvalid
 from neuro.learning.ppo.observation import Action
+from neuro.learning.prefetch.cached_links import CachedLinks
 from neuro.learning.prefetch.early_hints import EarlyHints
 from neuro.learning.prefetch.owner_relay import Offer, OwnerRelay
 from neuro.learning.prefetch.predictor_thread import PredictorThread
@@ -122,7 +123,8 @@ class PrefetchScheduler:
         """The counters of each source of candidates."""
         self.refetch = PurgeRefetch(store.slab, clock)
         self.early_hints = EarlyHints(store.slab, fetcher, learned, settings.patterns.exclude or ())
-        self.speculation = SpeculationRules(store.slab, feed, fetcher, clock)
+        links = CachedLinks(store.slab, fetcher, add_budget("links"), clock)
+        self.speculation = SpeculationRules(store.slab, feed, fetcher, links, clock)
         self._queue = PrefetchQueue(settings.config.time_scale)
         self._jobs: dict[bytes, Job] = {}
         self.worker: PredictorThread | None = None

@@ -1,5 +1,8 @@
 """Generates the speculation rules with which browsers prefetch the likely next pages.
 
+The rules list predicted pages to prefetch at once, and linked pages to prefetch on hover. All of
+them are public and cached, so a request for one is harmless even if it loses its tag on the way.
+
 A browser requests the rules of a page when it displays it, and not when it only prefetches it. That
 request is therefore the only sign that a prefetch was used. The prefetch is then learned as a page
 view, and its bytes return to the visitor's budget. Unused prefetches are never learned, so a
@@ -30,6 +33,7 @@ from neuro.learning.prefetch.predictors.subresource_extraction import to_referen
 if TYPE_CHECKING:
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.queries import Query
+    from neuro.learning.prefetch.cached_links import CachedLinks
     from neuro.learning.prefetch.fetcher import PrefetchFetcher
     from neuro.learning.prefetch.predictors.successor_table import SuccessorTable
     from neuro.native import Slab
@@ -58,7 +62,6 @@ PREFETCHES_MAX: Final = 8
 RECORDS_PER_S_MAX: Final = 4_096
 """Limit on the prefetch records processed per second. The rules cause far fewer."""
 
-_HOVER_RULE: Final = {"tag": TAG, "where": {"href_matches": "/*"}, "eagerness": "moderate"}
 _SPECULATIVE: Final = 2  # NC_ACCESS_SPECULATIVE
 _OPEN: Final = 8  # NC_ACCESS_OPEN
 _FLAGS_OFFSET: Final = 55
@@ -78,11 +81,17 @@ class SpeculationRules:
     """Generator of the rules, with each visitor's recent prefetches and byte budget."""
 
     def __init__(
-        self, slab: Slab, feed: AccessFeed, fetcher: PrefetchFetcher, clock: Clock
+        self,
+        slab: Slab,
+        feed: AccessFeed,
+        fetcher: PrefetchFetcher,
+        links: CachedLinks,
+        clock: Clock,
     ) -> None:
         self._slab = slab
         self._feed = feed
         self._fetcher = fetcher
+        self._links = links
         self._clock = clock
         self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
         self._second = self._record_count = 0
@@ -132,10 +141,13 @@ class SpeculationRules:
         visitor.spent_bytes = max(0.0, visitor.spent_bytes - refill_bytes)
         visitor.viewed_us = now_us
         left_bytes = BUDGET_BYTES - visitor.spent_bytes
-        rules = [_HOVER_RULE] if left_bytes > 0 else []
-        if target.startswith(b"%2F") and (urls := self._choose(site, page, left_bytes)):
-            self.counts["rules"] += 1
-            rules.insert(0, {"tag": TAG, "urls": urls, "eagerness": "immediate"})
+        rules = []
+        if left_bytes > 0 and target.startswith(b"%2F") and self._fetcher.is_public(page):
+            predicted = self._choose(site, page, left_bytes)
+            links = self._links.find(page, query.request.scheme)
+            self.counts["rules"] += bool(predicted)
+            for eagerness, urls in (("immediate", predicted), ("moderate", links)):
+                rules += [{"tag": TAG, "urls": urls, "eagerness": eagerness}] if urls else []
         query.reply(json.dumps({"prefetch": rules}, separators=(",", ":")).encode("ascii"))
 
     def _record_view(self, visitor: _Visitor, page: bytes, now_us: int) -> None:
@@ -170,11 +182,10 @@ class SpeculationRules:
             if (
                 sessions >= max(SESSIONS_MIN, PROBABILITY_MIN * source.visits)
                 and row is not None
-                and row.is_document
                 and row.size_bytes <= left_bytes
                 and key.startswith(site + b"/")
-                and self._fetcher.is_public_hit(key)
+                and self._links.is_cached_page(key)
             ):
                 urls.append(to_reference(url))
                 left_bytes -= row.size_bytes
-        return urls if urls and self._fetcher.is_public(page) else []
+        return urls

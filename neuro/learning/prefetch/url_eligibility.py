@@ -164,9 +164,9 @@ class UrlTracker:
         return UrlInfo(url, size_bytes, is_document, lifetime_s, handles=(handle,))
 
 
-def read_start(pinned: Object) -> bytes:
-    """Return the first `HTML_BYTES_MAX` bytes of a stored body."""
+def read_start(pinned: Object, bytes_max: int = HTML_BYTES_MAX) -> bytes:
+    """Return the first `bytes_max` bytes of a stored body."""
     start = b""
-    while piece := pinned.chunk(len(start))[: HTML_BYTES_MAX - len(start)]:
+    while piece := pinned.chunk(len(start))[: bytes_max - len(start)]:
         start += piece
     return start

@@ -61,7 +61,7 @@ fn isSuitable(request: *const Request) bool {
     if (request.method != .get or request.is_object_api or request.has(.range)) return false;
     if (!request.has(.accept_encoding) or request.has(.authorization)) return false;
     // A CDN in front would store headers that are meant for one browser.
-    if (request.has(.cdn_loop) or hasDestination(request, "image")) return false;
+    if (request.has(.cdn_loop) or request.hasDestination("image")) return false;
     var directives = request.values(.cache_control);
     while (directives.next()) |line| {
         if (std.ascii.findIgnoreCase(line, "no-transform") != null) return false;
@@ -73,11 +73,7 @@ fn isSuitable(request: *const Request) bool {
         std.mem.indexOf(u8, codings, "zstd") != null;
 }
 
-inline fn hasDestination(request: *const Request, name: []const u8) bool {
-    return request.has(.sec_fetch_dest) and std.mem.eql(u8, request.value(.sec_fetch_dest), name);
-}
-
-fn findOffer(
+inline fn findOffer(
     loop: *LoopContext,
     exchange: *const Exchange,
     request: *const Request,
@@ -170,7 +166,7 @@ pub fn plan(
 /// Whether an expired page may get `Vary: *` and lose its validators, to become a dictionary.
 fn allowsSingleUse(request: *const Request, object: *const Object) bool {
     // Neither a service worker nor a proxy could store the response.
-    if (!hasDestination(request, "document") or request.has(.navigation_preload)) return false;
+    if (!request.hasDestination("document") or request.has(.navigation_preload)) return false;
     if (request.hasNamed("via")) return false;
     if (request.has(.available_dictionary)) return true;
     // A browser that follows a link of the site without a dictionary probably supports none.

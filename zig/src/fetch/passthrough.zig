@@ -8,7 +8,6 @@ const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
 const report = @import("report.zig");
-const speculation_rules = @import("learning/speculation_rules.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
@@ -45,7 +44,6 @@ pub fn begin(
         validation.isNotModified(request, .of(response.headers, 0), 0);
     const status = if (is_not_modified) 304 else origin_head.status;
     var headers = try response.forClient(scratch);
-    headers = try speculation_rules.clearAfterLogin(&miss.input, scratch, headers);
     if (is_not_modified) headers = try validation.notModifiedHeaders(scratch, headers);
     const has_content = status != 204 and status != 304;
     const has_body = has_content and miss.input.snapshot.request.method != .head;

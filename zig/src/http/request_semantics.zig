@@ -111,6 +111,12 @@ pub const Request = struct {
         return null;
     }
 
+    /// Whether `Sec-Fetch-Dest` has this value.
+    pub fn hasDestination(self: *const Request, destination: []const u8) bool {
+        return self.has(.sec_fetch_dest) and
+            std.mem.eql(u8, self.value(.sec_fetch_dest), destination);
+    }
+
     /// Remove the headers in the set `names` from the table. Their bytes stay in `head.bytes`.
     pub fn remove(self: *Request, names: anytype) void {
         var count: usize = 0;

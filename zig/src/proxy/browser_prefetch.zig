@@ -3,18 +3,23 @@
 //! The reverse is never allowed: an application may reject a prefetch, so a response to one has its
 //! own key (rules/implicit_vary.zig). fetch/lookup.zig serves them stale responses.
 //!
-//! A prefetch that the node's own speculation rules cause is *speculative*. Those rules match any
-//! link, including one that logs the user out. Such a request therefore gets a small cached page or
-//! is declined. It never reaches an origin and is never redirected. Browsers mark it with the tag
-//! of the rule, and those without support for tags ignore the rule.
+//! A prefetch that the node's own speculation rules cause is *speculative*. Those rules name only
+//! public, cached pages, but the cache and the visitor's state may change before the request. It
+//! therefore gets a small cached page or is declined, and never reaches an origin. Browsers mark it
+//! with the tag of the rule, and those without support for tags ignore the rule.
+//!
+//! A service worker can remove that tag, store a prefetched page, or replace a refusal with its
+//! offline page. Pages that a worker loads therefore have no rules.
 
 const std = @import("std");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const hit = @import("hit.zig");
 const char_scan = @import("../http/char_scan.zig");
+const classification = @import("../http/classification.zig");
 const head_writer = @import("head_writer.zig");
 const Lines = @import("../http/response_parser.zig").Lines;
 const Object = @import("../arena/object_layout.zig").Object;
+const PrefetchEdits = @import("../rules/rule_table.zig").PrefetchEdits;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Template = @import("../rules/action.zig").Template;
@@ -32,18 +37,17 @@ const page_bytes_max = 128 << 10;
 pub const declined = Template{
     .status = 300,
     .reason = 0,
-    .lines = "Cache-Control: no-store\r\nCache-Status: " ++ head_writer.cache_name ++
+    .lines = head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++
         "; detail=prefetch-declined\r\n",
     .content = .{ .media_type = "", .body = "" },
     .accepts_page = false,
 };
 
-/// Followed by the escaped target of a page. Mirrors `RULES_PATH` in the same Python module.
-pub const rules_path = "/.neurocache/next/";
+pub const rules_path = PrefetchEdits.rules_path;
 pub const empty_rules = Template{
     .status = 200,
     .reason = 1,
-    .lines = "Cache-Control: no-store\r\nCache-Status: " ++ head_writer.cache_name ++
+    .lines = head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++
         "; detail=speculation-rules\r\n",
     .content = .{ .media_type = "application/speculationrules+json", .body = "{}" },
     .accepts_page = false,
@@ -65,7 +69,8 @@ pub fn findFallback(request: *const Request, site: *const Site) ?*const Template
 /// Whether only the node's rules have caused the request. The site's settings do not matter,
 /// because browsers keep the rules of an open page.
 pub fn isSpeculative(request: *const Request) bool {
-    if (!request.has(.purpose)) return false;
+    // Chromium ignores Clear-Site-Data in a navigation preload, so that one cannot be declined.
+    if (!request.has(.purpose) or request.has(.navigation_preload)) return false;
     const bytes = request.head.bytes;
     for (request.head.headers) |header| {
         if (!char_scan.equalsIgnoringCase(header.name(bytes), "sec-speculation-tags")) continue;
@@ -74,9 +79,41 @@ pub fn isSpeculative(request: *const Request) bool {
     return false;
 }
 
+/// Whether a script, such as a service worker, receives the response instead of the browser.
+pub fn isForScript(request: *const Request) bool {
+    return request.hasDestination("empty") or request.has(.navigation_preload);
+}
+
+/// Choose the changes to the response that keep a browser from showing a wrong prefetched page.
+pub fn chooseEdits(request: *const Request, site: *const Site) PrefetchEdits {
+    // Clear-Site-Data would not discard a copy in the HTTP cache. With a refusal, it cancels the
+    // prefetch, whichever response a service worker then returns.
+    if (isSpeculative(request)) return .{
+        .prevents_storing = true,
+        .discards = if (isForScript(request)) .always else .never,
+    };
+    if (site.flags & SiteFlag.speculation_rules == 0 or !request.has(.sec_fetch_dest)) return .{};
+    return .{
+        .discards = if (mayShowNewState(request, site)) .always else .with_cookie,
+        .removes_rules = isForScript(request),
+    };
+}
+
+/// Whether the request may change the visitor's state, or show a change that a script has made.
+fn mayShowNewState(request: *const Request, site: *const Site) bool {
+    if (!classification.isSafe(request.head.method)) return true;
+    // The response to one of the site's own prefetches would discard itself.
+    if (request.has(.purpose)) return false;
+    if (request.has_session_cookie or request.has(.authorization)) return true;
+    // These visitors do get rules, so the subresources of a page must not discard its prefetches.
+    const is_action = isForScript(request) or request.hasDestination("document");
+    return is_action and site.key.hasKeyedCookie(request);
+}
+
 /// Whether a cached object may serve a speculative request.
 pub fn mayReceive(request: *const Request, object: *Object) bool {
     if (request.has_session_cookie or request.has(.authorization)) return false;
+    if (isForScript(request)) return false;
     if (object.state() != .live or SliceLayout.of(object) != null) return false;
     const media_type = Lines.find(object.headers(), "content-type") orelse return false;
     return object.status() == 200 and

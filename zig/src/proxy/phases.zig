@@ -199,6 +199,7 @@ fn applyRules(
         .skipped_tags = exchange.from_peer.skippedTags(),
     }, &loop.rule_scratch);
     if (is_from_peer) return;
+    decision.prefetch_edits = browser_prefetch.chooseEdits(request, site);
     if (response_headers.hasEffect(decision) or decision.body_limit != null) {
         exchange.decision = decision;
     }

@@ -125,6 +125,16 @@ pub const KeyRules = struct {
         return true;
     }
 
+    /// Whether the request has a cookie that is part of the key.
+    pub fn hasKeyedCookie(self: *const KeyRules, request: *const Request) bool {
+        for (self.cookies) |keyed| {
+            var value = Writer.Discarding.init(&.{});
+            writeCookies(request.values(.cookie), keyed.name, &value.writer) catch unreachable;
+            if (value.fullCount() > 0) return true;
+        }
+        return false;
+    }
+
     pub fn hasDerivedHeaders(self: *const KeyRules) bool {
         return self.cookies.len > 0 or self.includes_device;
     }

@@ -1,4 +1,4 @@
-//! Applies a site's header rules, HSTS and CORS to a response head as it is sent.
+//! Applies a site's header rules, HSTS, CORS and prefetch edits to a response head as it is sent.
 //!
 //! Every response of a site passes through here, whether it comes from the cache, an origin or the
 //! node itself. A change of these rules therefore needs no purge.
@@ -8,10 +8,11 @@ const char_scan = @import("../http/char_scan.zig");
 const wildcard = @import("wildcard.zig");
 const Decision = @import("rule_table.zig").Decision;
 const HeaderEdit = @import("action.zig").HeaderEdit;
+const PrefetchEdits = @import("rule_table.zig").PrefetchEdits;
 pub const Response = @import("condition.zig").Response;
 
 /// The most that a head grows: `ADDED_HEADER_BYTES_MAX` (neuro/config/sites/schema.py), and the
-/// fixed parts of CORS and HSTS.
+/// fixed parts of CORS, HSTS and `PrefetchEdits`.
 pub const added_bytes_max = 32768 + 1024;
 
 const cors_names = [_]wildcard.Pattern{
@@ -26,7 +27,7 @@ pub fn hasEffect(decision: *const Decision) bool {
         .headers, .cors => return true,
         else => {},
     };
-    return false;
+    return decision.prefetch_edits != PrefetchEdits{};
 }
 
 /// Edit the status line and header lines in `buffer[0..length]` in place, and return their new
@@ -65,6 +66,7 @@ pub fn apply(decision: *const Decision, buffer: []u8, length: usize, confirmed: 
         },
         else => {},
     };
+    head.editForPrefetch(decision.prefetch_edits);
     return head.length;
 }
 
@@ -116,6 +118,32 @@ const Head = struct {
         else
             return false;
         return std.mem.indexOf(u8, text, detail) != null;
+    }
+
+    /// Return the first header with this lowercase name.
+    fn find(self: *const Head, name: []const u8) ?Line {
+        var next = self.firstHeader();
+        while (next) |line| : (next = self.lineAt(line.end)) {
+            if (char_scan.equalsIgnoringCase(line.name, name)) return line;
+        }
+        return null;
+    }
+
+    fn editForPrefetch(self: *Head, edits: PrefetchEdits) void {
+        if (edits.discards == .always or
+            (edits.discards == .with_cookie and self.find("set-cookie") != null))
+        {
+            self.append(&.{"Clear-Site-Data: \"prefetchCache\"\r\n"});
+        }
+        if (edits.prevents_storing) {
+            self.remove(&.{.{ .parts = &.{"vary"} }}, &.{});
+            self.append(&.{"Vary: *\r\n"});
+        }
+        if (!edits.removes_rules) return;
+        const rules = self.find("speculation-rules") orelse return;
+        if (std.mem.startsWith(u8, rules.value, "\"" ++ PrefetchEdits.rules_path)) {
+            self.remove(&.{.{ .parts = &.{"speculation-rules"} }}, &.{});
+        }
     }
 
     fn describeResponse(self: *const Head) Response {

@@ -89,6 +89,18 @@ pub const Match = packed struct(u32) {
     }
 };
 
+/// Changes to a response that keep prefetching safe. proxy/browser_prefetch.zig chooses them.
+pub const PrefetchEdits = packed struct {
+    /// When the response makes the browser discard its prefetched pages.
+    discards: enum(u2) { never, with_cookie, always } = .never,
+    removes_rules: bool = false,
+    prevents_storing: bool = false,
+
+    /// Followed by the escaped target of a page. Mirrors `RULES_PATH` in
+    /// neuro/learning/prefetch/speculation_rules.py.
+    pub const rules_path = "/.neurocache/next/";
+};
+
 /// The result of evaluating a site's rules. It points into the table, the request and the scratch
 /// space of the evaluation.
 pub const Decision = struct {
@@ -107,6 +119,7 @@ pub const Decision = struct {
     rewritten: []const u8 = "",
     /// The value of Access-Control-Allow-Origin, or empty.
     allowed_origin: []const u8 = "",
+    prefetch_edits: PrefetchEdits = .{},
 
     /// Return the content of `response`: the first error page for it, or the template's own.
     pub fn responseContent(self: *const Decision) rules_action.Content {

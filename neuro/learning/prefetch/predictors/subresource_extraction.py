@@ -1,4 +1,4 @@
-"""Extraction of a page's same-host scripts, styles and images from Link headers and HTML.
+"""Extraction of a page's same-host scripts, styles, images and links from Link headers and HTML.
 
 This is not a full HTML parser: a missed URL only costs a prediction. It does skip everything that
 browsers treat as text, so that user-supplied content cannot trigger fetches.
@@ -56,6 +56,10 @@ _MARKUP: Final = re.compile(
 _TAG: Final = re.compile(r"<(script|link|img|base)\s([^<>]{1,2048}+)>", re.IGNORECASE)
 _TAG_CHARS_MAX: Final = len("<script >") + 2_048
 _TAG_START: Final = re.compile(r"<(?=[sliSLI])(?i:script|link|img)\s")
+_ANCHOR: Final = re.compile(r"<(a|base)\s([^<>]{1,2048}+)>", re.IGNORECASE)
+_HREF: Final = re.compile(
+    r"""(?:^|\s)href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|([^\s"']++))""", re.IGNORECASE
+)
 _PLAIN_PATH: Final = re.compile(r"(?:/[\w-][\w.-]*+)+(?:\?[\w=&.-]++)?", re.ASCII)
 """The usual kind of reference, which needs neither normalization nor encoding."""
 _ATTRIBUTE: Final = re.compile(
@@ -90,6 +94,20 @@ def find_preloads(url: str, html: bytes) -> Iterator[tuple[str, str]]:
             target = _resolve(url, base, attributes.get("href" if tag == "link" else "src", ""))
             if target:
                 yield target, parameters
+
+
+def find_anchors(url: str, html: bytes) -> Iterator[str]:
+    """Yield the URL of each `a` element without its fragment, or "" if it is on another host.
+
+    Markup in comments and scripts is included, so the result must not start a fetch.
+    """
+    base = ""
+    for element in _ANCHOR.finditer(html.decode("utf-8", errors="replace")):
+        href = _HREF.search(element[2])
+        target = unescape("".join(href.groups(""))) if href else ""
+        if element[1].lower() == "base":
+            base, target = base or target, ""
+        yield _resolve(url, base, target)
 
 
 def to_reference(url: str) -> str:

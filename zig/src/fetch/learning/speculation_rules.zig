@@ -30,10 +30,12 @@ pub const empty_response = failure.Synthetic{
     .media_type = browser_prefetch.empty_rules.content.media_type,
 };
 
-/// Serve the rules. They are empty for signed-in clients, bots and clients that save data.
+/// Serve the rules. They are empty for signed-in clients, bots, service workers and clients that
+/// save data.
 pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const access = &(miss.client() orelse return miss.finish()).account.access;
     if (access.flags != abi_types.AccessFlag.open or
+        browser_prefetch.isForScript(&miss.input.snapshot.request) or
         headers.hasMember("save-data", "on") or
         !control_plane.admit(&miss.input, &message_budgets.speculation_rules))
     {
@@ -75,19 +77,6 @@ pub fn addHeader(
         .{std.fmt.alt(std.Uri.Component{ .raw = target }, .formatEscaped)},
     );
     return added.extend(scratch, &.{.{ .name = "Speculation-Rules", .value = value }});
-}
-
-/// Make a browser discard its prefetched pages if an anonymous client gets a cookie, as at a
-/// login. Those pages were made for an anonymous client.
-pub fn clearAfterLogin(input: *const Input, scratch: *Scratch, response: Headers) Error!Headers {
-    if (!isEnabled(input) or input.snapshot.request.has_session_cookie or input.isForPeer() or
-        !response.has("set-cookie") or
-        !input.request.message.headers.has("sec-fetch-dest"))
-    {
-        return response;
-    }
-    const clear = http_headers.Header{ .name = "Clear-Site-Data", .value = "\"prefetchCache\"" };
-    return response.extend(scratch, &.{clear});
 }
 
 fn isEnabled(input: *const Input) bool {
