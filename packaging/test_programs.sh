@@ -31,6 +31,7 @@ programs=(
     "ip|iproute2|network partitions between namespaces"
     "promtool|prometheus|the Prometheus alert rules"
     "chromium|chromium|the dashboard in a real browser"
+    "chromium-headless-shell|chromium-headless-shell|the differential test in a browser"
     "nft|nftables|network partitions between namespaces"
     "docker-compose|docker-compose|the Compose file"
     "fail2ban-regex|fail2ban|the documented fail2ban filter"

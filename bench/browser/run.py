@@ -135,11 +135,10 @@ def main() -> None:
     is_lcp = options.scenario == "lcp"
 
     sessions = read_sessions(options.log)
-    pages = sorted({page for session in sessions for page in session})
     training = sessions[: int(TRAINING_SHARE * len(sessions))]
     measured = take_clicks(sessions[len(training) :], options.clicks)
     with open_site("wordpress") as site, contextlib.ExitStack() as stack:
-        servers.start_wordpress(site, pages)
+        servers.start_wordpress(site, sessions)
         nodes = [
             stack.enter_context(servers.run_node(site, name, program, is_predictive=is_predictive))
             for name, is_predictive in (("first", True), ("second", is_lcp))

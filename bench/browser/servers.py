@@ -7,6 +7,7 @@ import random
 import re
 import time
 from http import HTTPStatus
+from itertools import pairwise
 from pydoc_data.topics import topics
 from typing import TYPE_CHECKING, Final
 
@@ -55,11 +56,16 @@ server {{
 """
 
 
-def start_wordpress(site: Site, pages: Iterable[int]) -> None:
-    """Install WordPress with one post per page: 300 to 900 words of Python's reference manual."""
+def start_wordpress(site: Site, sessions: Sequence[Session]) -> None:
+    """Install WordPress with one post per page: 300 to 900 words of Python's reference manual.
+
+    A post also links to each page that follows it in a session.
+    """
+    clicks = sorted({click for session in sessions for click in pairwise(session)})
     words = re.findall(r"[A-Za-z]+[.,]?", " ".join(topics.values()))
     posts = []
-    for page in pages:
+    for page in sorted({page for session in sessions for page in session}):
+        links = "".join(f'<a href="{path_of(to)}"></a>' for source, to in clicks if source == page)
         draw = random.Random(page)
         start = draw.randrange(len(words) - 900)
         starts = range(start, start + draw.randint(300, 900), 60)
@@ -67,7 +73,7 @@ def start_wordpress(site: Site, pages: Iterable[int]) -> None:
             {
                 "post_name": path_of(page).strip("/"),
                 "post_title": " ".join(words[start : start + 6]),
-                "post_content": "\n\n".join(" ".join(words[at : at + 60]) for at in starts),
+                "post_content": "\n\n".join(" ".join(words[at : at + 60]) for at in starts) + links,
             }
         )
     site.write("www/posts.json", json.dumps(posts))

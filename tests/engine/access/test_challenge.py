@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from neuro.config.sites.access import STRICT_BURST
 from neuro.overload.concurrency_limit import RECOVERY_S
 from tests.engine.access.configured_edge import open_edge
@@ -19,7 +21,7 @@ cache.default_ttl = "1h"
 challenge = [
   { path = ["/hard"], difficulty = 10 },
   { path = ["/limited"], difficulty = 8, rate = "1/h" },
-  { path = ["/misses"], difficulty = 8, applies_to = "misses" },
+  { path = ["/misses"], difficulty = 8, applies_to = "misses", rate = "1/h" },
   { difficulty = 8 },
 ]
 """
@@ -91,6 +93,61 @@ async def test_all_solutions_and_addresses_of_a_pass_share_one_rate_limit(
             lines = (make_pass(page, skip=number), b"X-Forwarded-For: 10.0.0.%d" % number)
             assert (await edge.get(b"/limited", *lines)).status == status
         assert (await edge.get(b"/limited", make_pass(await edge.get(b"/limited")))).status == 200
+
+
+@pytest.mark.parametrize(
+    ("method", "header", "mode"),
+    [
+        (b"GET", b"Sec-Fetch-Site: same-origin", b"reload"),
+        (b"GET", b"Sec-Fetch-Site: none", b"reload"),
+        (b"GET", b"Referer: http://site.test/", b"reload"),
+        (b"GET", b"Sec-Fetch-Site: same-site", b"sandbox"),
+        (b"GET", b"Sec-Fetch-Site: cross-site\r\nReferer: http://site.test/", b"sandbox"),
+        (b"GET", b"Referer: http://site.test.example/", b"sandbox"),
+        (b"GET", b"Accept: text/html", b"sandbox"),
+        (b"POST", b"Sec-Fetch-Site: same-origin", b"never"),
+        (b"DELETE", b"Sec-Fetch-Site: cross-site", b"never"),
+    ],
+)
+async def test_page_reloads_only_safe_requests_of_its_own_origin(
+    origin: ScriptedOrigin, tmp_path: Path, method: bytes, header: bytes, mode: bytes
+) -> None:
+    async with open_edge(tmp_path, origin.url, RULES) as edge:
+        page = await edge.request(method, b"/a/b?c=/d", header)
+    refresh = {b"reload": b"10; url=./b?c=/d", b"sandbox": b"10; url=./b?c=/d&neurocache_retry"}
+    assert (page.get(b"refresh"), page.get(b"vary")) == (refresh.get(mode), b"*")
+    assert b'data-retry="%b"' % mode in page.body
+    assert b"<a " not in page.body  # A link would repeat the request with the site's authority.
+
+
+async def test_retry_page_keeps_its_sandbox_and_stays_on_its_host(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    rules = RULES + 'response_headers = [{ remove = ["Content-Security-Policy"] }]'
+    async with open_edge(tmp_path, origin.url, rules) as edge:
+        for start, url in ((b"/?", b"./"), (b"//a.test?b&", b"./a.test?b"), (b"/a?&", b"./a?")):
+            page = await edge.get(start + b"neurocache_retry")
+            assert page.get(b"refresh") == b"0; url=" + url
+            assert page.get(b"content-security-policy") == b"sandbox allow-scripts"
+        for start in (b"/", b"/a&", b"/?a=", b"/?a?"):
+            assert (await edge.get(start + b"neurocache_retry")).status == 403
+        assert explain(edge, b"/?neurocache_retry")["decision"]["reason"] == "retry-page"
+    assert not origin.requests
+
+
+async def test_rule_for_misses_admits_a_limited_rate_of_subresources(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    origin.gives(b"/misses", b"data", b"Cache-Control: no-store")
+    own, script = b"Sec-Fetch-Site: same-origin", b"Sec-Fetch-Mode: cors"
+    async with open_edge(tmp_path, origin.url, RULES) as edge:
+        assert (await edge.get(b"/", own, script)).status == 403
+        assert (await edge.get(b"/misses", own, b"Sec-Fetch-Mode: navigate")).status == 403
+        assert (await edge.get(b"/misses", b"Sec-Fetch-Site: cross-site", script)).status == 403
+        for client, admitted in enumerate([STRICT_BURST] * 4 + [0]):
+            lines = (own, script, b"X-Forwarded-For: 10.0.%d.1" % client)
+            replies = [await edge.get(b"/misses", *lines) for _ in range(2 * STRICT_BURST)]
+            assert sum(reply.status == 200 for reply in replies) == admitted
 
 
 async def test_overload_challenges_only_page_misses_of_new_browsers(

@@ -103,7 +103,7 @@ async def test_browser_solves_the_challenge_without_https_or_other_resources(
                 page.on("request", lambda sent: urls.add(sent.url))
                 await page.goto(f"{url}#part")
                 await page.get_by_text("hello from the origin").wait_for(timeout=60_000)
-                assert (page.url, urls) == (f"{url}#part", {url})
+                assert (page.url, urls) == (f"{url}#part", {url, f"{url}&neurocache_retry"})
 
                 page = await browser.new_page()
                 await page.add_init_script("Object.defineProperty(document, 'cookie', {value: ''})")

@@ -16,7 +16,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.learning.prefetch.predictors.subresource_extraction import find_preloads
+from neuro.engine.work_budget import WorkBudget
+from neuro.learning.prefetch.predictors.subresource_extraction import find_anchors, find_preloads
 from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.support.edge import poll_until
 from tests.support.peer_cluster import PATIENT, run_cluster
@@ -26,6 +27,8 @@ from tests.support.site_toml import read_site
 HTML = b"Content-Type: text/html"
 CACHED = b"Cache-Control: max-age=600"
 SPECULATIVE = (b"Sec-Purpose: prefetch", b'Sec-Speculation-Tags: "neurocache"')
+DOCUMENT, SCRIPT = b"Sec-Fetch-Dest: document", b"Sec-Fetch-Dest: empty"
+DISCARD = b'"prefetchCache"'
 SITE = """
 predictive_delivery = true
 compression.encodings = ["zstd", "gzip"]
@@ -65,17 +68,27 @@ async def get_hints(edge: Any, visitor: int, *lines: bytes) -> list[bytes]:
     return re.findall(rb"Link: <(.*?)>", interim)
 
 
-async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> list[Any]:
+async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
+    """Return the URLs in the rules of a page, by eagerness."""
     reply = await get(edge, visitor, b"/.neurocache/next/" + quote(page, "").encode(), *lines)
-    return list(json.loads(reply.body).get("prefetch", []))
+    rules = json.loads(reply.body).get("prefetch", [])
+    assert all(rule["tag"] == "neurocache" for rule in rules)
+    assert reply.get(b"vary") == b"*"
+    return {rule["eagerness"]: rule["urls"] for rule in rules}
 
 
 async def wait_for_prediction(edge: Any, page: bytes) -> list[str]:
     async with asyncio.timeout(30):
-        while len(rules := await get_rules(edge, 99, page)) < 2:
+        while "immediate" not in (rules := await get_rules(edge, 99, page)):
             await asyncio.sleep(0.05)
-    assert [rule["tag"] for rule in rules] == ["neurocache"] * 2
-    return list(rules[0]["urls"])
+    return rules["immediate"]
+
+
+async def cache_linked_pages(origin: Any, edge: Any) -> None:
+    """Cache `/` and `/b`, so that the rules of `/` are not empty."""
+    for page in (b"/", b"/b"):
+        origin.gives(page, b"<a href=/b>", HTML, CACHED)
+        await get(edge, 90 + len(page), page)
 
 
 # -- Early Hints
@@ -184,7 +197,7 @@ async def test_speculative_request_gets_a_cached_page_or_is_declined(
     for target in (*declined, b"/new"):
         reply = await get(edge, 1, target, *SPECULATIVE)
         assert (reply.status, reply.get(b"location")) == (300, None), target
-        assert reply.get(b"cache-control") == b"no-store"
+        assert (reply.get(b"cache-control"), reply.get(b"vary")) == (b"no-store", b"*")
     assert not origin.requests
     also_by_the_site = (SPECULATIVE[0], b'Sec-Speculation-Tags: null, "neurocache"')
     assert (await get(edge, 1, b"/logout", *also_by_the_site)).status == 200
@@ -200,8 +213,9 @@ async def test_speculation_causes_no_errors_and_uses_no_miss_limit(
     """)
     origin.gives(b"/new", b"", b"Cache-Control: no-store")
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await cache_linked_pages(origin, edge)
         assert await get_rules(edge, 1, b"/")
-        assert await get_rules(edge, 1, b"/denied") == []
+        assert await get_rules(edge, 1, b"/denied") == {}
         replies = [await get(edge, 1, b"/new", *lines) for lines in (SPECULATIVE, (), ())]
     assert [reply.status for reply in replies] == [300, 200, 429]
 
@@ -224,10 +238,11 @@ async def test_each_node_of_a_cluster_hints_and_declines(origin: Any, start_edge
     assert not origin.counts[b"/logout"]
 
 
-async def test_no_rules_for_signed_in_visitors_or_with_save_data(edge: Any) -> None:
+async def test_no_rules_for_signed_in_visitors_or_with_save_data(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
     assert await get_rules(edge, 1, b"/", b"Cookie: _ga=1")
     for line in (b"Save-Data: on", b"Cookie: sid=1", b"Authorization: Bearer 1"):
-        assert await get_rules(edge, 1, b"/", line) == []
+        assert await get_rules(edge, 1, b"/", line) == {}
 
 
 async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> None:
@@ -252,7 +267,7 @@ async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> N
             origin.gives(target, b"page", HTML, CACHED)
             assert (await get(edge, visitor, target)).status == 200
     assert await wait_for_prediction(edge, b"/a") == ["/b"]
-    assert len(await get_rules(edge, 9, b"/internal")) == 1
+    assert await get_rules(edge, 9, b"/internal") == {}
 
 
 async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any, edge: Any) -> None:
@@ -269,7 +284,7 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
     )
     protected = replace(public, sites=(site,))
     await edge.service.reload(protected)
-    assert [len(await get_rules(edge, 9, page)) for page in (b"/a", b"/page")] == [1, 1]
+    assert [len(await get_rules(edge, 9, page)) for page in (b"/a", b"/page")] == [0, 0]
     for settings, hints in ((public, [b"/a.js"]), (protected, [])):
         await edge.service.reload(public)
         await edge.request(b"POST", b"/page")  # Only a miss gets hints.
@@ -279,7 +294,7 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
 
 async def test_unused_prefetches_exhaust_only_their_visitors_budget(origin: Any, edge: Any) -> None:
     for visitor, page in itertools.product((1, 2), (b"/a", b"/b")):
-        origin.gives(page, b" " * 100_000, HTML, CACHED + b", no-transform")
+        origin.gives(page, b"<a href=/b>".ljust(100_000), HTML, CACHED + b", no-transform")
         await get(edge, visitor, page)
     await wait_for_prediction(edge, b"/a")
     for rule_count in (2, 1, 0):  # The prediction ends first, and then the hover rule.
@@ -290,16 +305,91 @@ async def test_unused_prefetches_exhaust_only_their_visitors_budget(origin: Any,
         await get_rules(edge, 4, b"/b")
 
 
-async def test_flood_of_one_client_is_served_without_python(edge: Any) -> None:
-    started_s = time.monotonic()
+async def test_flood_of_one_client_is_served_without_python(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
+    started_s, before = time.monotonic(), edge.count("slow_path")
     for _ in range(300):
         await get_rules(edge, 1, b"/")
-    assert edge.count("slow_path") <= 31 + 2 * (time.monotonic() - started_s)
+    assert edge.count("slow_path") - before <= 31 + 2 * (time.monotonic() - started_s)
     assert await get_rules(edge, 2, b"/")
 
 
-async def test_login_by_script_discards_prefetched_pages(origin: Any, edge: Any) -> None:
-    for lines, expected in (((), None), ((b"Set-Cookie: sid=1",), b'"prefetchCache"')):
-        origin.gives(b"/login", b"", *lines)
-        reply = await edge.request(b"POST", b"/login", b"Sec-Fetch-Dest: empty")
-        assert reply.get(b"clear-site-data") == expected
+async def test_hover_covers_only_links_to_public_cached_pages(origin: Any, edge: Any) -> None:
+    for page in (
+        b"/d/b",
+        b"/caf%C3%A9?a&b",
+        b"/bypassed",
+        b"/internal",
+        b"/unlinked",
+        b"/?token=1",
+    ):
+        origin.gives(page.partition(b"?")[0], b"page", HTML, CACHED)
+        await get(edge, 1, page)
+    origin.gives(b"/logout", b"", HTML, b"Cache-Control: no-store")
+    origin.gives(b"/moved", b"", HTML, CACHED, b"Location: /logout", status=b"302 Found")
+    origin.gives(b"/file", b"zip", b"Content-Type: application/zip", CACHED)
+    others = "/bypassed /internal /?token=1 /logout /moved /file /new b?add=1 //other.test/d/b"
+    links = (f'<A data-href=/ href="{link}">' for link in ("b#c", "/café?a&amp;b", *others.split()))
+    origin.gives(b"/a", f"<base href=/d/>{' ' * 100_000}{''.join(links)}".encode(), HTML, CACHED)
+    for page in (b"/logout", b"/moved", b"/file", b"/a"):
+        await get(edge, 1, page)
+    assert await get_rules(edge, 2, b"/a") == {"moderate": ["/d/b", "/caf%C3%A9?a&b"]}
+    await edge.request(b"POST", b"/d/b")
+    assert await get_rules(edge, 2, b"/a") == {"moderate": ["/caf%C3%A9?a&b"]}
+
+
+async def test_busy_node_reuses_the_links_of_a_page(
+    origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cache_linked_pages(origin, edge)
+    await get_rules(edge, 1, b"/")
+    monkeypatch.setattr(WorkBudget, "is_scarce", True)
+    monkeypatch.setattr(WorkBudget, "has_spare", False)
+    assert await get_rules(edge, 1, b"/") == {"moderate": ["/b"]}
+
+
+@given(st.text(), st.binary())
+def test_anchors_stay_on_the_host_of_their_page(target: str, rest: bytes) -> None:
+    for url in find_anchors("https://site.test/", f'<a href="{target}">'.encode() + rest):
+        assert re.fullmatch(r"(https://site\.test/[!-~]*)?", url)
+
+
+async def test_service_worker_gets_neither_rules_nor_prefetches(origin: Any, edge: Any) -> None:
+    await cache_linked_pages(origin, edge)
+    origin.gives(b"/own", b"", HTML, CACHED, b'Speculation-Rules: "/rules"')
+    assert (await get(edge, 1, b"/", DOCUMENT)).get(b"speculation-rules")
+    for lines in ((SCRIPT,), (DOCUMENT, b"Service-Worker-Navigation-Preload: true")):
+        assert not (await get(edge, 1, b"/", *lines)).get(b"speculation-rules")
+        assert (await get(edge, 1, b"/own", *lines)).get(b"speculation-rules")
+    assert await get_rules(edge, 1, b"/", SCRIPT) == {}
+    for line, expected in ((DOCUMENT, (200, b"*", None)), (SCRIPT, (300, b"*", DISCARD))):
+        reply = await get(edge, 1, b"/b", line, *SPECULATIVE)
+        assert (reply.status, reply.get(b"vary"), reply.get(b"clear-site-data")) == expected
+
+
+async def test_every_change_of_state_discards_prefetched_pages(
+    origin: Any, start_edge: Any
+) -> None:
+    site = read_site("""
+        predictive_delivery = true
+        key.cookies = ["theme"]
+        respond = [{ path = ["/fixed"], status = 204 }]
+    """)
+    image = b"Sec-Fetch-Dest: image"
+    origin.gives(b"/data", b"", CACHED + b", public")
+    origin.gives(b"/login", b"", b"Set-Cookie: sid=1")
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        for *sent, expected in (
+            (b"GET", b"/data", SCRIPT, b"Cookie: _ga=1", None),
+            (b"GET", b"/data", SCRIPT, b"Cookie: cart=1", DISCARD),
+            (b"GET", b"/data", SCRIPT, b"Cookie: theme=1", DISCARD),
+            (b"GET", b"/data", image, b"Cookie: theme=1", None),
+            (b"GET", b"/data", SCRIPT, b"Authorization: Bearer 1", DISCARD),
+            (b"GET", b"/data", DOCUMENT, SPECULATIVE[0], b"Cookie: cart=1", None),
+            (b"GET", b"/login", image, DISCARD),
+            (b"GET", b"/login", image, b"Cookie: banner=1", DISCARD),
+            (b"GET", b"/login", None),
+            (b"POST", b"/data", SCRIPT, DISCARD),
+            (b"DELETE", b"/fixed", SCRIPT, DISCARD),
+        ):
+            assert (await edge.request(*sent)).get(b"clear-site-data") == expected, sent

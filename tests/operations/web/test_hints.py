@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 AGENT = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 THINKS_S = 0.5
 PAGE = b"<!doctype html><link rel=stylesheet href=/a.css><a id=next href=/next>next</a>"
-NEXT = b"<!doctype html><p style=margin:99px><a id=logout href=/logout>log out</a>"
+NEXT = b"<!doctype html><p>next"
 CONFIGURATION = """
 [[site]]
 hosts = ["*"]
@@ -56,7 +56,6 @@ def origin() -> Any:
         running.responses[b"/next"] = build_response(
             NEXT, b"Content-Type: text/html", b"Cache-Control: s-maxage=600"
         )
-        running.responses[b"/logout"] = build_response(b"logged out", b"Content-Type: text/html")
         running.responses[b"/login"] = build_response(b"", b"Set-Cookie: session=1")
         yield running
 
@@ -90,7 +89,7 @@ async def test_a_browser_uses_what_the_node_hints_at(
                     assert status == HTTPStatus.OK
             target = "/.neurocache/next/%2Fpage"
             rules = request(node.edge, "GET", target, headers=headers, client="127.0.1.3")
-            return b"/next" in rules[2]
+            return b"immediate" in rules[2]
 
         def counts() -> dict[str, int]:
             found: dict[str, int] = node.get_json("/api/v1/prediction")[1]["hints"]
@@ -109,15 +108,6 @@ async def test_a_browser_uses_what_the_node_hints_at(
             await page.wait_for_url(f"{url}/next")
             assert await page.evaluate(DELIVERY) == "navigational-prefetch"
             await poll_until(lambda: counts()["used"] == 1)
-
-            async with asyncio.timeout(DEADLINE_S):
-                while not counts()["declined"]:  # The rules may not have arrived yet.
-                    await page.mouse.move(0, 0)
-                    await page.hover("#logout")
-                    await asyncio.sleep(THINKS_S)
-            assert not [each for each in origin.requests if each.target == b"/logout"]
-            await page.click("#logout")
-            await page.get_by_text("logged out").wait_for()
 
             before = counts()["prefetched"]
             await page.goto(f"{url}/page")

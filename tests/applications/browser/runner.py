@@ -1,0 +1,113 @@
+"""Starts the shop, the nodes and the browser, and compares each visit with and without a node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Sequence
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from playwright.async_api import Browser
+
+from tests.applications.browser.permitted import PERMITTED, Difference, repeated_navigations
+from tests.applications.browser.shop import PAGES, Shop
+from tests.applications.browser.visitor import Observation, Route, perform
+from tests.applications.browser.visits import SITES, Visit
+from tests.applications.differential.deployment import Cluster
+from tests.applications.differential.sites import write_files
+from tests.operations.web.browser import find_key_digest, open_browser
+from tests.support.certificates import make_certificate
+from tests.support.node_process import request
+from tests.support.ports import reserve_ports
+from tests.support.purge_client import purge
+
+COMPARED = ("url", "headings", "color", "result", "requests")
+CONCURRENT_VISITS = 4
+CHROMIUM = "chromium-headless-shell"
+"""In this build of Chromium, a new profile takes much less CPU time."""
+
+
+class Comparison:
+    """Runs visits, and collects their unlisted differences."""
+
+    def __init__(self, browser: Browser, shop: Shop, cluster: Cluster) -> None:
+        self._browser, self._shop = browser, shop
+        self._nodes = itertools.cycle(cluster.nodes.values())
+        self._addresses = (str(IPv4Address("127.3.0.1") + 256 * n) for n in itertools.count())
+        self.counts = Counter[str]()
+        """Visits, compared steps, the ways in which pages arrived, and permitted differences."""
+        self.failures: list[str] = []
+
+    async def run(self, visits: Iterable[Visit]) -> None:
+        remaining = iter(visits)
+
+        async def work() -> None:
+            for visit in remaining:
+                await self._run_visit(visit)
+
+        await asyncio.gather(*(work() for _ in range(CONCURRENT_VISITS)))
+
+    async def _run_visit(self, visit: Visit) -> None:
+        node = next(self._nodes)
+        routes = (
+            Route(next(self._addresses), self._shop.server_port),
+            Route(next(self._addresses), node.edge.port, lambda url: purge(node, urls=[url])),
+        )
+        direct, proxied = [await perform(self._browser, self._shop, visit, each) for each in routes]
+        self.counts["visits"] += 1
+        for index, pair in enumerate(zip(direct, proxied, strict=False)):
+            self.counts.update(["steps", *proxied[index].events])
+            if not self._compare(visit, *pair, proxied[:index]):
+                break
+
+    def _compare(
+        self, visit: Visit, direct: Observation, proxied: Observation, earlier: list[Observation]
+    ) -> bool:
+        """Record the differences of one step, and return whether both browsers still agree."""
+        rules, unlisted = set(), []
+        for member in COMPARED:
+            if (expected := getattr(direct, member)) == (found := getattr(proxied, member)):
+                continue
+            difference = Difference(member, visit, direct, proxied, earlier)
+            if rule := next((rule for rule in PERMITTED if rule(difference)), None):
+                rules.add(rule)
+            else:
+                unlisted += [f"{member}, direct: {expected!r}", f"{member}, proxied: {found!r}"]
+        self.counts.update(rule.__name__ for rule in rules)
+        if unlisted:
+            step = f"step {len(earlier) + 1}, {visit.steps[len(earlier)]}: {sorted(proxied.events)}"
+            self.failures.append("\n  ".join([str(visit), step, *unlisted]))
+        return not unlisted and rules <= {repeated_navigations}
+
+
+@contextlib.asynccontextmanager
+async def open_comparison(
+    directory: Path, program: Sequence[str], node_count: int
+) -> AsyncIterator[Comparison]:
+    """Start everything in `directory`. Errors in the nodes' logs become failures at the end."""
+    write_files(directory)
+    certificate = make_certificate("localhost", "*.shop.localhost")
+    (directory / "tls.pem").write_bytes(certificate.chain_pem + certificate.key_pem)
+    with Shop(directory / "tls.pem") as shop, contextlib.ExitStack() as stack:
+        stack.callback(shop.shutdown)
+        tables = [site.build_table(f"http://127.0.0.1:{shop.server_port}") for site in SITES]
+        cluster = Cluster(directory / "node.toml", tables)
+        cluster.start(stack, program, reserve_ports(node_count))
+        _warm(cluster)
+        trust = f"--ignore-certificate-errors-spki-list={find_key_digest(cluster.nodes[1].edge)}"
+        async with open_browser(trust, "--disable-quic", program=CHROMIUM) as browser:
+            comparison = Comparison(browser, shop, cluster)
+            yield comparison
+        comparison.failures += cluster.list_errors()
+
+
+def _warm(cluster: Cluster) -> None:
+    for site in SITES:
+        headers = {"Host": site.get_host("https"), "Accept-Encoding": "gzip, deflate, br, zstd"}
+        if site.challenge != "off":
+            headers["Cookie"] = cluster.fetch_pass(headers["Host"])
+        for node, page in itertools.product(cluster.nodes.values(), PAGES):
+            assert request(node.edge, "GET", page, headers=headers)[0] == 200

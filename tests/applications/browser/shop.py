@@ -1,0 +1,180 @@
+"""A small shop with a login and a cart, and the pages of other sites that link to it.
+
+All state is in cookies, and every page shows it. Public pages are cacheable for guests. `/account`
+and the actions under `/do/` are not, so the origin must receive exactly the same requests for them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import threading
+import time
+import zlib
+from collections import defaultdict
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl
+
+from tests.support.repository import ROOT
+
+REUSABLE_PAGE = "/about"
+"""The only page that browsers may show again without a request."""
+PAGES = ("/", "/caf%C3%A9", "/cart", REUSABLE_PAGE, "/framed")
+ACTIONS = ("/do/login", "/do/add", "/do/logout")
+LINKS = (*PAGES, *ACTIONS[1:], "/account", "/account?tab=1#orders", "/cart#total", "/sale?gclid=7")
+STYLESHEET = "/static/site.css"
+STRICT_COOKIE = "csrf=1"
+_TLS_HANDSHAKE = b"\x16"
+_HTML = "text/html; charset=utf-8"
+_FOOTER = " ".join(str(zlib.crc32(bytes([number]))) for number in range(200))
+"""Text that all pages share, so that a delta is worth sending."""
+
+
+class Received(NamedTuple):
+    """A request for an uncacheable URL, with the headers on which CSRF protection relies."""
+
+    method: str
+    target: str
+    body: bytes
+    cookies: frozenset[str]
+    fetch_site: str | None
+    origin: str | None
+    referer: str | None
+
+
+def describe_state(cookies: str) -> str:
+    """Return the text that a current page shows for a Cookie header."""
+    values = dict(parse_qsl(cookies, separator="; "))
+    return " ".join(f"{name}={values.get(name, '0')}" for name in ("session", "cart", "theme"))
+
+
+def _render_controls(base: str) -> str:
+    links = (f'<p><a id="{link}" href="{base}{link}">{link}</a>' for link in LINKS)
+    forms = (
+        f'<form method=post action="{base}{action}"><input name=note value=é>'
+        f'<button id="post {action}">Send</button></form>'
+        for action in ACTIONS
+    )
+    return "".join((*links, *forms))
+
+
+class Shop(ThreadingHTTPServer):
+    """The origin. It accepts HTTP and HTTPS on one port."""
+
+    request_queue_size = 128
+
+    def __init__(self, certificate: Path) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.received: dict[str, list[Received]] = defaultdict(list)
+        """Requests by client address."""
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._tls.load_cert_chain(certificate)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            if request.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE:
+                request = stack.enter_context(self._tls.wrap_socket(request, server_side=True))
+            super().finish_request(request, client_address)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Shop
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+    def do_GET(self) -> None:
+        path, mark, query = self.path.partition("?")
+        cookies = self.headers.get("Cookie", "")
+        if path.startswith(("/do/", "/account")):
+            self._record(cookies)
+        if path.startswith("/do/"):
+            self._act(path, dict(parse_qsl(cookies, separator="; ")), is_script=bool(query))
+        elif path in PAGES or path in ("/account", "/widget"):
+            self._send_page(path, cookies)
+        elif path == "/sale":
+            self._send(302, "", "s-maxage=600", headers=[("Location", f"/cart{mark}{query}")])
+        elif path == STYLESHEET:
+            self._send(200, "body { color: teal }", "max-age=0, s-maxage=5", "text/css")
+        elif path == "/static/font.css":
+            self._send(200, "body { font-family: serif }", "max-age=600", "text/css")
+        elif path == "/worker.js":
+            self._send_script(Path(__file__).with_name("workers.js"))
+        elif path.startswith("/workbox/"):
+            module = f"workbox-{Path(path).name}"
+            self._send_script(ROOT / f"web/node_modules/{module}/build/{module}.prod.js")
+        elif path == "/other/links":
+            self._send(200, f"<h1>Another site</h1>{_render_controls(query)}", "no-store")
+        elif path == "/other/frame":
+            self._send(200, f'<h1>Another site</h1><iframe src="{query}/account">', "no-store")
+        else:
+            self._send(404, "Not found", "no-store")
+
+    def _record(self, cookies: str) -> None:
+        headers = self.headers
+        body = self.rfile.read(int(headers.get("Content-Length", 0)))
+        client = headers.get("X-Forwarded-For", self.client_address[0]).partition(",")[0]
+        sent = frozenset(cookies.split("; ")) - {""}
+        initiator = (headers["Sec-Fetch-Site"], headers["Origin"], headers["Referer"])
+        self.server.received[client].append(
+            Received(self.command, self.path, body, sent, *initiator)
+        )
+
+    def _act(self, path: str, cookies: dict[str, str], *, is_script: bool) -> None:
+        changes = {
+            "/do/login": ["session=1"],
+            "/do/add": [f"cart={int(cookies.get('cart', 0)) + 1}"],
+            "/do/logout": ["session=; Max-Age=0", "cart=; Max-Age=0"],
+        }.get(path, [])
+        headers = [("Set-Cookie", f"{change}; Path=/; SameSite=Lax") for change in changes]
+        if is_script:
+            self._send(200, "{}", "no-store", "application/json", headers)
+        else:
+            self._send(303, "", "no-store", headers=[*headers, ("Location", "/cart")])
+
+    def _send_page(self, path: str, cookies: str) -> None:
+        if path == "/account":
+            caching = "no-store"
+            time.sleep(0.1)  # Meanwhile, a browser follows the Early Hints.
+        elif "session=" in cookies or "cart=" in cookies:
+            caching = "private, no-cache"
+        else:
+            caching = "max-age=600" if path == REUSABLE_PAGE else "max-age=0, s-maxage=600"
+        frame = "<iframe src=/widget></iframe>" if path == "/framed" else ""
+        html = (
+            f"<!doctype html><link rel=icon href=data:,><link rel=stylesheet href={STYLESHEET}>"
+            "<link rel=stylesheet href=/static/font.css>"
+            f"<h1>{path} {describe_state(cookies)}</h1>{_render_controls('')}{frame}"
+            f"<footer hidden>{_FOOTER}</footer>"
+        )
+        self._send(200, html, caching, headers=[("ETag", f'"{zlib.crc32(html.encode())}"')])
+
+    def _send_script(self, file: Path) -> None:
+        self._send(200, file.read_text(), "max-age=600", "text/javascript")
+
+    def _send(
+        self,
+        status: int,
+        text: str,
+        caching: str,
+        media_type: str = _HTML,
+        headers: list[tuple[str, str]] | None = None,
+    ) -> None:
+        body = text.encode()
+        self.send_response(status)
+        self.send_header("Content-Type", media_type)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Cache-Control", caching)
+        for name, value in headers or []:
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
