@@ -125,9 +125,14 @@ async def test_retry_page_keeps_its_sandbox_and_stays_on_its_host(
 ) -> None:
     rules = RULES + 'response_headers = [{ remove = ["Content-Security-Policy"] }]'
     async with open_edge(tmp_path, origin.url, rules) as edge:
-        for start, url in ((b"/?", b"./"), (b"//a.test?b&", b"./a.test?b"), (b"/a?&", b"./a?")):
+        for start, url in (
+            (b"/?", b"./"),
+            (b"//a.test?b&", b"./a.test?b"),
+            (b'/?"<a>&b&', b"./?&#34;&#60;a&#62;&#38;b"),
+        ):
             page = await edge.get(start + b"neurocache_retry")
-            assert page.get(b"refresh") == b"0; url=" + url
+            assert b'content="0; url=%b">' % url in page.body
+            assert page.get(b"refresh") is None  # Firefox would follow it without the sandbox.
             assert page.get(b"content-security-policy") == b"sandbox allow-scripts"
         for start in (b"/", b"/a&", b"/?a=", b"/?a?"):
             assert (await edge.get(start + b"neurocache_retry")).status == 403

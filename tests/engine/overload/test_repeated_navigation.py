@@ -33,12 +33,12 @@ async def test_repeated_link_stays_cross_site(
         await page.goto(f"{origin.url}/other")
         await site.fill()
         await page.evaluate("document.links[0].click()")
-        await poll_until(lambda: counts.challenged or site.controller.limiter.waiting_count)
+        await poll_until(lambda: counts.challenged + site.controller.limiter.waiting_count > 0)
         site.clock.pass_s(1)
-        await poll_until(lambda: counts.challenged or counts.waiting_page)
+        await poll_until(lambda: counts.challenged + counts.waiting_page > 0)
         site.clock.pass_s(3)
         site.held[0].set()
-        await poll_until(lambda: origin.counts[b"/page"])
+        await poll_until(lambda: origin.counts[b"/page"] > 0)
     (sent,) = [each for each in origin.requests if each.target == b"/page"]
     headers = [sent.get(name) for name in (b"sec-fetch-site", b"cookie", b"referer")]
     assert headers == [b"cross-site", None, None]

@@ -183,9 +183,7 @@ fn applyRules(
     const decision, const is_from_peer = .{ &loop.evaluation.decision, exchange.peer.is_node };
     // The rules apply to the request that follows. A header rule could remove this page's sandbox.
     if (navigation_retry.findTarget(request)) |target| {
-        var lines = std.Io.Writer.fixed(&loop.rule_scratch.lines);
-        navigation_retry.writeRefresh(&lines, 0, target, "") catch return error.UrlTooLong;
-        decision.* = .{ .response = &synthetic.retry_page, .response_lines = lines.buffered() };
+        decision.* = .{ .response = try synthetic.makeRetryPage(loop, target) };
         return;
     }
     try loop.evaluation.evaluate(if (request.is_object_api) &.{} else site.rules, .{

@@ -182,13 +182,19 @@ pub const missing_object = Template{
     .accepts_page = false,
 };
 
-pub const retry_page = Template{
-    .status = 200,
-    .reason = 5,
-    .lines = common_lines ++ "; detail=retry-page\r\n" ++ navigation_retry.page_lines,
-    .content = .{ .media_type = "text/html; charset=utf-8", .body = navigation_retry.page },
-    .accepts_page = false,
-};
+/// Return the retry page for `target`. It is valid until the thread's next request.
+pub fn makeRetryPage(loop: *LoopContext, target: []const u8) error{UrlTooLong}!*const Template {
+    var body = std.Io.Writer.fixed(loop.rule_scratch.lines[0..copied_body_bytes_max]);
+    navigation_retry.writePage(&body, target) catch return error.UrlTooLong;
+    loop.rule_scratch.response = .{
+        .status = 200,
+        .reason = 5,
+        .lines = common_lines ++ "; detail=retry-page\r\n" ++ navigation_retry.page_lines,
+        .content = .{ .media_type = "text/html; charset=utf-8", .body = body.buffered() },
+        .accepts_page = false,
+    };
+    return &loop.rule_scratch.response;
+}
 
 pub fn forUnknownHost(request: *const Request) *const Template {
     return if (request.scheme == .https) &misdirected else &unknown_host;

@@ -37,10 +37,10 @@ const parameter = "neurocache_retry";
 const no_referrer = "Referrer-Policy: no-referrer\r\n";
 
 pub const page_lines = no_referrer ++ "Content-Security-Policy: sandbox allow-scripts\r\n";
-pub const page = "<!doctype html><html lang=\"en\"><title>Redirecting</title>" ++
+const page_start = "<!doctype html><html lang=\"en\"><title>Redirecting</title>" ++
     "<meta name=\"color-scheme\" content=\"light dark\"><link rel=\"icon\" href=\"data:,\">" ++
     "<script>location.replace(location.href.replace(/[?&]" ++ parameter ++ "(?=#|$)/,\"\"))" ++
-    "</script></html>\n";
+    "</script><noscript><meta http-equiv=\"refresh\" content=\"0; url=./";
 
 /// Whether a page of the request's own origin has started it. Browsers send `Sec-Fetch-Site` only
 /// over HTTPS. Other clients can forge both headers.
@@ -65,7 +65,9 @@ pub fn writeLines(out: *Writer, request: *const Request, delay_s: ?u32) Writer.E
         .sandbox => suffixFor(request.target),
         .never => return,
     };
-    try writeRefresh(out, delay_s orelse return, request.target, suffix);
+    // Without a URL, browsers would only scroll if the location has a fragment.
+    const reference = withoutDirectory(request.target);
+    try out.print("Refresh: {d}; url=./{s}{s}\r\n", .{ delay_s orelse return, reference, suffix });
 }
 
 /// If the request is for the retry page, return the target that it must load.
@@ -76,11 +78,22 @@ pub fn findTarget(request: *const Request) ?[]const u8 {
     return if (std.mem.endsWith(u8, request.target, suffixFor(target))) target else null;
 }
 
-/// Write a `Refresh` line. Without a URL, browsers would only scroll if the location has a
-/// fragment. A relative URL works behind any proxy and cannot point to another host.
-pub fn writeRefresh(out: *Writer, delay_s: u32, target: []const u8, suffix: []const u8) !void {
-    const slash = std.mem.lastIndexOfScalar(u8, std.mem.sliceTo(target, '?'), '/') orelse return;
-    try out.print("Refresh: {d}; url=.{s}{s}\r\n", .{ delay_s, target[slash..], suffix });
+/// Write the retry page that loads `target`. A `Refresh` header cannot replace its `meta` element,
+/// because Firefox does not apply the sandbox to that header.
+pub fn writePage(out: *Writer, target: []const u8) Writer.Error!void {
+    try out.writeAll(page_start);
+    for (withoutDirectory(target)) |byte| switch (byte) {
+        '&', '"', '<', '>' => try out.print("&#{d};", .{byte}),
+        else => try out.writeByte(byte),
+    };
+    try out.writeAll("\"></noscript></html>\n");
+}
+
+/// Return the last segment and the query. After `./`, that works behind any proxy, and cannot point
+/// to another host.
+fn withoutDirectory(target: []const u8) []const u8 {
+    const slash = std.mem.lastIndexOfScalar(u8, std.mem.sliceTo(target, '?'), '/') orelse return "";
+    return target[slash + 1 ..];
 }
 
 fn suffixFor(target: []const u8) []const u8 {

@@ -215,6 +215,8 @@ pub const Scratch = struct {
     overrides: Overrides,
     location: Location,
     matches: [rule_count_max]Match,
+    /// A response whose content depends on the request.
+    response: rules_action.Template,
     lines: [response_lines_bytes_max]u8,
     rewritten: [2 * rules_path.bytes_max]u8,
     temporary: [3 * rules_path.bytes_max]u8,
