@@ -2,7 +2,7 @@
 
 All are 503 and never stored, so that search engines and monitors do not mistake them for the site.
 The page works without scripts or cookies, which only improve the client's priority. It has no
-external resources. The engine adds the `Refresh` header (zig/src/rules/navigation_retry.zig).
+external resources. zig/src/rules/access/navigation_retry.zig adds the `Refresh` header.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The page of the proof-of-work challenge, and the keys that sign its puzzles.
 
-zig/src/rules/challenge.zig issues the puzzles and verifies the passes. The page does not depend on
-the client, because its script reads the puzzle from a cookie. It loads nothing and needs no input.
+zig/src/rules/access/challenge.zig issues the puzzles and verifies the passes. The page does not
+depend on the client, because its script reads the puzzle from a cookie. It loads nothing and needs
+no input.
 """
 
 from __future__ import annotations

@@ -366,7 +366,7 @@ def _preflight(config: CorsConfig) -> Iterator[Row]:
 
 
 def encode_challenge_policy(rule: ChallengeRule, burst: int) -> Action:
-    """Return the members of `Policy` in zig/src/rules/challenge.zig."""
+    """Return the members of `Policy` in zig/src/rules/access/challenge.zig."""
     return (
         rule.difficulty,
         rule.ttl_ms // 1_000,

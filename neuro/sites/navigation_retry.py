@@ -1,7 +1,7 @@
 """The script with which a page of the node repeats the navigation that it has replaced.
 
-Each such page has one version for each `Mode`. zig/src/rules/navigation_retry.zig selects the
-version, and explains why a plain reload is not always safe.
+Each such page has one version for each `Mode`. zig/src/rules/access/navigation_retry.zig selects
+the version, and explains why a plain reload is not always safe.
 """
 
 from __future__ import annotations

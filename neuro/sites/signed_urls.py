@@ -1,4 +1,4 @@
-"""Creation of signed URLs, which the engine verifies in zig/src/rules/signed_url.zig.
+"""Creation of signed URLs, which the engine verifies in zig/src/rules/access/signed_url.zig.
 
 A signed URL has these extra parameters: `nc_expires` (Unix seconds), `nc_key` (the secret's name),
 optionally `nc_prefix` to cover a directory, and finally `nc_signature`. The signature is an

@@ -31,7 +31,7 @@ LAYERS = (
     ({"upstream"},),
     ({"proxy", "dictionary"}, {"tls"}),
     ({"compression"}, {"access_log"}),
-    ({"shared", "shared/limits", "rules", "rules/conditions", "rules/origin"},),
+    ({"shared", "shared/limits", "rules", "rules/access", "rules/conditions", "rules/origin"},),
     ({"net"},),
     ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance", "slab/purge"}),
     ({"arena"},),

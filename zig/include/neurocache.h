@@ -1130,7 +1130,7 @@ enum {
     NC_CONTROL_NOTIFY_FILL,          /* for tests: wake its readers */
     NC_CONTROL_PREPARE_DRY_RUN,      /* returns the first argument of the caching rule `dry_run` */
     NC_CONTROL_SET_ACME_TARGET,      /* key: a request target; number: whether its challenge is pending */
-    NC_CONTROL_SET_CHALLENGE_KEYS,   /* key: 3 keys of 16 bytes, newest first (rules/challenge.zig) */
+    NC_CONTROL_SET_CHALLENGE_KEYS,   /* key: 3 keys of 16 bytes, newest first (challenge.zig) */
     NC_CONTROL_SET_GEO_DATABASE,     /* key: a MaxMind DB file; number: 0 for countries, 1 for ASNs */
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */

@@ -3,16 +3,16 @@
 //! neuro/sites/compiler.py encodes each action by its name, followed by its members in order.
 
 const std = @import("std");
-const challenge = @import("challenge.zig");
+const challenge = @import("access/challenge.zig");
 const char_scan = @import("../http/char_scan.zig");
 const cors = @import("cors.zig");
 const header_edit = @import("origin/header_edit.zig");
 const http_headers = @import("../http/headers.zig");
 const location_rewrite = @import("../http/proxying/location_rewrite.zig");
-const navigation_retry = @import("navigation_retry.zig");
+const navigation_retry = @import("access/navigation_retry.zig");
 const rate_limit = @import("rate_limit.zig");
 const request_buffering = @import("request_buffering.zig");
-const signed_url = @import("signed_url.zig");
+const signed_url = @import("access/signed_url.zig");
 const classification = @import("../http/classification.zig");
 const ttl = @import("origin/ttl.zig");
 const url_template = @import("url_template.zig");

@@ -5,7 +5,7 @@
 //! (neuro/server/engine_fetches.py).
 
 const std = @import("std");
-const challenge = @import("challenge.zig");
+const challenge = @import("access/challenge.zig");
 const Pattern = @import("wildcard.zig").Pattern;
 const Policy = @import("../http/caching/types.zig").Policy;
 

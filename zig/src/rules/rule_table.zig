@@ -7,7 +7,7 @@
 
 const std = @import("std");
 const rules_action = @import("action.zig");
-const challenge = @import("challenge.zig");
+const challenge = @import("access/challenge.zig");
 const condition = @import("condition.zig");
 const cors = @import("cors.zig");
 const rules_path = @import("path.zig");

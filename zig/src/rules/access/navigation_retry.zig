@@ -11,7 +11,7 @@
 //! Source: Fetch Metadata Request Headers section 2.3; HTML Standard section 7.1.5 (sandboxing).
 
 const std = @import("std");
-const Request = @import("../http/request_semantics.zig").Request;
+const Request = @import("../../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 
 /// Mirrors `Mode` in neuro/sites/navigation_retry.py.

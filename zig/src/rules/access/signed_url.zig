@@ -1,10 +1,10 @@
 //! Verification of signed URLs. neuro/sites/signed_urls.py creates them and describes the format.
 
 const std = @import("std");
-const char_scan = @import("../http/char_scan.zig");
+const char_scan = @import("../../http/char_scan.zig");
 const Hmac = std.crypto.auth.hmac.sha2.HmacSha256;
-const NameValue = @import("conditions/parameters.zig").NameValue;
-const Path = @import("path.zig").Path;
+const NameValue = @import("../conditions/parameters.zig").NameValue;
+const Path = @import("../path.zig").Path;
 
 const Parameter = enum { nc_expires, nc_key, nc_prefix, nc_signature };
 const version = "neurocache-url-v1";

@@ -7,13 +7,13 @@
 //! Source: Back, Hashcash, 2002. The MAC is SipHash-2-4, as in DNS cookies (RFC 9018).
 
 const std = @import("std");
-const abi_types = @import("../shared/abi_types.zig");
-const parameters = @import("conditions/parameters.zig");
-const rate_limit = @import("rate_limit.zig");
-const own_cookie_prefix = @import("../http/proxying/forwarding.zig").own_cookie_prefix;
-const Address = @import("../net/remote_address.zig").Address;
+const abi_types = @import("../../shared/abi_types.zig");
+const parameters = @import("../conditions/parameters.zig");
+const rate_limit = @import("../rate_limit.zig");
+const own_cookie_prefix = @import("../../http/proxying/forwarding.zig").own_cookie_prefix;
+const Address = @import("../../net/remote_address.zig").Address;
 const Mac = std.crypto.auth.siphash.SipHash128(2, 4);
-const Request = @import("../http/request_semantics.zig").Request;
+const Request = @import("../../http/request_semantics.zig").Request;
 const Sha256 = std.crypto.hash.sha2.Sha256;
 
 const puzzle_cookie = own_cookie_prefix ++ "puzzle";
