@@ -192,10 +192,7 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
         ):
             return True
         case ("response header", "clear-site-data", None, '"prefetchCache"'):
-            return (
-                "predictive_delivery" in site.table
-                and "set-cookie" in exchange.proxied.response.headers
-            )
+            return "predictive_delivery" in site.table and _may_change_state(exchange)
         case ("vary", "cookie", False, True):
             return bool(site.get("key", "cookies"))
         case ("vary", name, False, True):
@@ -218,6 +215,17 @@ PERMITTED = (
 
 def _get_cache_status(exchange: Exchange) -> str:
     return exchange.proxied.response.headers.get("cache-status", "")
+
+
+def _may_change_state(exchange: Exchange) -> bool:
+    """Whether the guide to predictive delivery lists the exchange as a change of state."""
+    request = exchange.proxied.request
+    return "sec-fetch-dest" in request.headers and (
+        "set-cookie" in exchange.proxied.response.headers
+        or not request.is_read
+        or "authorization" in request.headers
+        or bool(re.search("session=|theme=", request.headers.get("cookie", "")))
+    )
 
 
 def _make_private(cache_control: str) -> str:

@@ -132,7 +132,7 @@ async def test_speculation_rules_list_pages_of_several_clients(
             while b"urls" not in (rules := await edge.get(b"/.neurocache/next/%2Fa", AGENT)).body:
                 await asyncio.sleep(0.05)
     assert rules.get(b"content-type") == b"application/speculationrules+json"
-    rule, _ = json.loads(rules.body)["prefetch"]
+    (rule,) = json.loads(rules.body)["prefetch"]
     assert rule["urls"] == ["/b"], "the URL of a single client must not be hinted"
 
 
