@@ -84,6 +84,7 @@ TRACKING_PARAMETERS = (
     ),
     *("vero_id", "vero_conv", "oly_anon_id", "oly_enc_id", "rb_clickid", "s_cid", "srsltid"),
     *("wickedid", "_openstat", "pk_campaign", "pk_kwd", "mtm_*", "piwik_campaign", "piwik_kwd"),
+    *("_kx", "gad_campaignid", "hsa_*"),
 )
 """Query parameters that only record where a client came from and do not affect the response."""
 

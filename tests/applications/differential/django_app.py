@@ -48,7 +48,8 @@ def serve(request: Any, policy_name: str, number: str, extension: str) -> Any:
         if name == "Set-Cookie":
             response.cookies.load(value)
         else:
-            response[name] = value
+            query = request.META["QUERY_STRING"]
+            response[name] = value.replace("$is_args", "?" * bool(query)).replace("$args", query)
     return response
 
 

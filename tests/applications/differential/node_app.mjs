@@ -50,7 +50,7 @@ async function sendEvents(response, number) {
   response.end("data: second\n\n");
 }
 
-function sendFile({ method, headers }, response, policy, file, extension) {
+function sendFile({ method, url, headers }, response, policy, file, extension) {
   const data = fs.readFileSync(file);
   const { mtime } = fs.statSync(file);
   const version = zlib.crc32(file).toString(16);
@@ -74,7 +74,9 @@ function sendFile({ method, headers }, response, policy, file, extension) {
   if (isText) response.setHeader("Vary", "Accept-Encoding");
   if (isRead) {
     if (policy.cache_control) response.setHeader("Cache-Control", policy.cache_control);
-    for (const [name, value] of policy.headers) response.appendHeader(name, value);
+    const query = url.split("?")[1] ?? "";
+    const expand = (value) => value.replace("$is_args", query && "?").replace("$args", query);
+    for (const [name, value] of policy.headers) response.appendHeader(name, expand(value));
   }
   let range;
   if (isRead && policy.status === 200) {

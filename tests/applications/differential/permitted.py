@@ -10,6 +10,7 @@ import re
 
 from tests.applications.differential.comparison import Difference, Exchange
 from tests.applications.differential.resources import TEXT_TYPES
+from tests.applications.differential.site_model import split_target
 
 _CONNECTION_HEADERS = ("connection", "expect", "keep-alive", "transfer-encoding")
 _BODY_HEADERS = ("accept-ranges", "content-encoding", "content-length", "content-type")
@@ -164,8 +165,11 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
     if site.uses_bucket(request) and _is_hidden_by_bucket(difference, exchange):
         return True
     match difference:
-        case ("target", _, str(direct), proxied):
-            return proxied == site.reduce_to_key(direct)
+        case ("target", _, str(direct), str(proxied)):
+            return site.may_reduce(direct, proxied)
+        case ("response header", "location", str(direct), str(proxied)):
+            (path, wanted), (proxied_path, got) = split_target(direct), split_target(proxied)
+            return "key" in site.table and (path, sorted(wanted)) == (proxied_path, sorted(got))
         case ("request count", _, _, 2 | 3):
             is_idempotent = request.method not in ("POST", "PATCH")
             return "retries" in site.names and exchange.complete.status == 500 and is_idempotent

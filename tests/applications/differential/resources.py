@@ -31,7 +31,10 @@ _FIRST_MODIFIED_S = 1_700_000_000
 
 @dataclass(frozen=True)
 class Policy:
-    """How an origin responds. `variant` is `session`, `accept-language` or empty."""
+    """How an origin responds. `variant` is `session`, `accept-language` or empty.
+
+    In a header's value, `$args` is the request's query, and `$is_args` is `?` if there is one.
+    """
 
     cache_control: str
     headers: list[tuple[str, str]] = field(default_factory=list)
@@ -67,6 +70,8 @@ POLICIES = {
         ],
     ),
     "moved": Policy(_FRESH, [("Location", "https://other.test/caf%C3%A9?a=b+c#d")], status=301),
+    "renamed": Policy(_FRESH, [("Location", "/landing/$is_args$args#top")], status=301),
+    "detoured": Policy("no-store", [("Location", "/other?from=old&$args")], status=302),
     "missing": Policy("", status=404),
     "failed": Policy("", status=500),
 }

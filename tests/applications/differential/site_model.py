@@ -107,16 +107,25 @@ class Site:
                 response.headers["access-control-expose-headers"] = ", ".join(cors["expose"])
         return response
 
-    def reduce_to_key(self, target: str) -> str:
-        """Return `target` with the query that is in the cache key."""
-        key = self.table.get("key", {})
-        path, _, query = target.partition("?")
-        denied = key.get("query_deny", []) + ["utm_*"] * ("ignore_tracking_parameters" in key)
-        allowed = [] if key.get("query") == "none" else key.get("query_allow", ["*"])
-        kept = [p for p in query.split("&") if _is_named(p, allowed) and not _is_named(p, denied)]
-        if key.get("query_sort"):
+    def may_reduce(self, sent: str, received: str) -> bool:
+        """Whether the cache key guide lets the origin receive one target in place of another.
+
+        This permits nothing in the response: a redirect must still have the client's parameters.
+        """
+        path, parameters = split_target(sent)
+        kept = [parameter for parameter in parameters if not self._ignores(parameter)]
+        if self.get("key", "query_sort"):
             kept.sort(key=lambda parameter: parameter.partition("=")[0])
-        return f"{path}?{'&'.join(kept)}".removesuffix("?")
+        return split_target(received) == (path, kept)
+
+    def _ignores(self, parameter: str) -> bool:
+        key = self.table.get("key", {})
+        tracking = ("utm_*", "gclid", "fbclid") if key.get("ignore_tracking_parameters") else ()
+        return (
+            key.get("query") == "none"
+            or _is_named(parameter, (*key.get("query_deny", ()), *tracking))
+            or not _is_named(parameter, key.get("query_allow", ["*"]))
+        )
 
     def select(self, kind: str, request: Request) -> list[Table]:
         """Return the rules of one kind whose paths and methods match."""
@@ -134,6 +143,12 @@ class Site:
 
     def uses_bucket(self, request: Request) -> bool:
         return "bucket" in self.table and not self.select("route", request)
+
+
+def split_target(target: str) -> tuple[str, list[str]]:
+    """Return the path and the parameters of a target."""
+    path, _, query = target.partition("?")
+    return path, [parameter for parameter in query.split("&") if parameter]
 
 
 def _matches(text: str, patterns: str | Iterable[str]) -> bool:

@@ -77,6 +77,7 @@ pub fn head(
     const lines = try all.serialize(scratch);
     if (lines.len > head_bytes_max) return error.OutOfMemory;
     const command = try miss.command(.respond, lines);
+    command.is_for_key = outcome != .BYPASS or origin_request.isForKey(miss);
     peer_client.recordResponse(miss);
     command.response = std.mem.zeroInit(abi_types.Response, .{
         .length = abi_types.length_unknown,

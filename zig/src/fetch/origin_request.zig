@@ -273,14 +273,19 @@ pub fn withStoredCoding(
     return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value });
 }
 
+/// Whether the origin gets only what is in the cache key, instead of the client's whole request.
+pub fn isForKey(miss: *const Miss) bool {
+    // If-Match refers to a cached response, so the origin must see the request that produced it.
+    return miss.cache.is_used or
+        miss.slices.transfer != null or
+        miss.cache.reason == .origin_precondition;
+}
+
 fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     const snapshot = miss.input.snapshot;
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.cache.may_collapse) "GET" else miss.input.request.method;
-    // If-Match refers to a cached response, so the origin must see the request that produced it.
-    const is_cached = miss.cache.is_used or
-        miss.slices.transfer != null or
-        miss.cache.reason == .origin_precondition;
+    const is_cached = isForKey(miss);
     var headers = try request_rules.headers(
         scratch,
         snapshot.site,

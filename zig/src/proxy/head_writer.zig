@@ -127,6 +127,8 @@ pub const Writer = struct {
     length: usize = 0,
     /// For a 304: the response that it confirms, if known.
     confirmed: ?response_headers.Response = null,
+    /// Whether the origin has made the response for the URL in the cache key, not for the client's.
+    is_for_key: bool = false,
 
     pub inline fn text(self: *Writer, bytes: []const u8) void {
         @memcpy(self.buffer[self.length..][0..bytes.len], bytes);
@@ -177,6 +179,9 @@ pub const Writer = struct {
     /// buffer must come from `LoopContext.reserve`.
     pub fn endHeadFor(self: *Writer, loop: *const LoopContext, exchange: *const Exchange) void {
         if (exchange.decision) |decision| {
+            if (self.is_for_key) {
+                self.length = response_headers.restoreQuery(decision, self.buffer, self.length);
+            }
             self.length = response_headers.apply(
                 decision,
                 self.buffer,

@@ -360,7 +360,10 @@ fn writeHitHead(
     const status = access.status;
     const headers = if (decision == .not_modified) object.headers304() else object.headers();
     const added_bytes_max = head_writer.overhead_bytes_max + Delivery.added_bytes_max;
-    var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + added_bytes_max) };
+    var writer = Writer{
+        .buffer = loop.reserve(exchange.link, headers.len + added_bytes_max),
+        .is_for_key = true,
+    };
     writer.statusLine(status);
     if (status != 304 and object.flags() & object_layout.flag_bodiless == 0) {
         writer.contentLength(end - first);

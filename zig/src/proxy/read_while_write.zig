@@ -72,6 +72,7 @@ fn serve(
     const headers = object.headers();
     var writer = head_writer.Writer{
         .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max),
+        .is_for_key = true,
     };
     writer.statusLine(object.status());
     if (is_delimited) writer.contentLength(length);

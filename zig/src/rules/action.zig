@@ -142,12 +142,16 @@ const Redirect = struct {
         try out.writeAll("Location: ");
         const start = out.end;
         try url_template.expand(out, self.to, &captures);
+        const has_query = std.mem.indexOfScalar(u8, self.to, '?') != null;
+        // A client that has followed this redirect has its own parameters after the target's.
+        const has_followed = self.keeps_query and has_query and
+            startsOwnUrl(subject.request, out.buffer[start..out.end]);
         const query = signed_url.withoutSignature(subject.query, subject.scratch);
         if (self.keeps_query and query.len > 0) {
-            try out.writeByte(if (std.mem.indexOfScalar(u8, self.to, '?') == null) '?' else '&');
+            try out.writeByte(if (has_query) '&' else '?');
             try out.writeAll(query);
         }
-        if (isOwnUrl(subject.request, out.buffer[start..out.end])) {
+        if (has_followed or isOwnUrl(subject.request, out.buffer[start..out.end])) {
             out.end = 0;
             return false; // A redirect would loop.
         }
@@ -158,13 +162,22 @@ const Redirect = struct {
     }
 
     fn isOwnUrl(request: *const Request, location: []const u8) bool {
-        if (std.mem.eql(u8, location, request.target)) return true;
+        return std.mem.eql(u8, withoutOwnOrigin(request, location), request.target);
+    }
+
+    /// Whether the request is for `location`, possibly with further parameters.
+    fn startsOwnUrl(request: *const Request, location: []const u8) bool {
+        const target = withoutOwnOrigin(request, location);
+        const rest = std.mem.cutPrefix(u8, request.target, target) orelse return false;
+        return rest.len == 0 or rest[0] == '&';
+    }
+
+    fn withoutOwnOrigin(request: *const Request, location: []const u8) []const u8 {
         var rest = location;
         for ([_][]const u8{ @tagName(request.scheme), "://", request.authority.slice() }) |part| {
-            if (!std.mem.startsWith(u8, rest, part)) return false;
-            rest = rest[part.len..];
+            rest = std.mem.cutPrefix(u8, rest, part) orelse return location;
         }
-        return std.mem.eql(u8, rest, request.target);
+        return rest;
     }
 };
 

@@ -5,15 +5,16 @@
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
+const redirect_query = @import("origin/redirect_query.zig");
 const wildcard = @import("wildcard.zig");
 const Decision = @import("rule_table.zig").Decision;
 const HeaderEdit = @import("action.zig").HeaderEdit;
 const PrefetchEdits = @import("rule_table.zig").PrefetchEdits;
 pub const Response = @import("condition.zig").Response;
 
-/// The most that a head grows: `ADDED_HEADER_BYTES_MAX` (neuro/config/sites/schema.py), and the
-/// fixed parts of CORS, HSTS and `PrefetchEdits`.
-pub const added_bytes_max = 32768 + 1024;
+/// The most that a head grows: `ADDED_HEADER_BYTES_MAX` (neuro/config/sites/schema.py), the
+/// fixed parts of CORS, HSTS and `PrefetchEdits`, and a restored query.
+pub const added_bytes_max = 32768 + 1024 + redirect_query.added_bytes_max;
 
 const cors_names = [_]wildcard.Pattern{
     .{ .parts = &.{"access-control-allow-origin"} },
@@ -21,13 +22,13 @@ const cors_names = [_]wildcard.Pattern{
     .{ .parts = &.{"access-control-expose-headers"} },
 };
 
-/// Whether `apply` may change a response under this decision.
+/// Whether `apply` or `restoreQuery` may change a response under this decision.
 pub fn hasEffect(decision: *const Decision) bool {
     for (decision.matches) |match| switch (decision.rules[match.index].action) {
         .headers, .cors => return true,
         else => {},
     };
-    return decision.prefetch_edits != PrefetchEdits{};
+    return decision.prefetch_edits != PrefetchEdits{} or decision.reduced.key.len > 0;
 }
 
 /// Edit the status line and header lines in `buffer[0..length]` in place, and return their new
@@ -67,6 +68,19 @@ pub fn apply(decision: *const Decision, buffer: []u8, length: usize, confirmed: 
         else => {},
     };
     head.editForPrefetch(decision.prefetch_edits);
+    return head.length;
+}
+
+/// Like `apply`, but add the parameters that the cache key has removed to the target of a redirect.
+pub fn restoreQuery(decision: *const Decision, buffer: []u8, length: usize) usize {
+    var head = Head{ .buffer = buffer, .length = length };
+    if (decision.reduced.key.len == 0 or head.status() / 100 != 3) return length;
+    const location = (head.find("location") orelse return length).value;
+    var text: [redirect_query.added_bytes_max]u8 = undefined;
+    const edit = redirect_query.restore(decision.reduced, head.status(), location, &text) orelse
+        return length;
+    const offset = @intFromPtr(location.ptr) - @intFromPtr(buffer.ptr);
+    head.replace(offset + edit.start, offset + edit.end, edit.text);
     return head.length;
 }
 
@@ -146,9 +160,12 @@ const Head = struct {
         }
     }
 
+    fn status(self: *const Head) u16 {
+        return @intCast(char_scan.parseDecimal(self.buffer["HTTP/1.1 ".len..][0..3]).?);
+    }
+
     fn describeResponse(self: *const Head) Response {
-        const status = char_scan.parseDecimal(self.buffer["HTTP/1.1 ".len..][0..3]).?;
-        return describe(@intCast(status), self.buffer[self.lineAt(0).?.end..self.length]);
+        return describe(self.status(), self.buffer[self.lineAt(0).?.end..self.length]);
     }
 
     fn edit(self: *Head, rule: *const HeaderEdit) void {
@@ -189,13 +206,14 @@ const Head = struct {
     }
 
     fn insert(self: *Head, at: usize, text: []const u8) void {
-        std.mem.copyBackwards(
-            u8,
-            self.buffer[at + text.len .. self.length + text.len],
-            self.buffer[at..self.length],
-        );
-        @memcpy(self.buffer[at..][0..text.len], text);
-        self.length += text.len;
+        self.replace(at, at, text);
+    }
+
+    fn replace(self: *Head, start: usize, end: usize, text: []const u8) void {
+        const rest = self.buffer[end..self.length];
+        @memmove(self.buffer[start + text.len ..][0..rest.len], rest);
+        @memcpy(self.buffer[start..][0..text.len], text);
+        self.length = start + text.len + rest.len;
     }
 
     /// Make sure that Vary names Origin, for the caches behind this one.

@@ -10,6 +10,7 @@ const rules_action = @import("action.zig");
 const challenge = @import("access/challenge.zig");
 const condition = @import("condition.zig");
 const cors = @import("cors.zig");
+const redirect_query = @import("origin/redirect_query.zig");
 const rules_path = @import("path.zig");
 const memory_account = @import("../memory_account.zig");
 const Address = @import("../net/remote_address.zig").Address;
@@ -120,6 +121,7 @@ pub const Decision = struct {
     /// The value of Access-Control-Allow-Origin, or empty.
     allowed_origin: []const u8 = "",
     prefetch_edits: PrefetchEdits = .{},
+    reduced: redirect_query.Reduced = .{},
 
     /// Return the content of `response`: the first error page for it, or the template's own.
     pub fn responseContent(self: *const Decision) rules_action.Content {
@@ -172,6 +174,8 @@ pub const Decision = struct {
         copy.matches = try memory.dupe(Match, self.matches);
         copy.allowed_origin = try memory.dupe(u8, self.allowed_origin);
         copy.rewritten = try memory.dupe(u8, self.rewritten);
+        copy.reduced.key = try memory.dupe(u8, self.reduced.key);
+        copy.reduced.sent_query = try memory.dupe(u8, self.reduced.sent_query);
         return copy;
     }
 
@@ -181,7 +185,8 @@ pub const Decision = struct {
 
     fn copyBytes(self: *const Decision) usize {
         return @sizeOf(Decision) + self.matches.len * @sizeOf(Match) +
-            self.allowed_origin.len + self.rewritten.len;
+            self.allowed_origin.len + self.rewritten.len +
+            self.reduced.key.len + self.reduced.sent_query.len;
     }
 };
 

@@ -48,6 +48,8 @@ pub const Command = struct {
     fetch_command: abi_types.FetchCommand = .close,
     /// For `write`: whether this ends the body.
     is_last: bool = false,
+    /// Whether the origin has made a response for the URL in the cache key, not for the client's.
+    is_for_key: bool = false,
     response: abi_types.Response = undefined,
     /// For a miss's HTTP/1.x response: a complete small body, copied after the headers.
     inline_body: []const u8 = "",

@@ -76,6 +76,11 @@ pub fn verify(keys: []const Key, url: Url, now_s: u64, scratch: []u8, prefix_pat
     return if (expires_s < now_s) .expired else null;
 }
 
+/// Whether a query parameter is part of a signature.
+pub fn isParameter(name: []const u8) bool {
+    return std.meta.stringToEnum(Parameter, name) != null;
+}
+
 /// Write `query` without the signature parameters to `out`. The result is empty if only separators
 /// would remain.
 pub fn withoutSignature(query: []const u8, out: []u8) []const u8 {
@@ -83,7 +88,7 @@ pub fn withoutSignature(query: []const u8, out: []u8) []const u8 {
     var is_first = true;
     var parts = std.mem.splitScalar(u8, query, '&');
     while (parts.next()) |part| {
-        if (std.meta.stringToEnum(Parameter, NameValue.split(part).name) != null) continue;
+        if (isParameter(NameValue.split(part).name)) continue;
         if (!is_first) {
             out[length] = '&';
             length += 1;
