@@ -14,7 +14,7 @@ from neuro.config.sites.site_value_types import Rate
 from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
 from neuro.sites.challenge_page import CONTENT_SECURITY_POLICY, render_page
 from neuro.sites.compiler import encode_challenge_policy
-from neuro.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy
+from neuro.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy, render_head
 
 if TYPE_CHECKING:
     from neuro.engine.http.headers import Header
@@ -33,15 +33,10 @@ _SCRIPT: Final = (
     f'document.cookie="{JS_CHECK_COOKIE.decode()}="+h+";path=/;max-age={DAY_S};samesite=lax"}}'
     f"{RETRY_SCRIPT}setTimeout(function(){{stop();retry()}},{1_000 * RETRY_AFTER_S - 100})"
 )
-_HTML: Final = (
-    '<!doctype html><html lang="en" data-retry="{mode}"><meta charset="utf-8">'
-    '<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
-    '<meta name="color-scheme" content="light dark"><title>Please wait</title>\n'
-    '<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;'
-    'padding:1em"><h1>Please wait</h1>\n'
+_CONTENT: Final = (
     "<p>This site is receiving more traffic than it can handle. This page will reload "
     "automatically in a few seconds, and your request will then have priority.</p></main>\n"
-    "<script>{script}</script></html>\n"
+    f"<script>{_SCRIPT}</script></html>\n"
 )
 
 
@@ -55,8 +50,8 @@ class Page(NamedTuple):
 
 
 WAITING_PAGE: Final = Page(
-    _HTML.format(mode=Mode.RELOAD, script=_SCRIPT).encode(),
-    _HTML.format(mode=Mode.SANDBOX, script=_SCRIPT).encode(),
+    (render_head(Mode.RELOAD, "Please wait") + _CONTENT).encode(),
+    (render_head(Mode.SANDBOX, "Please wait") + _CONTENT).encode(),
     make_security_policy(_SCRIPT).encode(),
 )
 _CHALLENGE_PAGE: Final = Page(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hmac
 from typing import TYPE_CHECKING, Final
 
-from neuro.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy
+from neuro.sites.navigation_retry import RETRY_SCRIPT, Mode, make_security_policy, render_head
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -88,12 +88,7 @@ if (!puzzle) {
 }
 """
 _SCRIPT: Final = _SOLVER + RETRY_SCRIPT
-_PAGE: Final = """\
-<!doctype html><html lang="en" data-retry="{mode}"><meta charset="utf-8">
-<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">
-<meta name="color-scheme" content="light dark"><title>Checking your browser</title>
-<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;padding:1em">
-<h1>Checking your browser</h1>
+_CONTENT: Final = """\
 <p>This site uses a short computation to protect itself from automated traffic.</p>{notice}
 <p id="status" role="status"></p><noscript><p>{without_script}</p></noscript></main>
 <script>{script}</script></html>
@@ -110,7 +105,8 @@ def render_page(mode: Mode, wait_s: int | None) -> str:
     else:
         text = f"Without JavaScript, please wait. This page will reload in {wait_s} seconds."
     notice = "<p><strong>Your form has not been sent.</strong></p>" if mode is Mode.NEVER else ""
-    return _PAGE.format(mode=mode, notice=notice, without_script=text, script=_SCRIPT)
+    content = _CONTENT.format(notice=notice, without_script=text, script=_SCRIPT)
+    return render_head(mode, "Checking your browser") + content
 
 
 def derive_keys(secrets: Sequence[bytes]) -> bytes:

@@ -28,6 +28,19 @@ RETRY_SCRIPT: Final = (
 """Defines `retry()`. Unlike the `Refresh` header, it preserves the URL's fragment."""
 
 
+def render_head(mode: Mode, title: str) -> str:
+    """Return the HTML up to the page's content."""
+    # Over plain HTTP, the retry page needs the referrer even if a header rule withholds it.
+    referrer = '<meta name="referrer" content="same-origin">' if mode is Mode.SANDBOX else ""
+    return (
+        f'<!doctype html><html lang="en" data-retry="{mode}"><meta charset="utf-8">{referrer}'
+        '<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
+        f'<meta name="color-scheme" content="light dark"><title>{title}</title>\n'
+        '<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;'
+        f'padding:1em"><h1>{title}</h1>\n'
+    )
+
+
 def make_security_policy(script: str) -> str:
     """Return a Content-Security-Policy that permits only inline styles and this inline script."""
     digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()

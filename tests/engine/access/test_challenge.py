@@ -130,12 +130,18 @@ async def test_retry_page_keeps_its_sandbox_and_stays_on_its_host(
             (b"//a.test?b&", b"./a.test?b"),
             (b'/?"<a>&b&', b"./?&#34;&#60;a&#62;&#38;b"),
         ):
-            page = await edge.get(start + b"neurocache_retry")
+            page = await edge.get(start + b"neurocache_retry", b"Sec-Fetch-Site: same-origin")
             assert b'content="0; url=%b">' % url in page.body
             assert page.get(b"refresh") is None  # Firefox would follow it without the sandbox.
-            assert page.get(b"content-security-policy") == b"sandbox allow-scripts"
+            policy = (page.get(b"content-security-policy") or b"").split()
+            assert b"sandbox" in policy
+            assert b"allow-same-origin" not in policy
+        for line in (b"Sec-Fetch-Site: cross-site", b"Referer: http://other.test/", b"Accept: */*"):
+            page = await edge.get(b"/?neurocache_retry", line)
+            assert b"<script" not in page.body
+            assert b"refresh" not in page.body
         for start in (b"/", b"/a&", b"/?a=", b"/?a?"):
-            assert (await edge.get(start + b"neurocache_retry")).status == 403
+            assert b"detail=challenge" in (await edge.get(start + b"neurocache_retry")).cache_status
         assert explain(edge, b"/?neurocache_retry")["decision"]["reason"] == "retry-page"
     assert not origin.requests
 

@@ -183,7 +183,7 @@ fn applyRules(
     const decision, const is_from_peer = .{ &loop.evaluation.decision, exchange.peer.is_node };
     // The rules apply to the request that follows. A header rule could remove this page's sandbox.
     if (navigation_retry.findTarget(request)) |target| {
-        decision.* = .{ .response = try synthetic.makeRetryPage(loop, target) };
+        decision.* = .{ .response = try synthetic.makeRetryPage(loop, request, target) };
         return;
     }
     try loop.evaluation.evaluate(if (request.is_object_api) &.{} else site.rules, .{

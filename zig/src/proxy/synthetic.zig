@@ -183,11 +183,16 @@ pub const missing_object = Template{
 };
 
 /// Return the retry page for `target`. It is valid until the thread's next request.
-pub fn makeRetryPage(loop: *LoopContext, target: []const u8) error{UrlTooLong}!*const Template {
+pub fn makeRetryPage(
+    loop: *LoopContext,
+    request: *const Request,
+    target: []const u8,
+) error{UrlTooLong}!*const Template {
     var body = std.Io.Writer.fixed(loop.rule_scratch.lines[0..copied_body_bytes_max]);
-    navigation_retry.writePage(&body, target) catch return error.UrlTooLong;
+    navigation_retry.writePage(&body, request, target) catch return error.UrlTooLong;
     loop.rule_scratch.response = .{
-        .status = 200,
+        // A service worker would try to store a successful response, and fail on `Vary: *`.
+        .status = 403,
         .reason = 5,
         .lines = common_lines ++ "; detail=retry-page\r\n" ++ navigation_retry.page_lines,
         .content = .{ .media_type = "text/html; charset=utf-8", .body = body.buffered() },

@@ -6,6 +6,9 @@
 //! repeated by the *retry page*, whose sandbox gives it an opaque origin, so that browsers treat
 //! its request as cross-site. An unsafe request is never repeated.
 //!
+//! A service worker or a proxy may remove that sandbox. The retry page therefore loads nothing if
+//! its script finds no sandbox, or if another site has linked to it.
+//!
 //! neuro/sites/navigation_retry.py has the script that does the same as the `Refresh` header.
 //!
 //! Source: Fetch Metadata Request Headers section 2.3; HTML Standard section 7.1.5 (sandboxing).
@@ -36,10 +39,14 @@ pub const Mode = enum {
 const parameter = "neurocache_retry";
 const no_referrer = "Referrer-Policy: no-referrer\r\n";
 
-pub const page_lines = no_referrer ++ "Content-Security-Policy: sandbox allow-scripts\r\n";
-const page_start = "<!doctype html><html lang=\"en\"><title>Redirecting</title>" ++
+pub const page_lines = no_referrer ++ "Content-Security-Policy: sandbox allow-scripts " ++
+    "allow-downloads allow-top-navigation-to-custom-protocols\r\n";
+/// A download leaves this page open.
+const page_text = "<!doctype html><html lang=\"en\"><title>Redirecting</title>" ++
     "<meta name=\"color-scheme\" content=\"light dark\"><link rel=\"icon\" href=\"data:,\">" ++
-    "<script>location.replace(location.href.replace(/[?&]" ++ parameter ++ "(?=#|$)/,\"\"))" ++
+    "<p>If no page or download appears, please go back and open the link again.</p>";
+const page_redirect = "<script>if(origin==\"null\")" ++
+    "location.replace(location.href.replace(/[?&]" ++ parameter ++ "(?=#|$)/,\"\"))" ++
     "</script><noscript><meta http-equiv=\"refresh\" content=\"0; url=./";
 
 /// Whether a page of the request's own origin has started it. Browsers send `Sec-Fetch-Site` only
@@ -59,8 +66,10 @@ pub fn isNavigation(request: *const Request) bool {
 /// Write the header lines of a page that replaces the response to `request`. Unless `delay_s` is
 /// null, they make the browser repeat a safe request without JavaScript.
 pub fn writeLines(out: *Writer, request: *const Request, delay_s: ?u32) Writer.Error!void {
-    if (!hasOwnReferer(request)) try out.writeAll(no_referrer);
-    const suffix = switch (Mode.of(request)) {
+    const mode = Mode.of(request);
+    // The retry page sends no referrer, but needs one over plain HTTP.
+    if (mode != .sandbox and !hasOwnReferer(request)) try out.writeAll(no_referrer);
+    const suffix = switch (mode) {
         .reload => "",
         .sandbox => suffixFor(request.target),
         .never => return,
@@ -80,13 +89,15 @@ pub fn findTarget(request: *const Request) ?[]const u8 {
 
 /// Write the retry page that loads `target`. A `Refresh` header cannot replace its `meta` element,
 /// because Firefox does not apply the sandbox to that header.
-pub fn writePage(out: *Writer, target: []const u8) Writer.Error!void {
-    try out.writeAll(page_start);
+pub fn writePage(out: *Writer, request: *const Request, target: []const u8) Writer.Error!void {
+    try out.writeAll(page_text);
+    if (!isSameOrigin(request)) return;
+    try out.writeAll(page_redirect);
     for (withoutDirectory(target)) |byte| switch (byte) {
         '&', '"', '<', '>' => try out.print("&#{d};", .{byte}),
         else => try out.writeByte(byte),
     };
-    try out.writeAll("\"></noscript></html>\n");
+    try out.writeAll("\"></noscript>\n");
 }
 
 /// Return the last segment and the query. After `./`, that works behind any proxy, and cannot point
