@@ -33,9 +33,11 @@ class Difference:
     @property
     def is_only_in_state(self) -> bool:
         """Whether both browsers show the same page, but for different cookies."""
-        direct, proxied = self.direct.headings[:1], self.proxied.headings[:1]
-        paths = {heading.partition(" ")[0] for heading in direct + proxied}
-        return self.member == "headings" and len(paths) == 1
+        direct, proxied = (
+            [heading.partition(" ")[0] for heading in each.headings]
+            for each in (self.direct, self.proxied)
+        )
+        return self.member == "headings" and direct == proxied
 
     @property
     def is_challenged(self) -> bool:
@@ -86,6 +88,9 @@ def frames_in_other_sites(difference: Difference) -> bool:
     is_anonymous = all(
         not each.cookies and each.fetch_site == "cross-site" for each in difference.proxied.requests
     )
+    must_load = difference.steps[-1] == "embed same-site" and difference.visit.scheme == "https"
+    if must_load and difference.member == "headings" and not difference.is_only_in_state:
+        return False
     return is_embedded and difference.is_challenged and is_anonymous
 
 
@@ -94,6 +99,7 @@ def offline_pages(difference: Difference) -> bool:
         difference.visit.site.challenge != "off"
         and not difference.was_challenged
         and difference.proxied.headings[-1:] == ("Offline",)
+        and difference.proxied.text.endswith("403")
     )
 
 
@@ -107,12 +113,15 @@ def browsers_without_javascript(difference: Difference) -> bool:
 
 
 def cookies_set_by_scripts(difference: Difference) -> bool:
-    # These steps need not send a request.
-    actions = [step for step in difference.steps[:-1] if not re.match("hover|purge|.*#", step)]
+    states = set()  # The states since the last step that has certainly sent a request.
+    for step, observation in zip(difference.steps, difference.earlier, strict=False):
+        if not re.match("cookie|hover|purge|.*#", step):
+            states.clear()
+        states.add(describe_state(observation.cookies))
     return (
         difference.is_only_in_state
         and "navigational-prefetch" in difference.proxied.events
-        and any(action.startswith("cookie") for action in actions[-1:])
+        and difference.proxied.headings[0].partition(" ")[2] in states
     )
 
 

@@ -16,6 +16,8 @@ from tests.applications.browser.visits import DOMAINS, Visit
 STEP_TIMEOUT_S = 60
 HOVER_S = 0.4
 """Chromium prefetches after 0.2 s. If the host is too slow, the visit only tests less."""
+REPEAT_S = 0.5
+"""Time for a faulty challenge page to repeat a form."""
 POLL_S = 0.05
 _READ = """() => document.readyState === "complete" && !document.isOld && {
     url: location.href,
@@ -54,6 +56,7 @@ class Observation:
     result: object = None
     requests: tuple[Received, ...] = ()
     text: str = ""
+    """The text of the page's frame, or else of the page."""
     cookies: str = ""
     events: frozenset[str] = frozenset()
     """How the page has arrived, such as `challenge` or `navigational-prefetch`."""
@@ -125,7 +128,7 @@ class Visitor:
             color=page["color"],
             result=result,
             requests=tuple(shop.received.pop(self._route.address, ())),
-            text=page["text"],
+            text=(page, *frames)[-1]["text"],
             cookies=page["cookies"],
             events=frozenset(filter(None, self._events)),
         )
@@ -169,6 +172,10 @@ class Visitor:
     async def post(self, path: str) -> object:
         return await self.get(path, "POST")
 
+    async def image(self, path: str) -> None:
+        script = "(src) => new Promise((onerror) => Object.assign(new Image(), {onerror, src}))"
+        await self._page.evaluate(script, f"{path}?script")
+
     async def cookie(self, pair: str) -> None:
         await self._page.evaluate(f"document.cookie = '{pair}; path=/; samesite=lax'")
 
@@ -186,13 +193,17 @@ class Visitor:
 
     async def _read(self, frame: Frame) -> dict[str, Any]:
         """Wait until the frame has loaded a page on which a visitor would stop waiting."""
-        is_embedded = frame.parent_frame is not None and not self._page.url.startswith(self._url)
+        may_get_pass = frame.parent_frame is None or self._page.url.startswith(
+            (self._url, f"https://blog.{DOMAINS['https']}")
+        )
         while True:
             with contextlib.suppress(Error):  # A navigation has interrupted the script.
                 page: dict[str, Any] = await frame.evaluate(_READ)
                 if page and page["title"] != "Redirecting":
-                    is_final = is_embedded or "send the form again" in page["text"]
-                    if is_final or page["title"] != "Checking your browser":
+                    if "send the form again" in page["text"]:
+                        await asyncio.sleep(REPEAT_S)
+                        return page
+                    if not may_get_pass or page["title"] != "Checking your browser":
                         return page
             await asyncio.sleep(POLL_S)
 

@@ -71,6 +71,7 @@ _ALL, _MISSES, _PREDICTIVE = Site(challenge="all"), Site(challenge="misses"), Si
 _FORM = "leave cross-site, click post /do/add"
 _LINK = "leave cross-site, click /account?tab=1#orders"
 _CART = "open /, hover /cart"
+_NO_THEME = "theme=;max-age=0"
 # fmt: off
 SCENARIOS = (
     _script("cross-site form", _ALL, _FORM, is_signed_in=True),
@@ -79,8 +80,10 @@ SCENARIOS = (
     _script("cross-site link", _ALL, f"{_LINK}, back, forward", is_signed_in=True),
     _script("cross-site link over HTTP", _ALL, _LINK, is_signed_in=True, scheme="http"),
     _script("cross-site link without JavaScript", _ALL, _LINK, is_signed_in=True, has_javascript=False),
+    _script("link over HTTP without JavaScript", _ALL, _LINK, is_signed_in=True, scheme="http", has_javascript=False),
     _script("same-site link", _ALL, "leave same-site, click /do/add", is_signed_in=True),
     _script("cross-site frame", _ALL, "embed cross-site", is_signed_in=True),
+    _script("same-site frame", _ALL, "embed same-site", is_signed_in=True),
     _script("fragment without JavaScript", _ALL, "open /cart#total", has_javascript=False),
     _script("styles of a cached page", _MISSES, f"purge {STYLESHEET}, open /, post /do/add, click /cart"),
     _script("worker that stores any response", _PREDICTIVE,
@@ -95,6 +98,10 @@ SCENARIOS = (
             f"{_CART}, cookie banner=1, post /do/login, click /cart"),
     _script("script's cookie in a request", _PREDICTIVE,
             f"{_CART}, cookie theme=1, get /do/ping, click /cart"),
+    _script("script's cookie in an image request", _PREDICTIVE,
+            f"{_CART}, cookie theme=1, image /do/ping, click /cart"),
+    _script("cookie that a script deletes", _PREDICTIVE,
+            f"open /about, cookie theme=1, open /cart, {_CART}, cookie {_NO_THEME}, get /do/ping, click /cart"),
     _script("prefetch in the HTTP cache", Site("rules"),
             "open /, hover /about, post /do/login, click /about"),
     _script("campaign redirect", _PREDICTIVE, "open /sale?gclid=7"),
@@ -138,7 +145,7 @@ def _continue(rng: random.Random, *, has_javascript: bool) -> Iterator[str]:
     else:
         between = [f"hover {rng.choice(LINKS)}", f"purge {rng.choice([*PAGES, STYLESHEET])}"]
         if has_javascript:
-            cookie = rng.choice(["banner=1", "_ga=1", "theme=1", "theme=2", "cart=5"])
+            cookie = rng.choice(["banner=1", "_ga=1", "theme=1", "theme=2", "cart=5", _NO_THEME])
             between += [f"cookie {cookie}", f"post {rng.choice(ACTIONS)}", "get /do/ping"]
         steps = [f"hover {link}", *rng.sample(between, rng.randint(0, 2))]
         yield from rng.sample(steps, len(steps))

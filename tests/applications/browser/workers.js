@@ -20,9 +20,10 @@ onactivate = (event) => {
 
 const isContent = (request) => request.method === "GET" && !request.url.includes("/do/");
 const isPage = (request) => request.method === "GET" && request.mode === "navigate";
-const offline = () => new Response("Offline", { headers: { "Content-Type": "text/html" } });
+const headers = { "Content-Type": "text/html" };
+const offline = ({ status }) => new Response(`<h1>Offline</h1>${status}`, { headers });
 const orOffline = (response) =>
-  response.ok || response.type === "opaqueredirect" ? response : offline();
+  response.ok || response.type === "opaqueredirect" ? response : offline(response);
 
 function route(matches, respond) {
   onfetch = (event) => void (matches(event.request) && event.respondWith(respond(event)));

@@ -9,6 +9,7 @@ import json
 import re
 import time
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -19,6 +20,7 @@ from hypothesis import strategies as st
 from neuro.engine.work_budget import WorkBudget
 from neuro.learning.prefetch.predictors.subresource_extraction import find_anchors, find_preloads
 from neuro.peers.settings import LEARNED_BYTES_MAX
+from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import poll_until
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
@@ -383,7 +385,8 @@ async def test_every_change_of_state_discards_prefetched_pages(
             (b"GET", b"/data", SCRIPT, b"Cookie: _ga=1", None),
             (b"GET", b"/data", SCRIPT, b"Cookie: cart=1", DISCARD),
             (b"GET", b"/data", SCRIPT, b"Cookie: theme=1", DISCARD),
-            (b"GET", b"/data", image, b"Cookie: theme=1", None),
+            (b"GET", b"/data", image, b"Cookie: theme=1", DISCARD),
+            (b"GET", b"/data", DOCUMENT, *SPECULATIVE, b"Cookie: theme=1", DISCARD),
             (b"GET", b"/data", SCRIPT, b"Authorization: Bearer 1", DISCARD),
             (b"GET", b"/data", DOCUMENT, SPECULATIVE[0], b"Cookie: cart=1", None),
             (b"GET", b"/login", image, DISCARD),
@@ -393,3 +396,17 @@ async def test_every_change_of_state_discards_prefetched_pages(
             (b"DELETE", b"/fixed", SCRIPT, DISCARD),
         ):
             assert (await edge.request(*sent)).get(b"clear-site-data") == expected, sent
+        await cache_linked_pages(origin, edge)
+        assert await get_rules(edge, 1, b"/")
+        assert await get_rules(edge, 1, b"/", b"Cookie: theme=1") == {}
+
+
+async def test_clear_site_data_of_a_shield_is_not_stored(origin: Any, tmp_path: Path) -> None:
+    origin.gives(b"/a.css", b"", CACHED + b", public", b"Clear-Site-Data: " + DISCARD)
+    rules = f'predictive_delivery = true\nshield = ["{origin.url}"]'
+    style = b"Sec-Fetch-Dest: style"
+    async with open_edge(tmp_path, "http://unused.test", rules) as edge:
+        first = await edge.get(b"/a.css", style, b"Cookie: sid=1")
+        hit = await edge.get(b"/a.css", style)
+    assert b"; hit" in hit.cache_status
+    assert (first.get(b"clear-site-data"), hit.get(b"clear-site-data")) == (DISCARD, None)

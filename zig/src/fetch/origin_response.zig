@@ -2,6 +2,7 @@
 //! updates a stored response from it, or passes it to the client.
 
 const std = @import("std");
+const browser_prefetch = @import("../proxy/browser_prefetch.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
@@ -142,7 +143,11 @@ pub fn endToEndHeaders(
 ) Error!Headers {
     const snapshot = miss.input.snapshot;
     const origin_host = origin_request.routeOf(&miss.input).origin_host;
-    return response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{
+    const headers = if (miss.origin.member.is_shield)
+        try browser_prefetch.withoutShieldEdits(scratch, &snapshot.request, snapshot.site, received)
+    else
+        received;
+    return response_rules.receive(scratch, snapshot.site, snapshot.decision, headers, .{
         .minor_version = fetch.reading.head.minor_version,
         .origin_url = miss.origin.member.url,
         .origin_host = if (origin_host.len > 0) origin_host else null,

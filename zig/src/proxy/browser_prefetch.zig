@@ -9,7 +9,7 @@
 //! with the tag of the rule, and those without support for tags ignore the rule.
 //!
 //! A service worker can remove that tag, store a prefetched page, or replace a refusal with its
-//! offline page. Pages that a worker loads therefore have no rules.
+//! offline page. Pages that a worker fetches therefore have no rules.
 
 const std = @import("std");
 const implicit_vary = @import("../rules/implicit_vary.zig");
@@ -17,9 +17,12 @@ const hit = @import("hit.zig");
 const char_scan = @import("../http/char_scan.zig");
 const classification = @import("../http/classification.zig");
 const head_writer = @import("head_writer.zig");
+const http_headers = @import("../http/headers.zig");
+const Headers = http_headers.Headers;
 const Lines = @import("../http/response_parser.zig").Lines;
 const Object = @import("../arena/object_layout.zig").Object;
 const PrefetchEdits = @import("../rules/rule_table.zig").PrefetchEdits;
+const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Template = @import("../rules/action.zig").Template;
@@ -90,7 +93,7 @@ pub fn chooseEdits(request: *const Request, site: *const Site) PrefetchEdits {
     // prefetch, whichever response a service worker then returns.
     if (isSpeculative(request)) return .{
         .prevents_storing = true,
-        .discards = if (isForScript(request)) .always else .never,
+        .discards = if (isForScript(request) or hasState(request, site)) .always else .never,
     };
     if (site.flags & SiteFlag.speculation_rules == 0 or !request.has(.sec_fetch_dest)) return .{};
     return .{
@@ -103,11 +106,28 @@ pub fn chooseEdits(request: *const Request, site: *const Site) PrefetchEdits {
 fn mayShowNewState(request: *const Request, site: *const Site) bool {
     if (!classification.isSafe(request.head.method)) return true;
     // The response to one of the site's own prefetches would discard itself.
-    if (request.has(.purpose)) return false;
-    if (request.has_session_cookie or request.has(.authorization)) return true;
-    // These visitors do get rules, so the subresources of a page must not discard its prefetches.
-    const is_action = isForScript(request) or request.hasDestination("document");
-    return is_action and site.key.hasKeyedCookie(request);
+    return !request.has(.purpose) and hasState(request, site);
+}
+
+/// Whether the visitor may get other pages than a new one. Such a visitor gets no rules, because
+/// one request cannot show that a script has changed or deleted a cookie.
+pub fn hasState(request: *const Request, site: *const Site) bool {
+    return request.has_session_cookie or request.has(.authorization) or
+        site.key.hasKeyedCookie(request);
+}
+
+/// Remove the `Clear-Site-Data` that a shield has added for this visitor, so that it is not stored
+/// for all. This node adds its own.
+pub fn withoutShieldEdits(
+    scratch: *Scratch,
+    request: *const Request,
+    site: *const Site,
+    response: Headers,
+) Scratch.Error!Headers {
+    const value = response.single("clear-site-data") orelse return response;
+    if (!std.mem.eql(u8, value, PrefetchEdits.cleared_type)) return response;
+    if (chooseEdits(request, site).discards != .always) return response;
+    return response.without(scratch, .{http_headers.staticNames(&.{"clear-site-data"})});
 }
 
 /// Whether a cached object may serve a speculative request.

@@ -147,7 +147,7 @@ const Head = struct {
         if (edits.discards == .always or
             (edits.discards == .with_cookie and self.find("set-cookie") != null))
         {
-            self.append(&.{"Clear-Site-Data: \"prefetchCache\"\r\n"});
+            self.append(&.{"Clear-Site-Data: " ++ PrefetchEdits.cleared_type ++ "\r\n"});
         }
         if (edits.prevents_storing) {
             self.remove(&.{.{ .parts = &.{"vary"} }}, &.{});

@@ -97,6 +97,8 @@ pub const PrefetchEdits = packed struct {
     removes_rules: bool = false,
     prevents_storing: bool = false,
 
+    /// The value of `Clear-Site-Data` that discards prefetched pages.
+    pub const cleared_type = "\"prefetchCache\"";
     /// Followed by the escaped target of a page. Mirrors `RULES_PATH` in
     /// neuro/learning/prefetch/speculation_rules.py.
     pub const rules_path = "/.neurocache/next/";

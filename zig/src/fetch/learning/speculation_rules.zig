@@ -30,12 +30,14 @@ pub const empty_response = failure.Synthetic{
     .media_type = browser_prefetch.empty_rules.content.media_type,
 };
 
-/// Serve the rules. They are empty for signed-in clients, bots, service workers and clients that
-/// save data.
+/// Serve the rules. They are empty for visitors with a state, bots, service workers and clients
+/// that save data.
 pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const access = &(miss.client() orelse return miss.finish()).account.access;
+    const snapshot = miss.input.snapshot;
     if (access.flags != abi_types.AccessFlag.open or
-        browser_prefetch.isForScript(&miss.input.snapshot.request) or
+        browser_prefetch.hasState(&snapshot.request, snapshot.site) or
+        browser_prefetch.isForScript(&snapshot.request) or
         headers.hasMember("save-data", "on") or
         !control_plane.admit(&miss.input, &message_budgets.speculation_rules))
     {
