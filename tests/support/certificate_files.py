@@ -20,6 +20,7 @@ from cryptography.x509.oid import AuthorityInformationAccessOID, NameOID
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
+P256 = "ec -pkeyopt ec_paramgen_curve:P-256"
 CA_KEY_USAGE = x509.KeyUsage(
     digital_signature=True,
     key_cert_sign=True,
@@ -114,6 +115,25 @@ def write(path: Path, *parts: bytes, mode: int = 0o600) -> Path:
     path.write_bytes(b"".join(parts))
     path.chmod(mode)
     return path
+
+
+def make_chain(directory: Path, *options: str) -> tuple[Path, Path, Path]:
+    """Create a chain with `openssl req`, which also signs what `issue` cannot.
+
+    Args:
+        options: For each certificate from the root to the leaf, the arguments after `-newkey`.
+
+    Returns:
+        The files of the root, of the leaf with its intermediates, and of the leaf's key.
+    """
+    for depth, each in enumerate(options):
+        issuer = f"-CA {depth - 1}.pem -CAkey {depth - 1}.key" if depth else ""
+        files = f"-keyout {depth}.key -out {depth}.pem {issuer}"
+        command = f"openssl req -x509 -nodes -subj /CN=depth{depth} {files} -newkey {each}"
+        subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
+    root, *issued = (directory / f"{depth}.pem" for depth in range(len(options)))
+    chain = write(directory / "chain.pem", *map(Path.read_bytes, issued[::-1] or [root]))
+    return root, chain, directory / f"{len(options) - 1}.key"
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 from aioquic.quic.events import ConnectionTerminated
+from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from neuro.engine.settings import ClientVerification
@@ -16,7 +18,7 @@ from neuro.errors import InvalidArgument
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.protocols.tls_client import SecureClient
-from tests.support.certificate_files import Issued, issue, write
+from tests.support.certificate_files import P256, Issued, issue, make_chain, write
 from tests.support.certificates import make_certificate
 
 OWN = make_certificate(HOST)
@@ -31,7 +33,7 @@ WEAK = issue("client", ROOT, key=rsa.generate_private_key(65_537, 1_024))
 TLS_VERSIONS = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
 CRYPTO_ERROR = 0x100
 CERTIFICATE_REQUIRED = 116
-BAD, EXPIRED_ALERT, UNKNOWN_AUTHORITY = 42, 45, 48
+UNSUPPORTED, EXPIRED_ALERT, UNKNOWN_AUTHORITY = 43, 45, 48
 
 
 @pytest.fixture
@@ -172,12 +174,68 @@ def read_rejection(client: QuicClient) -> ConnectionTerminated:
 def test_http3_requires_client_certificates_too(driver: EngineDriver) -> None:
     assert connect(driver, GOOD).get("/a").body == b"for friends"
     assert read_rejection(connect(driver, None)).error_code == CRYPTO_ERROR + CERTIFICATE_REQUIRED
-    for client, alert in ((UNTRUSTED, UNKNOWN_AUTHORITY), (SERVER, BAD), (EXPIRED, EXPIRED_ALERT)):
+    for client, alert in (
+        (UNTRUSTED, UNKNOWN_AUTHORITY),
+        (SERVER, UNSUPPORTED),
+        (EXPIRED, EXPIRED_ALERT),
+    ):
         assert read_rejection(connect(driver, client)).error_code == CRYPTO_ERROR + alert
     require_certificate(driver, ROOT, is_required=False)
     assert connect(driver, None).get("/a").body == b"for friends"
     assert connect(driver, GOOD).get("/a").body == b"for friends"
     read_rejection(connect(driver, UNTRUSTED))
+
+
+@pytest.mark.needs("openssl")
+@pytest.mark.parametrize(
+    ("options", "is_accepted"),
+    [
+        ((P256, P256, P256), True),
+        ((P256, "rsa:2048"), True),
+        ((P256, "ec -pkeyopt ec_paramgen_curve:P-384"), True),
+        (("ed25519", "ed25519"), True),
+        ((f"{P256} -sha1", P256), True),
+        ((P256, f"{P256} -addext keyUsage=digitalSignature"), True),
+        ((P256, f"{P256} -addext extendedKeyUsage=clientAuth"), True),
+        ((P256, "rsa:1024"), False),
+        ((P256, "rsa:1024", P256), False),
+        (("rsa:1024", P256), False),
+        ((P256, "ec -pkeyopt ec_paramgen_curve:P-224", P256), False),
+        ((P256, "ed448"), False),
+        ((P256, "ed448", P256), False),
+        ((P256, f"{P256} -sha1"), False),
+        ((P256, f"{P256} -sha1", P256), False),
+        (("rsa:2048", f"{P256} -md5"), False),
+        ((P256, f"{P256} -addext keyUsage=keyAgreement"), False),
+        ((P256, "rsa:2048 -addext keyUsage=keyEncipherment"), False),
+        ((P256, f"{P256} -addext extendedKeyUsage=serverAuth"), False),
+        ((P256, f"{P256} -addext extendedKeyUsage=anyExtendedKeyUsage"), False),
+        ((P256, f"{P256} -addext extendedKeyUsage=serverAuth", P256), False),
+        ((P256, f"{P256} -addext basicConstraints=CA:FALSE", P256), False),
+        ((P256, f"{P256} -addext keyUsage=digitalSignature", P256), False),
+        ((P256, f"{P256} -addext 1.2.3.4=critical,ASN1:NULL"), False),
+    ],
+    ids=str,
+)
+def test_tcp_and_http3_accept_the_same_chains(
+    driver: EngineDriver, tmp_path: Path, options: tuple[str, ...], is_accepted: bool
+) -> None:
+    root, chain, key = make_chain(tmp_path, *options)
+    driver.engine.set_certificates([OWN], ClientVerification(root.read_bytes(), True))
+    context = make_context(tmp_path, None)
+    context.load_cert_chain(chain, key)
+    leaf, *intermediates = x509.load_pem_x509_certificates(chain.read_bytes())
+    private_key = load_pem_private_key(key.read_bytes(), None)
+    quic = connect(
+        driver, None, certificate=leaf, certificate_chain=intermediates, private_key=private_key
+    )
+    if is_accepted:
+        get(driver, context)
+        assert quic.get("/a").body == b"for friends"
+    else:
+        with pytest.raises(ssl.SSLError):
+            get(driver, context)
+        read_rejection(quic)
 
 
 def test_early_data_needs_a_ticket_of_the_same_ca(driver: EngineDriver) -> None:

@@ -8,7 +8,9 @@ const c = @import("c");
 const sys = @import("../sys.zig");
 const early_data = @import("early_data.zig");
 const certificate_table = @import("../tls/certificate_table.zig");
+const ssl_operations = @import("../tls/ssl_operations.zig");
 const ClientAuth = @import("../tls/client_auth.zig").ClientAuth;
+const ReceivedChain = @import("../tls/received_chain.zig").ReceivedChain;
 
 const memory = sys.allocator;
 /// RFC 9001 section 4.2 requires TLS 1.3. Hardware-accelerated ciphers come first.
@@ -24,6 +26,8 @@ fn datumOf(bytes: []const u8) c.gnutls_datum_t {
 /// Reference-counted GnuTLS credentials. GnuTLS sessions do not keep their credentials alive.
 pub const Certificate = struct {
     credentials: c.gnutls_certificate_credentials_t,
+    /// The CAs that verify clients. GnuTLS has a copy only to send their names.
+    client_cas: ?*c.X509_STORE,
     user_count: u32 = 1,
 
     fn create(
@@ -36,7 +40,8 @@ pub const Certificate = struct {
             c.gnutls_certificate_free_credentials(made);
             return null;
         };
-        self.* = .{ .credentials = made };
+        self.* = .{ .credentials = made, .client_cas = clients.store };
+        if (clients.store) |store| _ = c.X509_STORE_up_ref(store);
         const chain = datumOf(certificate.chain);
         const key = datumOf(certificate.key);
         const authorities = datumOf(clients.authorities);
@@ -53,6 +58,7 @@ pub const Certificate = struct {
         self.user_count -= 1;
         if (self.user_count > 0) return;
         c.gnutls_certificate_free_credentials(self.credentials);
+        c.X509_STORE_free(self.client_cas);
         memory.destroy(self);
     }
 };
@@ -171,21 +177,17 @@ pub fn requestClientCertificate(
 
 /// Verify the client certificate, and return the TLS alert if it is invalid (RFC 8446 section 6.2).
 /// Returns null if it is valid or absent; GnuTLS itself rejects a missing required certificate.
-pub fn checkClientCertificate(session: c.gnutls_session_t) ?u8 {
+pub fn checkClientCertificate(session: c.gnutls_session_t, client_cas: *c.X509_STORE) ?u8 {
     var count: c_uint = 0;
-    if (c.gnutls_certificate_get_peers(session, &count) == null) return null;
-    var purpose = c.gnutls_typed_vdata_st{
-        .type = c.GNUTLS_DT_KEY_PURPOSE_OID,
-        .data = @constCast(c.GNUTLS_KP_TLS_WWW_CLIENT),
-    };
-    var status: c_uint = 0;
-    if (c.gnutls_certificate_verify_peers(session, &purpose, 1, &status) != 0) {
-        return c.GNUTLS_A_BAD_CERTIFICATE;
+    const received = c.gnutls_certificate_get_peers(session, &count) orelse return null;
+    const chain = ReceivedChain.init() orelse return c.SSL_AD_INTERNAL_ERROR;
+    defer chain.deinit();
+    for (received[0..count]) |der| {
+        if (!chain.append(der.data[0..der.size])) return c.SSL_AD_DECODE_ERROR;
     }
-    if (status == 0) return null;
-    if (status & c.GNUTLS_CERT_SIGNER_NOT_FOUND != 0) return c.GNUTLS_A_UNKNOWN_CA;
-    if (status & c.GNUTLS_CERT_EXPIRED != 0) return c.GNUTLS_A_CERTIFICATE_EXPIRED;
-    return c.GNUTLS_A_BAD_CERTIFICATE;
+    if (!chain.begin(client_cas, .client)) return c.SSL_AD_UNSUPPORTED_CERTIFICATE;
+    if (ssl_operations.verifyChain(chain.verification, null) == 1) return null;
+    return @intCast(c.SSL_alert_from_verify_result(c.X509_STORE_CTX_get_error(chain.verification)));
 }
 
 /// Return the lowercase server name (SNI), or an empty string if the client sent no usable one.

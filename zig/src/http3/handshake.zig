@@ -84,7 +84,7 @@ pub fn checkRetry(
 /// every error.
 fn verifyClient(tls: c.gnutls_session_t) callconv(.c) c_int {
     const self = ofTls(tls);
-    self.alert = gnutls_credentials.checkClientCertificate(tls);
+    self.alert = gnutls_credentials.checkClientCertificate(tls, self.identity.?.client_cas.?);
     return if (self.alert == null) 0 else c.GNUTLS_E_CERTIFICATE_ERROR;
 }
 

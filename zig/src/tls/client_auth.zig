@@ -1,7 +1,6 @@
-//! Client certificate authentication (mutual TLS) for BoringSSL, with one policy for all server
-//! names.
+//! Client certificate authentication (mutual TLS), with one policy for all server names.
 //!
-//! The GnuTLS counterpart is in http3/gnutls_credentials.zig.
+//! HTTP/3 verifies its clients against the same store, through received_chain.zig.
 
 const std = @import("std");
 const c = @import("c");
@@ -38,7 +37,7 @@ pub const ClientAuth = struct {
         hash.final(&self.mark);
         const store = c.X509_STORE_new() orelse return error.OutOfMemory;
         self.store = store;
-        // Accept an intermediate CA as a trust anchor, as GnuTLS does.
+        // Accept an intermediate CA as a trust anchor.
         _ = c.X509_STORE_set_flags(store, c.X509_V_FLAG_PARTIAL_CHAIN);
         defer c.ERR_clear_error();
         const length = std.math.cast(c_int, text.len) orelse return error.Invalid;

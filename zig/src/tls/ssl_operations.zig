@@ -36,7 +36,7 @@ pub fn createContext(ciphers: [*:0]const u8) ?*c.SSL_CTX {
 }
 
 /// Verify the peer's chain, and also its strength, which BoringSSL leaves to the application.
-fn verifyChain(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c) c_int {
+pub fn verifyChain(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c) c_int {
     // Otherwise a trusted self-signed certificate would need the key usage of a CA.
     if (isSelfIssued(c.X509_STORE_CTX_get0_cert(verification).?)) {
         c.X509_STORE_CTX_set_flags(verification, c.X509_V_FLAG_PARTIAL_CHAIN);
