@@ -193,6 +193,14 @@ def test_alpn_name_of_maximum_length_is_skipped(driver: EngineDriver) -> None:
     assert client.socket.selected_alpn_protocol() == "http/1.1"
 
 
+def test_http_1_0_is_served_under_its_alpn_name(driver: EngineDriver) -> None:
+    driver.put(key=f"https://{HOST}/a".encode(), body=b"secure")
+    client = connect(driver, alpn=("http/1.0",))
+    assert client.socket.selected_alpn_protocol() == "http/1.0"
+    client.send(f"GET /a HTTP/1.0\r\nHost: {HOST}\r\n\r\n".encode())
+    assert client.read_response().status == 200
+
+
 def test_unknown_alpn_protocols_are_rejected(driver: EngineDriver) -> None:
     with pytest.raises(ssl.SSLError, match="(?i)no application protocol|alert"):
         connect(driver, alpn=("imap",))

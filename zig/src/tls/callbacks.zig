@@ -13,7 +13,6 @@ const TicketKey = @import("certificate_table.zig").TicketKey;
 
 const protocol_challenge = "acme-tls/1";
 pub const protocol_http2 = "h2";
-const protocol_http1 = "http/1.1";
 const name_bytes_max = 255;
 /// The name of a certificate authority can take 4 bytes, and about 200 once it is parsed.
 const authorities_expansion = 50;
@@ -130,7 +129,7 @@ fn chooseProtocol(
     const wanted: []const []const u8 = if (channelOf(ssl).is_challenge)
         &.{protocol_challenge}
     else
-        &.{ protocol_http2, protocol_http1 };
+        &.{ protocol_http2, "http/1.1", "http/1.0" };
     for (wanted) |name| {
         if (offered.find(name)) |found| {
             out.* = found.ptr;
