@@ -266,7 +266,8 @@ class OriginConfig:
     )
     tls_ca_file: Path | None = option(
         PATH,
-        "CA certificates for verifying an HTTPS origin. If unset, the system trust store is used",
+        "CA certificates for verifying an HTTPS origin, or the origin's own certificate. If unset, "
+        "the system trust store is used",
     )
     tls_server_name: str | None = option(
         SERVER_NAME,

@@ -56,6 +56,8 @@ def make_error(pool: Endpoint, failure: Failure, event: FetchEvent) -> UpstreamE
         return UpstreamProtocolError(text, origin=origin)
     if failure is Failure.CLOSED:
         text = f"origin {origin} closed the connection before the response was complete"
+        if event.payload:
+            text = f"TLS connection to {origin} failed: {_describe_tls_error(event)}"
         received = event.length or 0
         return UpstreamClosed(text, origin=origin, received_bytes=received)
     phase = failure.name.removesuffix("_TIMEOUT").lower()
@@ -65,16 +67,24 @@ def make_error(pool: Endpoint, failure: Failure, event: FetchEvent) -> UpstreamE
     return UpstreamTimeout(text, origin=origin, phase=phase, timeout_ms=timeout_ms)
 
 
+def _describe_tls_error(event: FetchEvent) -> str:
+    """Convert BoringSSL's reason, which is the name of a constant, to words."""
+    return event.payload.decode("latin-1").replace("_", " ").lower()
+
+
 def _find_connect_error(pool: Endpoint, failure: Failure, event: FetchEvent) -> Exception | None:
     """Return the reason that no connection could be made, or None for any other failure."""
     reason, errno = event.payload.decode("latin-1"), event.data[1]
     if failure is Failure.CONNECT_FAILED:
         return OSError(errno, os.strerror(errno)) if errno else pool.setup_error
     if failure is Failure.TLS_FAILED:
-        reason = reason.replace("_", " ").lower()  # BoringSSL reports the name of a constant.
-        return ssl.SSLError(ssl.SSL_ERROR_SSL, f"TLS handshake failed: {reason}")
+        text = f"TLS handshake failed: {_describe_tls_error(event)}"
+        return ssl.SSLError(ssl.SSL_ERROR_SSL, text)
     if failure is not Failure.TLS_UNTRUSTED:
         return None
     if "mismatch" in reason:
-        reason += ". Set `tls_server_name` to a name in the origin's certificate"
+        reason += (
+            ". Set `tls_server_name` to a name in the origin's certificate, or `tls_ca_file` to a "
+            "file with only that certificate"
+        )
     return ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {reason}")

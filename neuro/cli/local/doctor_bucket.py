@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import os
 import re
 import socket
 import ssl
@@ -49,7 +50,7 @@ def diagnose(origin: OriginSettings, credentials: Credentials) -> tuple[str, str
     bucket = encode_bucket(origin, credentials)
     request = call_caching_rule("sign_s3_request", bucket, b"GET", key, b"", now_s)
     try:
-        status, date, body = _send(origin, request)
+        status, date, body = send_request(origin, request)
     except (OSError, http.client.HTTPException) as error:
         return f"request failed: {error}", "check `origins` and the TLS settings"
     if (parsed := parsedate_tz(date)) and (skew_s := abs(mktime_tz(parsed) - now_s)) > SKEW_S_MAX:
@@ -64,8 +65,8 @@ def diagnose(origin: OriginSettings, credentials: Credentials) -> tuple[str, str
     return f"unexpected response ({response})", "check that `origins` is an S3 API endpoint"
 
 
-def _send(origin: OriginSettings, request: bytes) -> tuple[int, str, bytes]:
-    """Return the status, the `Date` header and the start of the body."""
+def send_request(origin: OriginSettings, request: bytes) -> tuple[int, str, bytes]:
+    """Send a request, and return the status, the `Date` header and the start of the body."""
     timeout_s = TIMEOUT_MS / 1_000
     with contextlib.ExitStack() as stack:
         if origin.socket_path is None:
@@ -76,10 +77,23 @@ def _send(origin: OriginSettings, request: bytes) -> tuple[int, str, bytes]:
             stream.settimeout(timeout_s)
             stream.connect(origin.socket_path)
         if origin.is_tls:
-            context = ssl.create_default_context(cafile=origin.tls_ca_file)
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.set_ciphers("DEFAULT:@SECLEVEL=1")  # The engine judges the keys' strength.
             stream = context.wrap_socket(stream, server_hostname=origin.server_name)
-            stack.enter_context(stream)
+            _verify_like_the_engine(stack.enter_context(stream), origin)
         stream.sendall(request)
         response = stack.enter_context(http.client.HTTPResponse(stream))
         response.begin()
         return response.status, response.getheader("Date", ""), response.read(_BODY_BYTES_MAX)
+
+
+def _verify_like_the_engine(stream: ssl.SSLSocket, origin: OriginSettings) -> None:
+    """Raise `ssl.SSLError` unless the engine would trust the origin's certificate."""
+    # `SSLSocket` has a public method for this only from Python 3.13.
+    received = stream._sslobj.get_unverified_chain()  # type: ignore[attr-defined]
+    chain = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in received or ()]
+    name = origin.server_name.encode("idna")
+    file = os.fsencode(origin.tls_ca_file) if origin.tls_ca_file else None
+    if (reason := call_caching_rule("find_origin_distrust", chain, name, file)) is not None:
+        raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {reason.decode()}")

@@ -74,7 +74,8 @@ class ForwardAuthRule(RequestRule):
     )
     tls_ca_file: Path | None = option(
         PATH,
-        "CA certificates for verifying an HTTPS server. If unset, the system trust store is used",
+        "CA certificates for verifying an HTTPS server, or the server's own certificate. If unset, "
+        "the system trust store is used",
     )
 
     @property

@@ -213,7 +213,8 @@ class OriginsConfig:
     )
     tls_ca_file: Path | None = option(
         PATH,
-        "CA certificates for verifying HTTPS origins. If unset, the system trust store is used",
+        "CA certificates for verifying HTTPS origins, or the origins' own certificates. If unset, "
+        "the system trust store is used",
     )
     tls_server_name: str | None = option(
         SERVER_NAME,

@@ -47,7 +47,8 @@ def sites(folder: Path, origin: str, lines: dict[str, str]) -> tuple[str, ...]:
 
 @pytest.mark.slow
 def test_an_address_is_called_by_the_name_that_its_certificate_has(tmp_path: Path) -> None:
-    own = issue("site.test", names=("site.test",))
+    root = issue("root", is_authority=True)
+    own, ca_file = issue("site.test", root, names=("site.test",)), write(tmp_path / "ca", root.pem)
     file = write(tmp_path / "origin.pem", own.pem, own.key_pem())
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(file)
@@ -61,7 +62,7 @@ def test_an_address_is_called_by_the_name_that_its_certificate_has(tmp_path: Pat
         "wrong.test": ("origin_host = 'site.test'\ntls_server_name = 'x.test'", 502, "x.test"),
         "none.test": ("", 502, None),
     }
-    lines = {host: f"tls_ca_file = '{file}'\n{case[0]}" for host, case in cases.items()}
+    lines = {host: f"tls_ca_file = '{ca_file}'\n{case[0]}" for host, case in cases.items()}
     words = sites(tmp_path, f"https://127.0.0.1:{server.server_address[1]}", lines)
     with running(server), served(tmp_path, *words) as node:
         for host, (_, status, name) in cases.items():

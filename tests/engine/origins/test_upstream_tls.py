@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import select
 import socket
 import ssl
 import struct
-import subprocess
 import threading
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 import pytest_asyncio
+from cryptography.hazmat.primitives.asymmetric import rsa
+from OpenSSL import SSL
 
+from neuro.cli.local.doctor_bucket import send_request
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
 from neuro.origins.pool import OriginPool
 from neuro.peers.connections import PeerCertificates, PeerPool
 from tests.engine.origins.proxy_fixtures import StartProxy, fetch_error, origin_stats
 from tests.engine.origins.upstream_fixtures import get_upstreams, open_pool, read_counts
-from tests.support.certificate_files import certificate
+from tests.support.certificate_files import P256, Issued, certificate, issue, make_chain, write
 from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -31,6 +36,7 @@ __all__ = ["certificate"]  # A fixture.
 
 pytestmark = [pytest.mark.needs("openssl"), pytest.mark.usefixtures("engine")]
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000)
+ROOT = issue("root", is_authority=True)
 
 
 @pytest_asyncio.fixture
@@ -56,6 +62,38 @@ async def fetch(pool: OriginPool) -> bytes:
     while data := await response.read():
         body += data
     return body
+
+
+def make_context(chain: Path, key: Path | None = None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")  # Allows weak certificates.
+    context.load_cert_chain(chain, key)
+    return context
+
+
+@contextlib.asynccontextmanager
+async def run_origin(context: ssl.SSLContext) -> AsyncIterator[str]:
+    """Yield the URL of an origin that responds with `secret`."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(EOFError, OSError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.0 200 OK\r\nContent-Length: 6\r\n\r\nsecret")
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        yield f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+async def check_clients(settings: OriginSettings, error: str | None) -> None:
+    """Assert that the engine and `doctor` both get the response, or both fail with `error`."""
+    doctor = partial(asyncio.to_thread, send_request, settings, b"GET / HTTP/1.0\r\n\r\n")
+    if error is None:
+        assert await fetch(open_pool(settings)) == (await doctor())[2] == b"secret"
+        return
+    with pytest.raises(UpstreamConnectError, match=error):
+        await fetch(open_pool(settings))
+    with pytest.raises(ssl.SSLError, match=error):
+        await doctor()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
@@ -114,24 +152,13 @@ async def test_unknown_ca_is_rejected_and_nothing_is_sent(
     assert origin_stats(edge)["bytes_sent"] == origin_stats(edge)["connections_open"] == 0
 
 
-async def test_name_that_the_certificate_does_not_hold_is_rejected(
-    certificate: tuple[Path, Path], port: int
-) -> None:
-    settings = OriginSettings(
-        f"https://127.0.0.2:{port}", tls_ca_file=str(certificate[0]), timeouts=CALM, retries_max=0
-    )
-    pool = open_pool(settings)
-    with pytest.raises(UpstreamConnectError):
-        await fetch(pool)
-    pool.close()
-
-
 @pytest.mark.parametrize("name", ["localhost", "localhost."])
 async def test_a_session_is_resumed_by_its_own_origin_and_by_no_other_name(
-    certificate: tuple[Path, Path], name: str
+    tmp_path: Path, name: str
 ) -> None:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(*certificate)
+    own = issue("origin", ROOT, names=("localhost",))
+    context = make_context(write(tmp_path / "own.pem", own.pem, own.key_pem()))
+    ca_file = write(tmp_path / "ca.pem", ROOT.pem)
     names: list[str | None] = []
     context.sni_callback = lambda _link, name, _context: names.append(name)
 
@@ -143,7 +170,7 @@ async def test_a_session_is_resumed_by_its_own_origin_and_by_no_other_name(
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
         url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        known = OriginSettings(url, None, str(certificate[0]), name, timeouts=CALM)
+        known = OriginSettings(url, None, str(ca_file), name, timeouts=CALM)
         pool = open_pool(known)
         assert [await fetch(pool) for _ in range(3)] == [b"0", b"1", b"1"]
         with pytest.raises(UpstreamConnectError, match="certificate"):
@@ -180,9 +207,6 @@ async def test_a_reset_behind_the_last_bytes_is_no_end_of_a_body(
             pass
 
 
-P256 = "ec -pkeyopt ec_paramgen_curve:P-256"
-
-
 @pytest.mark.parametrize(
     ("ca_options", "leaf_options", "cipher", "is_accepted"),
     [
@@ -201,30 +225,122 @@ async def test_only_strong_chains_are_accepted(
 ) -> None:
     """Without a CA, the leaf is self-signed and trusted directly."""
     leaf = f"{leaf_options} -addext subjectAltName=IP:127.0.0.1"
-    chain = [("leaf", leaf)]
-    if ca_options:
-        chain = [("ca", ca_options), ("leaf", f"{leaf} -CA ca.pem -CAkey ca.key")]
-    for name, options in chain:
-        files = f"-keyout {name}.key -out {name}.pem"
-        command = f"openssl req -x509 -nodes -subj /CN={name} {files} -newkey {options}"
-        await asyncio.to_thread(
-            subprocess.run, command.split(), cwd=tmp_path, check=True, capture_output=True
-        )
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    root, chain, key = make_chain(tmp_path, *filter(None, (ca_options, leaf)))
+    context = make_context(chain, key)
     context.set_ciphers(f"{cipher or 'DEFAULT'}:@SECLEVEL=0")
     context.maximum_version = ssl.TLSVersion.TLSv1_2 if cipher else ssl.TLSVersion.TLSv1_3
-    context.load_cert_chain(tmp_path / "leaf.pem", tmp_path / "leaf.key")
+    async with run_origin(context) as url:
+        settings = OriginSettings(url, None, str(root), timeouts=CALM)
+        await check_clients(settings, None if is_accepted else "too weak")
 
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readuntil(b"\r\n\r\n")
-        writer.write(b"HTTP/1.0 200 OK\r\nContent-Length: 6\r\n\r\nsecret")
-        writer.close()
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
-        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        pool = open_pool(OriginSettings(url, None, f"{tmp_path}/{chain[0][0]}.pem", timeouts=CALM))
-        if is_accepted:
-            assert await fetch(pool) == b"secret"
-        else:
-            with pytest.raises(UpstreamConnectError, match="too weak"):
-                await fetch(pool)
+MIDDLE = issue("middle", ROOT, is_authority=True)
+SIGNED = issue("signed", MIDDLE, names=("other.test",))
+NAMELESS = issue("*")
+EXPIRED = issue("*", days=-1)
+WEAK = issue("*", key=rsa.generate_private_key(65_537, 1_024))
+
+
+@pytest.mark.parametrize("name", [None, "app.test"])
+@pytest.mark.parametrize(
+    ("sent", "trusted", "error"),
+    [
+        pytest.param([NAMELESS], [NAMELESS], None, id="self-signed"),
+        pytest.param([NAMELESS], [issue("*"), ROOT, NAMELESS], None, id="in a bundle"),
+        pytest.param([SIGNED, MIDDLE], [SIGNED], None, id="without its CA"),
+        pytest.param([SIGNED, MIDDLE], [ROOT], "mismatch", id="signed by the CA"),
+        pytest.param([SIGNED, MIDDLE], [SIGNED, ROOT], "mismatch", id="with its CA"),
+        pytest.param([issue("a", ROOT), ROOT], [ROOT], "mismatch", id="trusted but not the leaf"),
+        pytest.param([issue("root", ROOT)], [ROOT], "verify failed", id="subject of the CA"),
+        pytest.param([issue("*"), NAMELESS], [NAMELESS], "verify failed", id="another key"),
+        pytest.param([issue("*", key=NAMELESS.key)], [NAMELESS], "verify failed", id="reissued"),
+        pytest.param([EXPIRED], [EXPIRED], "expired", id="expired"),
+        pytest.param([WEAK], [WEAK], "too weak", id="weak"),
+    ],
+)
+async def test_only_the_exact_certificate_is_trusted_without_its_name(
+    tmp_path: Path, sent: list[Issued], trusted: list[Issued], error: str | None, name: str | None
+) -> None:
+    own = write(tmp_path / "own.pem", *(each.pem for each in sent), sent[0].key_pem())
+    file = write(tmp_path / "trusted.pem", *(each.pem for each in trusted))
+    async with run_origin(make_context(own)) as url:
+        await check_clients(OriginSettings(url, None, str(file), name, timeouts=CALM), error)
+
+
+async def test_certificate_in_the_system_store_needs_its_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = write(tmp_path / "own.pem", NAMELESS.pem, NAMELESS.key_pem())
+    monkeypatch.setenv("SSL_CERT_FILE", str(own))
+    async with run_origin(make_context(own)) as url:
+        await check_clients(OriginSettings(url, timeouts=CALM), "mismatch")
+
+
+async def test_ca_with_name_constraints_is_not_trusted_as_an_origin(tmp_path: Path) -> None:
+    root, _, key = make_chain(tmp_path, f"{P256} -addext nameConstraints=permitted;DNS:other.test")
+    async with run_origin(make_context(root, key)) as url:
+        await check_clients(OriginSettings(url, None, str(root), timeouts=CALM), "mismatch")
+
+
+async def test_origin_may_renegotiate_for_an_optional_client_certificate(
+    certificate: tuple[Path, Path],
+) -> None:
+    context = SSL.Context(SSL.TLS_SERVER_METHOD)
+    context.set_max_proto_version(SSL.TLS1_2_VERSION)
+    context.set_session_id(b"origin")
+    context.use_certificate_file(str(certificate[0]))
+    context.use_privatekey_file(str(certificate[1]))
+
+    def serve(listener: socket.socket) -> None:
+        with listener.accept()[0] as plain, contextlib.suppress(SSL.Error):
+            link = SSL.Connection(context, plain)
+            link.set_accept_state()
+            for _ in range(2):
+                link.recv(1_000)
+                link.set_verify(SSL.VERIFY_PEER)
+                link.renegotiate()
+                link.do_handshake()  # Sends the HelloRequest.
+                plain.setblocking(False)
+                while link.renegotiate_pending():
+                    select.select([plain], [], [], 30)
+                    with contextlib.suppress(SSL.WantReadError):
+                        link.recv(1)
+                plain.setblocking(True)
+                link.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        serving = asyncio.create_task(asyncio.to_thread(serve, listener))
+        url = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        pool = open_pool(OriginSettings(url, None, str(certificate[0]), timeouts=CALM))
+        assert [await fetch(pool) for _ in range(2)] == [b"secret"] * 2
+        await serving
+
+
+async def test_tls_error_after_the_handshake_is_logged_with_its_reason(
+    certificate: tuple[Path, Path],
+    start_proxy: StartProxy,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """In TLS 1.3, the alert for a missing client certificate follows the client's handshake."""
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate[0]))
+    context = make_context(*certificate)
+    context.verify_mode = ssl.CERT_REQUIRED
+
+    def serve(listener: socket.socket) -> ssl.SSLSocket:
+        plain = listener.accept()[0]
+        link = context.wrap_socket(plain, server_side=True, do_handshake_on_connect=False)
+        with pytest.raises(ssl.SSLError):
+            link.do_handshake()
+        return link  # Closing it now could reset the connection before the alert is read.
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        serving = asyncio.create_task(asyncio.to_thread(serve, listener))
+        edge = await start_proxy(f"https://127.0.0.1:{listener.getsockname()[1]}")
+        assert await fetch_error(edge, b"POST") == "connection_terminated"
+        (await serving).close()
+    await wait_for(
+        lambda: any(
+            "certificate required" in getattr(each, "reason", "") for each in caplog.records
+        )
+    )

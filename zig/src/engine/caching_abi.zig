@@ -86,6 +86,9 @@ const rules = struct {
     pub const find_s3_error_code = s3.findErrorCode;
     pub const sign_s3_request = s3.signRequest;
 
+    // -- TLS, so that Python's checks agree with the engine's handshakes.
+    pub const find_origin_distrust = @import("../tls/origin_tls.zig").findDistrust;
+
     // -- Freshness.
     pub const parse_age = freshness.parseAge;
     pub const with_date = freshness.withDate;

@@ -6,6 +6,8 @@
 const std = @import("std");
 const c = @import("c");
 const ssl_operations = @import("ssl_operations.zig");
+const ReceivedChain = @import("received_chain.zig").ReceivedChain;
+const Scratch = @import("../http/scratch.zig").Scratch;
 const Mutex = @import("../threads.zig").Mutex;
 
 const protocols = "\x08http/1.1";
@@ -16,14 +18,6 @@ const name_bytes_max = 255;
 const certificate_bytes_max = 16384;
 
 pub const Fingerprint = @import("../shared/cluster.zig").Fingerprint;
-
-/// The result of a handshake step. A failure carries its reason, as a static string.
-pub const HandshakeResult = union(enum) {
-    done,
-    pending,
-    failed: []const u8,
-    untrusted: []const u8,
-};
 
 pub const Files = struct {
     /// Path of the CA bundle, or null for the system's.
@@ -50,11 +44,11 @@ pub const Client = struct {
         errdefer c.SSL_CTX_free(context);
         defer c.ERR_clear_error();
         c.SSL_CTX_sess_set_new_cb(context, saveSession);
-        const loaded = if (files.authorities) |path|
-            c.SSL_CTX_load_verify_locations(context, path, null)
-        else
-            loadSystemAuthorities(context);
-        if (loaded != 1) return error.Invalid;
+        const store = c.SSL_CTX_get_cert_store(context).?;
+        if (!loadAuthorities(store, files.authorities)) return error.Invalid;
+        if (files.authorities != null and name != null) {
+            c.SSL_CTX_set_cert_verify_callback(context, verifyChainOrPin, null);
+        }
         if (files.certificate) |path| {
             if (c.SSL_CTX_use_certificate_chain_file(context, path) != 1) return error.Invalid;
             const key_path = files.key orelse path;
@@ -131,29 +125,111 @@ pub const Client = struct {
     }
 };
 
-/// Trust the host's CAs, or those that SSL_CERT_FILE and SSL_CERT_DIR name. Returns 1 on success.
-fn loadSystemAuthorities(context: *c.SSL_CTX) c_int {
+/// Trust the certificates in a file. Without one, trust the host's CAs, or those that SSL_CERT_FILE
+/// and SSL_CERT_DIR name.
+fn loadAuthorities(store: *c.X509_STORE, file: ?[*:0]const u8) bool {
+    if (file) |path| return c.X509_STORE_load_locations(store, path, null) == 1;
     // BoringSSL's default file, /etc/ssl/cert.pem, does not exist on Debian.
     if (c.getenv("SSL_CERT_FILE") == null) {
-        _ = c.SSL_CTX_load_verify_locations(context, "/etc/ssl/certs/ca-certificates.crt", null);
+        _ = c.X509_STORE_load_locations(store, "/etc/ssl/certs/ca-certificates.crt", null);
     }
-    return c.SSL_CTX_set_default_verify_paths(context);
+    return c.X509_STORE_set_default_paths(store) == 1;
 }
 
-/// Allow a connection to outlive the client that began it.
+/// Verify an origin's chain, or else accept a leaf that is itself in the store, whatever its names.
+///
+/// The system's store must not be used this way: its certificates were not chosen for this origin.
+fn verifyChainOrPin(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c) c_int {
+    if (ssl_operations.verifyChain(verification, null) == 1) return 1;
+    const leaf = c.X509_STORE_CTX_get0_cert(verification).?;
+    switch (c.X509_STORE_CTX_get_error(verification)) {
+        // Names are compared after the chain is built, so a trusted CA has signed this leaf.
+        c.X509_V_ERR_HOSTNAME_MISMATCH, c.X509_V_ERR_IP_ADDRESS_MISMATCH => {
+            if (!ssl_operations.isSelfIssued(leaf)) return 0;
+        },
+        else => {},
+    }
+    // A CA must not escape its name constraints by presenting its own certificate.
+    if (c.X509_get_ext_by_NID(leaf, c.NID_name_constraints, -1) >= 0) return 0;
+    if (!isInStore(verification, leaf)) return 0;
+    const result: c_int = if (ssl_operations.hasWeakKey(leaf))
+        ssl_operations.weak_chain_error
+    else if (c.X509_cmp_current_time(c.X509_get0_notBefore(leaf)) >= 0)
+        c.X509_V_ERR_CERT_NOT_YET_VALID
+    else if (c.X509_cmp_current_time(c.X509_get0_notAfter(leaf)) <= 0)
+        c.X509_V_ERR_CERT_HAS_EXPIRED
+    else
+        c.X509_V_OK;
+    c.X509_STORE_CTX_set_error(verification, result);
+    return @intFromBool(result == c.X509_V_OK);
+}
+
+fn isInStore(verification: ?*c.X509_STORE_CTX, certificate: *c.X509) bool {
+    const subject = c.X509_get_subject_name(certificate);
+    const candidates = c.X509_STORE_CTX_get1_certs(verification, subject) orelse return false;
+    defer c.sk_X509_free(candidates);
+    var is_found = false;
+    while (c.sk_X509_pop(candidates)) |candidate| {
+        is_found = is_found or c.X509_cmp(candidate, certificate) == 0;
+        c.X509_free(candidate);
+    }
+    return is_found;
+}
+
+/// Return why a `Client` would not trust a chain of DER certificates, or null if it would.
+pub fn findDistrust(
+    scratch: *Scratch,
+    certificates: []const []const u8,
+    name: []const u8,
+    ca_file: ?[]const u8,
+) Scratch.Error!?[]const u8 {
+    const wanted = try terminate(scratch, name);
+    const path = if (ca_file) |text| try terminate(scratch, text) else null;
+    const store = c.X509_STORE_new() orelse return "out of memory";
+    defer c.X509_STORE_free(store);
+    const chain = ReceivedChain.init() orelse return "out of memory";
+    defer chain.deinit();
+    if (!loadAuthorities(store, path)) return "cannot load the trusted certificates";
+    for (certificates) |der| {
+        if (!chain.append(der)) return "cannot parse a certificate";
+    }
+    if (!chain.begin(store, .server)) return "unsupported key or key usage";
+    if (!expectName(c.X509_STORE_CTX_get0_param(chain.verification), wanted)) return "invalid name";
+    const verify = if (path == null) &ssl_operations.verifyChain else &verifyChainOrPin;
+    if (verify(chain.verification, null) == 1) return null;
+    return ssl_operations.describeVerification(c.X509_STORE_CTX_get_error(chain.verification));
+}
+
+fn terminate(scratch: *Scratch, text: []const u8) Scratch.Error![*:0]const u8 {
+    const copy = try scratch.alloc(u8, text.len + 1);
+    @memcpy(copy[0..text.len], text);
+    copy[text.len] = 0;
+    return copy[0..text.len :0];
+}
+
+/// Allow a connection to outlive the client that began it, as a tunnel.
 pub fn detach(ssl: *c.SSL) void {
+    // A tunnel cannot make a write wait for a read.
+    c.SSL_set_renegotiate_mode(ssl, c.ssl_renegotiate_never);
     _ = c.SSL_set_ex_data(ssl, 0, null);
 }
 
 /// Set the name to verify. An IP address is not sent as SNI (RFC 6066 section 3).
 fn expect(ssl: *c.SSL, wanted: ?[*:0]const u8) bool {
     const name = wanted orelse return true;
+    return expectName(c.SSL_get0_param(ssl), name) and
+        (isAddress(name) or c.SSL_set_tlsext_host_name(ssl, name) == 1);
+}
+
+fn expectName(parameters: ?*c.X509_VERIFY_PARAM, name: [*:0]const u8) bool {
     // After a failed attempt to set an address, BoringSSL would reject every certificate.
-    if (c.a2i_IPADDRESS(name)) |address| {
-        c.ASN1_OCTET_STRING_free(address);
-        return c.X509_VERIFY_PARAM_set1_ip_asc(c.SSL_get0_param(ssl), name) == 1;
-    }
-    return c.SSL_set_tlsext_host_name(ssl, name) == 1 and c.SSL_set1_host(ssl, name) == 1;
+    if (isAddress(name)) return c.X509_VERIFY_PARAM_set1_ip_asc(parameters, name) == 1;
+    return c.X509_VERIFY_PARAM_set1_host(parameters, name, std.mem.len(name)) == 1;
+}
+
+fn isAddress(name: [*:0]const u8) bool {
+    c.ASN1_OCTET_STRING_free(c.a2i_IPADDRESS(name) orelse return false);
+    return true;
 }
 
 /// Return the other side's certificate in DER, or an empty slice if it is missing or too large. It
@@ -171,23 +247,12 @@ pub fn fingerprint(ssl: *c.SSL) Fingerprint {
 }
 
 /// Advance the handshake without blocking.
-pub fn handshake(ssl: *c.SSL) HandshakeResult {
-    defer c.ERR_clear_error();
-    const result = c.SSL_do_handshake(ssl);
-    if (result == 1) return .done;
-    switch (c.SSL_get_error(ssl, result)) {
-        c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => return .pending,
-        else => {},
+pub fn handshake(ssl: *c.SSL) ssl_operations.HandshakeResult {
+    const result = ssl_operations.handshake(ssl);
+    // IIS and Apache renegotiate TLS 1.2 to request a client certificate for some paths. That is
+    // safe only with RFC 5746. BoringSSL requires the server's certificate to stay the same.
+    if (result == .done and c.SSL_get_secure_renegotiation_support(ssl) == 1) {
+        c.SSL_set_renegotiate_mode(ssl, c.ssl_renegotiate_freely);
     }
-    return switch (c.SSL_get_verify_result(ssl)) {
-        // The second value means that verification has not run.
-        c.X509_V_OK, c.X509_V_ERR_INVALID_CALL => .{ .failed = describeError(c.ERR_peek_error()) },
-        ssl_operations.weak_chain_error => .{ .untrusted = "a key or signature is too weak" },
-        else => |code| .{ .untrusted = std.mem.span(c.X509_verify_cert_error_string(code)) },
-    };
-}
-
-fn describeError(code: u32) []const u8 {
-    if (code == 0) return "the connection was closed";
-    return std.mem.span(c.ERR_reason_error_string(code));
+    return result;
 }

@@ -2,6 +2,7 @@
 //!
 //! The library is linked statically and hidden from the OpenSSL that Python's `ssl` module loads.
 
+const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
 
@@ -16,6 +17,14 @@ const curve_bits_min = 256;
 
 /// The verification result for a chain that is valid, but has a weak key or signature.
 pub const weak_chain_error = c.X509_V_ERR_APPLICATION_VERIFICATION;
+
+/// The result of a handshake step. A failure carries its reason, as a static string.
+pub const HandshakeResult = union(enum) {
+    done,
+    pending,
+    failed: []const u8,
+    untrusted: []const u8,
+};
 
 /// Create a context with the engine's TLS settings, or return null if out of memory.
 ///
@@ -77,6 +86,37 @@ pub fn hasWeakSignature(certificate: *const c.X509) bool {
     return digest == c.NID_sha1 or digest == c.NID_md5 or digest == c.NID_md4;
 }
 
+/// Advance the handshake without blocking.
+pub fn handshake(ssl: *c.SSL) HandshakeResult {
+    defer c.ERR_clear_error();
+    const result = c.SSL_do_handshake(ssl);
+    if (result == 1) return .done;
+    switch (c.SSL_get_error(ssl, result)) {
+        c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => return .pending,
+        else => {},
+    }
+    return switch (c.SSL_get_verify_result(ssl)) {
+        // The second value means that verification has not run.
+        c.X509_V_OK, c.X509_V_ERR_INVALID_CALL => .{
+            .failed = findErrorReason() orelse "the connection was closed",
+        },
+        else => |code| .{ .untrusted = describeVerification(code) },
+    };
+}
+
+/// Return the reason for a failed verification, as a static string.
+pub fn describeVerification(code: c_long) []const u8 {
+    if (code == weak_chain_error) return "a key or signature is too weak";
+    return std.mem.span(c.X509_verify_cert_error_string(code));
+}
+
+/// Return why this thread's last operation failed, as a static string, or null if the cause was the
+/// socket and not TLS.
+pub fn findErrorReason() ?[]const u8 {
+    const code = c.ERR_peek_error();
+    return if (code == 0) null else std.mem.span(c.ERR_reason_error_string(code));
+}
+
 /// Read plaintext from at most one record. `.end` is a close_notify alert or a bare TCP close.
 pub fn read(ssl: *c.SSL, buffer: []u8) sys.Received {
     const result = c.SSL_read(ssl, buffer.ptr, @intCast(buffer.len));
@@ -105,9 +145,11 @@ pub fn write(ssl: *c.SSL, bytes: []const u8) ?usize {
     var count: usize = 0;
     while (count < bytes.len) {
         const result = c.SSL_write(ssl, bytes[count..].ptr, @intCast(bytes.len - count));
-        if (result <= 0) {
-            return if (c.SSL_get_error(ssl, result) == c.SSL_ERROR_WANT_WRITE) count else null;
-        }
+        if (result <= 0) return switch (c.SSL_get_error(ssl, result)) {
+            // During a renegotiation, a write waits for the other side's reply.
+            c.SSL_ERROR_WANT_WRITE, c.SSL_ERROR_WANT_READ => count,
+            else => null,
+        };
         count += @intCast(result);
     }
     return count;

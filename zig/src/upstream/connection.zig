@@ -66,6 +66,8 @@ pub const Transport = struct {
     /// Whether an error occurred. The kernel reports a reset only once, and it then looks like a
     /// normal EOF.
     is_broken: bool = false,
+    /// The reason for the first TLS error after the handshake, if any.
+    tls_error: ?[]const u8 = null,
 
     pub fn recordEvent(self: *Transport, ready: u32) void {
         const is_ending = ready & (linux.EPOLL.RDHUP | linux.EPOLL.HUP | linux.EPOLL.ERR) != 0;
@@ -98,7 +100,7 @@ pub const Transport = struct {
             if (received != .bytes) break received;
             count += received.bytes;
         } else .nothing;
-        if (state == .failed) self.is_broken = true;
+        if (state == .failed) self.recordFailure();
         // Return the bytes that preceded an EOF or error. The next call reports it again.
         return if (count > 0) .{ .bytes = count } else state;
     }
@@ -109,9 +111,15 @@ pub const Transport = struct {
             ssl_operations.write(ssl, bytes)
         else
             sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
-        if (count == null) self.is_broken = true;
+        if (count == null) self.recordFailure();
         if ((count orelse return null) < bytes.len) self.is_writable = false;
         return count;
+    }
+
+    fn recordFailure(self: *Transport) void {
+        self.is_broken = true;
+        if (self.ssl == null or self.tls_error != null) return;
+        self.tls_error = ssl_operations.findErrorReason();
     }
 
     /// Give up the socket after a 101 response. Bytes that have already been read are appended to

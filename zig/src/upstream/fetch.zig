@@ -568,6 +568,7 @@ pub const Fetch = struct {
         const may_repeat = self.flags.is_repeatable and
             self.retry_count < self.origin.options.retries_max;
         if (!had_died or !may_repeat or self.origin.is_closed.load(.monotonic)) {
+            self.error_text = self.connection.?.transport.tls_error orelse "";
             return self.fail(.closed);
         }
         self.dropConnection();
