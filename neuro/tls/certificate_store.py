@@ -84,6 +84,18 @@ def preload_certificates(config: Config) -> PreparedCertificates | None:
     return None
 
 
+def validate_certificates(config: HttpsConfig) -> None:
+    """Load the certificate files that `config` names, without using the data directory.
+
+    Raises:
+        ConfigError: They are unusable.
+    """
+    if config.certificates != OFF:
+        load_client_verification(config)
+    if isinstance(config.certificates, tuple):
+        CertificateReader().read(config.certificates)
+
+
 def _read_files(
     config: HttpsConfig,
     paths: Sequence[Path | BundledFiles],

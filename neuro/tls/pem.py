@@ -2,7 +2,8 @@
 
 Keys are matched to certificates by public key, not by file name or order. `CERT,KEY`, a Let's
 Encrypt directory and a combined file therefore all work. Errors name the file and line, and suggest
-a fix. Parsing takes most of the time, so a reader parses only the PEM blocks that are new to it.
+a fix. Each certificate must complete a handshake in memory with the engine's TLS library. That and
+parsing take most of the time, so a reader does both only for the PEM blocks that are new to it.
 
 Source: RFC 7468 (PEM), RFC 5280 section 4.2, RFC 6125 section 6.4.
 """
@@ -27,6 +28,7 @@ from cryptography.x509.oid import AuthorityInformationAccessOID, SignatureAlgori
 from neuro.config.file_snapshot import BundledFiles, config_files
 from neuro.engine.settings import Certificate
 from neuro.errors import ConfigError
+from neuro.native import call_caching_rule
 from neuro.tls.pem_index import Rows, read_index, write_index
 
 if TYPE_CHECKING:
@@ -48,6 +50,10 @@ CHAIN_LENGTH_MAX: Final = 10
 RSA_BITS_MIN: Final = 2_048  # As in zig/src/tls/ssl_operations.zig.
 _ENDINGS: Final = (".pem", ".crt", ".cer", ".cert", ".key")
 ServerKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
+_PARSE_ERRORS: Final = (
+    *(ValueError, TypeError, UnsupportedAlgorithm),
+    *(x509.DuplicateExtension, x509.InvalidVersion, x509.UnsupportedGeneralNameType),
+)
 _BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----")
 
 
@@ -356,7 +362,7 @@ def _parse(block: _Block, errors: list[str]) -> _Certificate | _Key | None:
             return _summarize(x509.load_pem_x509_certificate(block.pem))
         if "PRIVATE KEY" in block.label:
             return _parse_key(block, errors)
-    except (ValueError, TypeError) as error:
+    except _PARSE_ERRORS as error:
         reason = str(error).partition("\n")[0][:200]
         errors.append(f"`{block.location}`: cannot parse this {block.label.lower()}: {reason}")
     return None
@@ -478,6 +484,7 @@ def _join(found: _Found) -> list[ServerCertificate]:
     served: dict[bytes, list[ServerCertificate]] = {}
     hosts: dict[bytes, set[str]] = {}
     keys = {key.public_key: (block, key) for block, key in found.keys}
+    new = {each.pem for each in found.new}
     for block, leaf in found.leaves:
         name = leaf.public_key
         if name not in keys:
@@ -490,11 +497,24 @@ def _join(found: _Found) -> list[ServerCertificate]:
             file = key_block.file
             remarks.append(f"the private key in `{file}` is world-readable: run `chmod 600 {file}`")
         one = _assemble(chain, key, block.location, *remarks)
+        if any(each.pem in new for each in (key, *chain)):
+            found.errors += _try_handshake(one)
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
     for block, key in found.keys:
         if key.public_key not in served and not found.errors:
             found.errors.append(f"`{block.location}`: no certificate matches this private key")
     return [each for certificates in served.values() for each in certificates]
+
+
+def _try_handshake(one: ServerCertificate) -> Iterator[str]:
+    """Yield an error if the engine cannot complete a handshake with the certificate."""
+    failure = call_caching_rule("find_handshake_failure", one.served.chain_pem, one.served.key_pem)
+    if failure is not None:
+        yield (
+            f"`{one.location}`: a TLS handshake with this certificate ({one.title}) fails: "
+            f"{failure.decode().replace('_', ' ').lower()}; get a server certificate that allows "
+            "`digitalSignature`, with an RSA or P-256 key and SHA-256 signatures"
+        )
 
 
 def _add_newer(known: list[ServerCertificate], hosts: set[str], one: ServerCertificate) -> None:

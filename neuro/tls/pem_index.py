@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "certificate-index"
 """Name of the file in the data directory."""
-_FORMAT_VERSION: Final = 1
+_FORMAT_VERSION: Final = 2
 _CHECKSUM_BYTES: Final = 16
 
 Rows = dict[bytes, tuple[Any, ...]]

@@ -219,14 +219,21 @@ def validate(
         ),
     ] = None,
 ) -> None:
-    """Validate a configuration file.
+    """Validate a configuration file and the certificate files that it names.
 
     Prints each error with its line number and exits with 2 if there is any. Accepts every option of
     `neurocache serve`.
     """
     if args and not args[0].startswith("-"):
         args = ["--config", *args]
-    print(f"OK: {_load(args or ()).file or 'no file, all defaults'}")
+    loaded = _load(args or ())
+    from neuro.tls.certificate_store import validate_certificates  # noqa: PLC0415  (slow import)
+
+    try:
+        validate_certificates(loaded.config.https)
+    except ConfigError as error:
+        _fail_invalid(error)
+    print(f"OK: {loaded.file or 'no file, all defaults'}")
 
 
 def _load(args: Sequence[str]) -> LoadedConfig:

@@ -109,17 +109,15 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             wait_until(lambda: node.find(refused), "refused")
             assert get(node.edge, "b.example", authority)[0] == 200
 
-            # Neither does a key that the engine rejects after the new sites are already active.
+            # Neither does a certificate whose handshakes would fail.
             weak = issue("a.example", names=("a.example",), key=ec.generate_private_key(SHORT))
             write(tmp_path / "weak.pem", weak.pem, weak.key_pem())
             changed = HTTPS.replace('"certificates"', '"weak.pem"').replace("5m", "9m")
             config.write_text(changed + SITE.format(origin=origin.url))
             node.signal(signal.SIGHUP)
             wait_until(
-                lambda: any(
-                    "cannot load a certificate" in str(line.get("errors")) for line in node.log()
-                ),
-                "refused by the engine",
+                lambda: any("TLS handshake" in str(line.get("errors")) for line in node.log()),
+                "the certificate is rejected",
             )
             _, fields = get(node.edge, "b.example", authority, "/fresh?3")
             assert fields["strict-transport-security"] == "max-age=300"

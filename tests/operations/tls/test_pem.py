@@ -12,11 +12,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from neuro.cli.main import main
 from neuro.config.file_snapshot import BundledFiles
 from neuro.errors import ConfigError
 from neuro.tls import pem, pem_index
 from neuro.tls.pem import CertificateReader, read_certificates
-from tests.support.certificate_files import Issued, issue, write
+from tests.support.certificate_files import P256, Issued, issue, make_chain, write
 
 ROOT = issue("Root", is_authority=True)
 MIDDLE = issue("Middle", ROOT, is_authority=True)
@@ -240,3 +241,37 @@ def test_an_rsa_key_is_rejected_whichever_of_its_numbers_is_corrupt(tmp_path: Pa
     for number in (own.p, own.q, own.d, own.dmp1, own.dmq1, own.iqmp):
         damaged = der.replace(number.to_bytes(256)[-64:], (number ^ 2).to_bytes(256)[-64:])
         assert "cannot parse" in fault_of(certificate, write_key(damaged))
+
+
+NAME = "-addext subjectAltName=DNS:a.example"
+
+
+@pytest.mark.needs("openssl")
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ((f"rsa:2048 {NAME} -addext keyUsage=keyEncipherment",), "key usage"),
+        ((f"{P256} {NAME} -addext keyUsage=keyAgreement",), "key usage"),
+        ((f"{P256} {NAME} -addext extendedKeyUsage=clientAuth",), "purpose"),
+        ((f"{P256} {NAME} -addext 1.2.3.4=critical,ASN1:NULL",), "critical extension"),
+        ((f"ec -pkeyopt ec_paramgen_curve:brainpoolP256r1 {NAME}",), "not supported"),
+        ((f"ec -pkeyopt ec_paramgen_curve:sect283k1 {NAME}",), "not supported"),
+        ((f"rsa-pss -pkeyopt rsa_keygen_bits:2048 {NAME}",), "not supported"),
+        ((P256, f"{P256} {NAME} -sha1"), "too weak"),
+        ((P256, "rsa:1024", f"{P256} {NAME}"), "too weak"),
+        ((f"{P256} {NAME} -addext nsComment={'a' * 110_000}",), "excessive message size"),
+    ],
+    ids=lambda each: str(each)[:100],
+)
+def test_certificate_whose_handshakes_fail_is_rejected_on_reload_and_by_validate(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: tuple[str, ...], error: str
+) -> None:
+    good, reader = write(tmp_path / "good.pem", SERVER.pem, SERVER.key_pem()), CertificateReader()
+    reader.read([good])
+    _, chain, key = make_chain(tmp_path, *options)
+    for _ in range(2):  # A rejected certificate does not become a known one.
+        with pytest.raises(ConfigError, match=error):
+            reader.read([good, chain, key])
+    assert main(["config", "validate", "--tls", str(good)]) == 0
+    assert main(["config", "validate", "--tls", f"{chain},{key}"]) == 2
+    assert error in capsys.readouterr().err

@@ -88,6 +88,7 @@ const rules = struct {
 
     // -- TLS, so that Python's checks agree with the engine's handshakes.
     pub const find_origin_distrust = @import("../tls/origin_tls.zig").findDistrust;
+    pub const find_handshake_failure = @import("../tls/trial_handshake.zig").findFailure;
 
     // -- Freshness.
     pub const parse_age = freshness.parseAge;

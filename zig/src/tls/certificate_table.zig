@@ -224,7 +224,7 @@ pub const Table = struct {
 };
 
 /// Parse a chain and its key. Returns null for invalid PEM, a mismatched key, or a weak chain.
-fn makeCredential(chain: []const u8, key_text: []const u8) ?*c.SSL_CREDENTIAL {
+pub fn makeCredential(chain: []const u8, key_text: []const u8) ?*c.SSL_CREDENTIAL {
     defer c.ERR_clear_error();
     const key = parseKey(key_text) orelse return null;
     defer c.EVP_PKEY_free(key);
