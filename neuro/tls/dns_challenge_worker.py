@@ -26,9 +26,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 import dns.exception
+import dns.flags
 import dns.message
 import dns.nameserver
 import dns.query
+import dns.rcode
 import dns.resolver
 from lexicon.config import ConfigResolver
 
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
 STEP_TIMEOUT_S: Final = 60
 """Limit for creating or removing the record, so that an order ends before its lock expires."""
 _QUERY_TIMEOUT_S: Final = 3.0
+_QUERY_ERRORS: Final = (OSError, EOFError, dns.exception.DNSException)
 _POLL_S: Final = 1.0
 _ALIASES_MAX: Final = 8
 _OUTPUT_BYTES_MAX: Final = 500
@@ -64,28 +67,70 @@ class _StepFailed(BaseException):
     """A failure with a message for the operator. Providers' `except Exception` must not hide it."""
 
 
+class _StepTimedOut(_StepFailed):
+    """The time for a step is used up, so nothing else may be tried."""
+
+
 def main() -> int:
     """Run the job on standard input, and return the exit code."""
-    job, zone = Job(**json.loads(sys.stdin.readline())), None
+    job, attempts = Job(**json.loads(sys.stdin.readline())), list[tuple[Job, str]]()
     logging.disable()  # Providers log their requests, with credentials.
     signal.signal(signal.SIGALRM, _raise_timeout)
     with _run_step():
-        resolver = _make_resolver(job.name_servers)
-        job = job._replace(name=_follow_aliases(resolver, job.name))
-        zone = dns.resolver.zone_for_name(job.name, resolver=resolver).to_text(omit_final_dot=True)
-        servers = job.name_servers or [(str(ns), 53) for ns in resolver.resolve(f"{zone}.", "NS")]
-        _change_record(job, zone, "present")
+        job, servers = _create_record(job, attempts)
         signal.alarm(0)
-        _wait_for_record(job, _resolve(servers))
+        _wait_for_record(job, servers)
     sys.stdin.read()
-    if zone is not None:
+    if attempts:
         with _run_step():
-            _change_record(job, zone, "cleanup")
+            _change_record(*attempts.pop(), "cleanup")
+            for attempt in attempts:  # These have failed, but may have left a record.
+                with contextlib.suppress(_StepFailed):
+                    _change_record(*attempt, "cleanup")
     return 0
 
 
+def _create_record(job: Job, attempts: list[tuple[Job, str]]) -> tuple[Job, list[Server]]:
+    """Create the record under the first of its possible names that can be changed.
+
+    Args:
+        attempts: Receives the job and the zone of each attempt, for the cleanup.
+
+    Returns:
+        The job with that name, and the name servers on which the record must appear.
+    """
+    listed, errors = _resolve(job.name_servers), []
+    if job.name_servers and not listed:
+        raise _StepFailed("cannot resolve any host in `acme_dns.name_servers`")
+    for name in _list_record_names(listed, job.name, errors):
+        attempt = job._replace(name=name)
+        with _collect_error(errors):
+            servers = _select_servers(listed, name)
+            resolver = _make_resolver(servers)
+            zone = dns.resolver.zone_for_name(name, resolver=resolver).to_text(omit_final_dot=True)
+            if not servers:
+                servers = _resolve([(str(ns), 53) for ns in resolver.resolve(f"{zone}.", "NS")])
+            attempts.append((attempt, zone))
+            _change_record(attempt, zone, "present")
+            return attempt, servers
+    raise _StepFailed("; ".join(errors))
+
+
 def _raise_timeout(*_: object) -> None:
-    raise _StepFailed(f"the hook or the provider did not finish within {STEP_TIMEOUT_S} s")
+    raise _StepTimedOut(f"the hook or the provider did not finish within {STEP_TIMEOUT_S} s")
+
+
+@contextlib.contextmanager
+def _collect_error(errors: list[str]) -> Iterator[None]:
+    """Append the message of an expected failure, other than a timeout, instead of raising it."""
+    try:
+        yield
+    except _StepTimedOut:
+        raise
+    except (_StepFailed, OSError) as error:
+        errors.append(str(error))
+    except dns.exception.DNSException as error:
+        errors.append(f"cannot find the zone: {error}; check `acme_dns.name_servers`")
 
 
 @contextlib.contextmanager
@@ -98,8 +143,6 @@ def _run_step() -> Iterator[None]:
             yield
     except (_StepFailed, OSError) as error:
         reason = str(error)
-    except dns.exception.DNSException as error:
-        reason = f"cannot find the zone: {error}; check `acme_dns.name_servers`"
     signal.alarm(0)
     with contextlib.suppress(BrokenPipeError):
         os.write(1, " ".join(reason.split()).encode("ascii", "replace") + b"\n")
@@ -115,24 +158,60 @@ def _resolve(servers: Sequence[Server]) -> list[Server]:
     return found
 
 
+def _query(server: Server, name: str, record_type: str) -> dns.message.Message:
+    query = dns.message.make_query(name, record_type)
+    return dns.query.udp_with_fallback(query, server[0], _QUERY_TIMEOUT_S, server[1])[0]
+
+
+def _select_servers(listed: Sequence[Server], name: str) -> list[Server]:
+    """Return the listed servers that may serve the zone of `name`. None does if it is elsewhere."""
+    serving, silent = [], []
+    for server in listed:
+        try:
+            response = _query(server, name, "CNAME")
+        except _QUERY_ERRORS:
+            silent.append(server)
+            continue
+        # A server that lacks the zone returns an error, or a referral, which has neither flag.
+        is_answer = response.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
+        if is_answer and response.flags & (dns.flags.AA | dns.flags.RA):
+            serving.append(server)
+    return serving + silent if serving or len(silent) == len(listed) else []
+
+
 def _make_resolver(servers: Sequence[Server]) -> dns.resolver.Resolver:
+    """Return a resolver that queries these addresses, or the host's resolver if there are none."""
     resolver = dns.resolver.Resolver(configure=not servers)
     if servers:
-        resolver.nameservers = [dns.nameserver.Do53Nameserver(*each) for each in _resolve(servers)]
+        resolver.nameservers = [dns.nameserver.Do53Nameserver(*each) for each in servers]
     return resolver
 
 
-def _follow_aliases(resolver: dns.resolver.Resolver, name: str) -> str:
-    """Return the name at the end of a CNAME chain, which delegates a challenge to another zone."""
-    for _ in range(_ALIASES_MAX):
-        alias = _find_alias(resolver, name)
-        # A wildcard CNAME is no delegation, and stops matching once the record exists.
-        if alias is None or alias == _find_alias(resolver, f"*.{name.partition('.')[2]}"):
-            return name
-        if re.fullmatch(r"\w[\w.-]*", alias, re.ASCII) is None:  # It is passed to the hook.
-            raise _StepFailed(f"the CNAME of `{name}` is not a valid host name")
-        name = alias
-    raise _StepFailed(f"more than {_ALIASES_MAX} CNAME records lead to `{name}`")
+def _list_record_names(listed: Sequence[Server], name: str, errors: list[str]) -> Iterator[str]:
+    """Yield the names under which the CA could find the record, the most likely one first.
+
+    A CNAME delegates the challenge to its target. A wildcard CNAME is usually no delegation, and
+    stops matching once the record exists. If a CNAME may be either, both names are yielded.
+    """
+    fallbacks = []
+    with _collect_error(errors):
+        for _ in range(_ALIASES_MAX):
+            resolver = _make_resolver(_select_servers(listed, name))
+            if (alias := _find_alias(resolver, name)) is None:
+                yield name
+                break
+            if alias == _find_alias(resolver, f"*.{name.partition('.')[2]}"):
+                # A wildcard does not match below a name that exists (RFC 4592 section 3.3.1).
+                if alias == _find_alias(resolver, f"wildcard-test.{name}"):
+                    yield name
+                else:
+                    fallbacks.append(name)
+            if re.fullmatch(r"\w[\w.-]*", alias, re.ASCII) is None:  # It is passed to the hook.
+                raise _StepFailed(f"the CNAME of `{name}` is not a valid host name")
+            name = alias
+        else:
+            raise _StepFailed(f"more than {_ALIASES_MAX} CNAME records lead to `{name}`")
+    yield from fallbacks
 
 
 def _find_alias(resolver: dns.resolver.Resolver, name: str) -> str | None:
@@ -222,7 +301,7 @@ def _wait_for_record(job: Job, servers: Sequence[Server]) -> None:
     while True:
         answers = {}
         for server in servers:
-            with contextlib.suppress(OSError, EOFError, dns.exception.DNSException):
+            with contextlib.suppress(*_QUERY_ERRORS):
                 answers[server] = _has_record(job, server)
         missing = [host for (host, _), has_record in answers.items() if not has_record]
         is_late = time.monotonic() >= deadline_s
@@ -236,8 +315,7 @@ def _wait_for_record(job: Job, servers: Sequence[Server]) -> None:
 
 
 def _has_record(job: Job, server: Server) -> bool:
-    query = dns.message.make_query(job.name, "TXT")
-    response, _ = dns.query.udp_with_fallback(query, server[0], _QUERY_TIMEOUT_S, server[1])
+    response = _query(server, job.name, "TXT")
     return any(str(each) == f'"{job.value}"' for records in response.answer for each in records)
 
 

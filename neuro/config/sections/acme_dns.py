@@ -73,7 +73,8 @@ class AcmeDnsConfig:
     name_servers: tuple[Address, ...] = option(
         ADDRESSES,
         "Authoritative name servers to query for the zone and the TXT record. Set them if this "
-        "host's resolver has a private view of the zone",
+        "host's resolver has a private view of the zone. A zone that none of them serves is "
+        "looked up with the host's resolver",
         reason="the CA queries the same servers",
         default=(),
         default_text="the zone's NS records",

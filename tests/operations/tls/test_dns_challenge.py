@@ -32,11 +32,13 @@ if TYPE_CHECKING:
 needs_servers = pytest.mark.needs(*PROGRAMS, "named", "nsupdate", "dig")
 SECRET = "c2VjcmV0IG9mIHRoaXJ0eS10d28gYnl0ZXMgb3Igc28="
 KEY = f"hmac-sha256:acme:{SECRET}"
-ZONE = """\
+APEX = """\
 $TTL 60
 @ SOA ns hostmaster 1 60 60 60 60
 @ NS ns
 ns A 127.0.0.1
+"""
+ZONE = f"""{APEX}\
 * CNAME ns
 _acme-challenge.private CNAME token.delegated
 delegated TXT "challenges"
@@ -44,42 +46,47 @@ delegated TXT "challenges"
 HOOK = """\
 #!/bin/sh
 [ "$1" = present ] && verb=add || verb=delete
-printf 'server 127.0.0.1 {port}\\nzone example.org\\nupdate %s %s 60 TXT "%s"\\nsend\\n' \\
+printf 'server 127.0.0.1 {port}\\nzone {zone}\\nupdate %s %s 60 TXT "%s"\\nsend\\n' \\
     $verb "$2" "$3" | nsupdate -y {key}
 """
 
 
-def read_zone(port: int) -> str:
-    command = ["dig", "@127.0.0.1", "-p", str(port), "+noall", "+answer", "example.org", "AXFR"]
+def read_zone(port: int, zone: str = "example.org") -> str:
+    command = ["dig", "@127.0.0.1", "-p", str(port), "+noall", "+answer", zone, "AXFR"]
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+
+@contextlib.contextmanager
+def running_bind(directory: Path, port: int, zone: str, text: str) -> Iterator[None]:
+    write(directory / "zone", text.encode())
+    (directory / "named.conf").write_text(f"""
+        options {{ directory "{directory}"; pid-file none; session-keyfile none; recursion no;
+            dnssec-validation no; notify no; check-names primary ignore; allow-transfer {{ any; }};
+            listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }}; }};
+        controls {{ }};
+        key acme {{ algorithm hmac-sha256; secret "{SECRET}"; }};
+        zone {zone} {{ type primary; file "zone"; allow-update {{ key acme; }}; }};
+    """)
+    command = ["named", "-g", "-n", "1", "-c", str(directory / "named.conf")]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as bind:
+        try:
+            wait_until(lambda: "SOA" in read_zone(port, zone), "BIND serves the zone")
+            yield
+        finally:
+            bind.kill()
 
 
 @contextlib.contextmanager
 def running_servers(directory: Path, port: int, settings: str) -> Iterator[Path]:
     """Run BIND and a Pebble that cannot reach the node. Yield Pebble's root certificate."""
-    (directory / "zone").write_text(ZONE)
-    (directory / "named.conf").write_text(f"""
-        options {{ directory "{directory}"; pid-file none; session-keyfile none; recursion no;
-            dnssec-validation no; notify no; allow-transfer {{ any; }};
-            listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }}; }};
-        controls {{ }};
-        key acme {{ algorithm hmac-sha256; secret "{SECRET}"; }};
-        zone example.org {{ type primary; file "zone"; allow-update {{ key acme; }}; }};
-    """)
     server, closed = f"127.0.0.1:{port}", reserve_port()
     with (
         running_pebble(directory / "ca", http_port=closed, tls_port=closed, resolver=server) as ca,
-        subprocess.Popen(
-            ["named", "-g", "-n", "1", "-c", directory / "named.conf"], stderr=subprocess.DEVNULL
-        ) as bind,
+        running_bind(directory, port, "example.org", ZONE),
     ):
-        try:
-            wait_until(lambda: "SOA" in read_zone(port), "BIND serves the zone")
-            more = f'[acme_dns]\nname_servers = ["{server}"]\n{settings}'
-            write_config(directory, ca, "acme", "*.example.org", "private.example.org", more=more)
-            yield write(directory / "root.pem", ca.read_root())
-        finally:
-            bind.kill()
+        more = f'[acme_dns]\nname_servers = ["{server}"]\n{settings}'
+        write_config(directory, ca, "acme", "*.example.org", "private.example.org", more=more)
+        yield write(directory / "root.pem", ca.read_root())
 
 
 def check_issuance(node: ServedNode, root: Path, port: int) -> None:
@@ -110,7 +117,7 @@ def make_due_for_renewal(file: Path) -> bytes:
 @needs_servers
 def test_hook_obtains_a_wildcard_and_its_failure_keeps_the_certificate(tmp_path: Path) -> None:
     port, hook = reserve_port(), tmp_path / "hook"
-    hook.write_text(HOOK.format(port=port, key=KEY))
+    hook.write_text(HOOK.format(port=port, zone="example.org", key=KEY))
     hook.chmod(0o700)
     with running_servers(tmp_path, port, f'hook = "{hook}"') as root:
         with served(tmp_path, "--no-cluster") as node:
@@ -159,6 +166,48 @@ def test_record_that_does_not_appear_is_reported_before_validation(tmp_path: Pat
         publish_record(config, "example.org", "v"),
     ):
         pass
+
+
+OWN_NAME, TARGET = "_acme-challenge.example.org.", "home.example.net."
+
+
+@needs_servers
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("records", "other_zone", "writable_zone", "tried"),
+    [
+        (f"_acme-challenge CNAME {TARGET}", "example.net", "example.net", [TARGET]),
+        ("_acme-challenge NS ns", OWN_NAME, OWN_NAME, [OWN_NAME]),
+        (f"* CNAME {TARGET}", "example.net", "example.org", [OWN_NAME]),
+        (f"* CNAME {TARGET}", "example.net", "example.net", [OWN_NAME, TARGET]),
+        (
+            f"* CNAME {TARGET}\n_acme-challenge CNAME {TARGET}",
+            "example.net",
+            "example.net",
+            [TARGET],
+        ),
+    ],
+)
+def test_record_is_created_and_awaited_in_the_zone_that_has_it(
+    tmp_path: Path, records: str, other_zone: str, writable_zone: str, tried: list[str]
+) -> None:
+    ports = {"example.org": reserve_port(), other_zone: reserve_port()}
+    port, calls = ports[writable_zone], tmp_path / "calls"
+    script = HOOK.format(port=port, zone=writable_zone, key=KEY)
+    script = script.replace("\n", f'\n[ "$1" = present ] && echo "$2" >> {calls}\n', 1)
+    config = AcmeDnsConfig(
+        hook=write(tmp_path / "hook", script.encode(), mode=0o700),
+        name_servers=tuple(Address("127.0.0.1", each) for each in ports.values()),
+        propagation_timeout_ms=0,
+    )
+    with (
+        running_bind(tmp_path / "own", ports["example.org"], "example.org", f"{APEX}{records}\n"),
+        running_bind(tmp_path / "other", ports[other_zone], other_zone, APEX),
+    ):
+        with publish_record(config, "*.example.org", "v"):
+            assert 'TXT\t"v"' in read_zone(port, writable_zone).replace(" ", "\t")
+        assert "TXT" not in read_zone(port, writable_zone)
+    assert calls.read_text().split() == tried
 
 
 @pytest.mark.parametrize(
