@@ -40,6 +40,7 @@ from neuro.engine.http.proxying.forwarding_headers import is_client_claim
 from neuro.engine.storage.object_head import SECONDS_MAX as TIME_NEVER
 from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
+from neuro.native import call_caching_rule
 from neuro.peers.node_requests import parse_peer_header
 
 if TYPE_CHECKING:
@@ -102,6 +103,10 @@ PENDING_HEADER: Final = b"NeuroCache-Pending-Nodes"
 
 _NOT_FOUND: Final = "No object is stored under this key"
 _PRECONDITION_FAILED: Final = "The stored object does not meet the precondition"
+_EXPIRES_AT_ONCE: Final = (
+    "The object would expire at once, because its Cache-Control has a max-age or s-maxage that is "
+    "0 or invalid. To keep the object and make browsers revalidate it, use `no-cache`"
+)
 _WRITE_ERRORS: Final[dict[int, tuple[int, str]]] = {
     WriteOutcome.NOT_FOUND: (404, _NOT_FOUND),
     WriteOutcome.PRECONDITION_FAILED: (412, _PRECONDITION_FAILED),
@@ -109,6 +114,10 @@ _WRITE_ERRORS: Final[dict[int, tuple[int, str]]] = {
 }
 
 _SPOOL_KEY: Final = b"spool:"  # Unreachable: client keys start with http://, cache: or vary:.
+
+
+class _DigestError(Exception):
+    """The digest that an upload states is malformed or wrong."""
 
 
 class ObjectApi:
@@ -259,8 +268,10 @@ class ObjectApi:
             return
         upload = Upload(self._store, self._settings.object_bytes_max)
         try:
-            await upload.receive(exchange.read_body())
+            await upload.receive(exchange.read_body(), _read_digests(exchange.headers))
             await self._publish(exchange, upload)
+        except _DigestError as error:
+            self._send_text(exchange, 400, str(error))
         except ObjectTooLarge as error:
             limit = error.bytes_max or self._settings.object_bytes_max
             self._send_text(exchange, 413, f"Object too large: the limit is {limit} bytes")
@@ -298,6 +309,8 @@ class ObjectApi:
             return 414, f"Object key too long: the limit is {KEY_BYTES_MAX} bytes"
         if b"content-range" in exchange.headers:
             return 400, "PUT with Content-Range is not supported (RFC 9110 section 14.5)"
+        if _find_lifetime_s(exchange.headers, self._clock.wall_s()) == 0:
+            return 400, _EXPIRES_AT_ONCE
         limit = self._settings.object_bytes_max
         if request.content_length is not None and request.content_length > limit:
             return 413, f"Object too large: the limit is {limit} bytes"
@@ -307,7 +320,7 @@ class ObjectApi:
         key, conditions = exchange.request.key, _read_preconditions(exchange)
         now_s, version = self._clock.wall_s(), make_version()
         headers = self._build_headers(exchange, upload.etag, now_s).append(VERSION_HEADER, version)
-        lifetime = explicit_lifetime_s(headers, response_directives(headers, ()), now_s)
+        lifetime = _find_lifetime_s(headers, now_s)
         expires = TIME_NEVER if lifetime is None else min(now_s + lifetime, TIME_MAX_S)
         cluster = await self._find_cluster()
         fill_key = key if cluster is None else make_staged_key(key, version)
@@ -468,6 +481,30 @@ def _read_preconditions(exchange: ClientExchange) -> Preconditions:
     )
 
 
+def _find_lifetime_s(given: Headers, now_s: int) -> int | None:
+    """Return the TTL that the Cache-Control header of an upload sets, if any."""
+    headers = Headers((b"Cache-Control", value) for value in given.get_all(b"cache-control"))
+    return explicit_lifetime_s(headers, response_directives(headers, ()), now_s)
+
+
+def _read_digests(headers: Headers) -> set[tuple[str, bytes]]:
+    """Return the strongest algorithm and its digest from each integrity header (RFC 9530).
+
+    Unknown algorithms are ignored, as section 2 allows.
+
+    Raises:
+        _DigestError: A header names a known algorithm, but is malformed.
+    """
+    digests = set()
+    for name in (b"Content-Digest", b"Repr-Digest"):
+        value = headers.combined(name.lower()) or b""
+        if (found := call_caching_rule("find_digest", 200, [(name, value)])) is not None:
+            digests.add((found[0].replace("-", ""), found[1]))
+        elif b"sha-256" in value.lower() or b"sha-512" in value.lower():
+            raise _DigestError(f"Invalid {name.decode()}: expected `sha-256=:BASE64:`")
+    return digests
+
+
 def _content_type(exchange: ClientExchange) -> bytes:
     """Return the request's Content-Type, or guess one from the key's extension.
 
@@ -523,20 +560,26 @@ class Upload:
         """Strong ETag derived from the body's SHA-256 digest."""
         return format_etag(self._hash.digest())
 
-    async def receive(self, body: AsyncIterator[bytes]) -> None:
+    async def receive(self, body: AsyncIterator[bytes], digests: set[tuple[str, bytes]]) -> None:
         """Read the complete request body into the buffer.
 
+        Args:
+            digests: Pairs of an algorithm's name in `hashlib` and the expected digest.
+
         Raises:
+            _DigestError: The body has another digest.
             ObjectTooLarge: The body exceeds the size limit.
             SlabFull: The cache has no free space for it.
         """
+        hashes = {name: hashlib.new(name) for name, _ in digests} | {"sha256": self._hash}
         async for data in body:
             self.length += len(data)
             if self.length > self._bytes_max:
                 raise ObjectTooLarge(
                     "body exceeds the limit", requested_bytes=self.length, bytes_max=self._bytes_max
                 )
-            self._hash.update(data)
+            for each in hashes.values():
+                each.update(data)
             if self._spool_fill is None and self.length <= MEMORY_BYTES_MAX:
                 self._memory += data
                 continue
@@ -545,6 +588,8 @@ class Upload:
                 await self._transfers.write(self._spool_fill, self._memory)
                 self._memory = bytearray()
             await self._transfers.write(self._spool_fill, data)
+        if any(hashes[name].digest() != stated for name, stated in digests):
+            raise _DigestError("The body does not match its Content-Digest or Repr-Digest")
         if self._spool_fill is not None:
             self._spool = self._spool_fill.complete_unindexed()
 

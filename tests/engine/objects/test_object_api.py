@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.endpoints.object_api import ObjectApi
+from neuro.endpoints.object_api import MEMORY_BYTES_MAX, ObjectApi
 from neuro.engine.settings import ObjectApiSettings
 
 MIB = 1 << 20
@@ -170,8 +170,59 @@ async def test_content_type_is_kept_or_follows_the_extension(
 
 
 async def test_object_with_max_age_expires(edge: Any) -> None:
-    await edge.request(b"PUT", b"/cache/t", b"Cache-Control: max-age=0", body=b"x")
-    assert (await edge.get(b"/cache/t")).status == 404
+    reply = await edge.request(b"PUT", b"/cache/t", b"Cache-Control: max-age=1", body=b"x")
+    assert reply.status == 201
+    async with asyncio.timeout(30):
+        while (await edge.get(b"/cache/t")).status != 404:
+            await asyncio.sleep(0.05)
+
+
+def make_digest(algorithm: str, body: bytes) -> bytes:
+    digest = hashlib.new(algorithm.replace("-", ""), body).digest()
+    return b"%b=:%b:" % (algorithm.encode(), base64.b64encode(digest))
+
+
+@pytest.mark.parametrize(
+    ("lines", "status"),
+    [
+        ([b"Cache-Control: max-age=0, must-revalidate"], 400),
+        ([b"Cache-Control: max-age=60", b"Cache-Control: s-maxage=0"], 400),
+        ([b"Cache-Control: max-age=soon"], 400),
+        ([b"Cache-Control: max-age=0, s-maxage=600"], 204),
+        ([b"Cache-Control: no-cache"], 204),
+        ([b"Cache-Control: no-store"], 204),
+        ([b"Expires: 0"], 204),
+        ([b"Content-Digest: " + make_digest("sha-256", b"new")], 204),
+        ([b"Repr-Digest: " + make_digest("sha-512", b"new")], 204),
+        ([b"Content-Digest: " + make_digest("md5", b"other")], 204),
+        ([b"Content-Digest: " + make_digest("sha-256", b"other")], 400),
+        ([b"Content-Digest: " + make_digest("sha-512", b"other")], 400),
+        ([b"Content-Digest: sha-256=" + hashlib.sha256(b"new").hexdigest().encode()], 400),
+        (
+            [
+                b"Content-Digest: " + make_digest("sha-256", b"new"),
+                b"Repr-Digest: " + make_digest("sha-256", b"other"),
+            ],
+            400,
+        ),
+    ],
+)
+async def test_upload_is_either_readable_or_rejected_without_a_change(
+    edge: Any, lines: list[bytes], status: int
+) -> None:
+    """The digests follow RFC 9530 sections 2 and 3."""
+    await edge.request(b"PUT", b"/cache/t", body=b"old")
+    assert (await edge.request(b"PUT", b"/cache/t", *lines, body=b"new")).status == status
+    assert (await edge.get(b"/cache/t")).body == (b"old" if status == 400 else b"new")
+
+
+@pytest.mark.parametrize(("suffix", "status"), [(b"", 201), (b"x", 400)])
+async def test_digest_of_a_spooled_upload_is_verified(
+    edge: Any, suffix: bytes, status: int
+) -> None:
+    body = bytes(MEMORY_BYTES_MAX + 1)
+    line = b"Content-Digest: " + make_digest("sha-512", body + suffix)
+    assert (await edge.request(b"PUT", b"/cache/t", line, body=body)).status == status
 
 
 @pytest.mark.parametrize(
