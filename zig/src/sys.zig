@@ -18,9 +18,10 @@ pub const os = if (is_simulated) root.simulated_os else std.c;
 pub const allocator: std.mem.Allocator =
     if (is_simulated) root.simulated_allocator else std.heap.c_allocator;
 
-/// Allocate `count` bytes, at least one, with the alignment of malloc. Unlike `allocator.alloc` in
-/// a safe build, this does not fill them, which costs time and makes unused pages resident.
+/// Allocate `count` bytes, which may be 0, with the alignment of malloc. Unlike `allocator.alloc`
+/// in a safe build, this does not fill them, which costs time and makes unused pages resident.
 pub fn allocateBytes(count: usize) ?[]align(16) u8 {
+    if (count == 0) return &.{};
     const start = allocator.rawAlloc(count, .@"16", @returnAddress()) orelse return null;
     return @alignCast(start[0..count]);
 }
@@ -420,4 +421,10 @@ pub fn listenOn(address: *Address) c_int {
         return -1;
     }
     return fd;
+}
+
+test "an empty buffer can be allocated and freed" {
+    const buffer = allocateBytes(0).?;
+    defer freeBytes(buffer);
+    try std.testing.expectEqual(0, buffer.len);
 }

@@ -40,12 +40,16 @@ pub const Identity = extern struct {
     generation: u32 = 0,
     /// Generations repeat after 2^32 fills. This is 0 during a fill.
     body_crc32c: u32 = 0,
+    /// Distinguishes a fill, whose length is unknown here, from a body whose checksum is 0.
+    body_bytes: u64 = object_layout.length_unknown,
 
     pub fn of(object: *const Object) Identity {
+        const is_complete = object.state() == .live;
         return .{
             .key_hash = object.hash,
             .generation = object.generation.load(.monotonic),
-            .body_crc32c = if (object.state() == .live) object.body_crc32c else 0,
+            .body_crc32c = if (is_complete) object.body_crc32c else 0,
+            .body_bytes = if (is_complete) object.filled() else object_layout.length_unknown,
         };
     }
 };
@@ -159,4 +163,12 @@ fn computeLifetimeS(headers: Headers, born_s: i64, allows_heuristic: bool) u32 {
     }
     const modified_s = headers.singleDate("last-modified", born_s) orelse return 0;
     return std.math.lossyCast(u32, date_s - modified_s) / 10;
+}
+
+test "dictionary candidates: a fill has another identity than the empty body that it ends with" {
+    var object = std.mem.zeroes(Object);
+    object.state_word = .init(@backingInt(object_layout.State.filling));
+    const during_fill = Identity.of(&object);
+    object.state_word = .init(@backingInt(object_layout.State.live));
+    try std.testing.expect(!std.meta.eql(during_fill, Identity.of(&object)));
 }
