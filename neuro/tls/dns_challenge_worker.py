@@ -99,7 +99,7 @@ def _create_record(job: Job, attempts: list[tuple[Job, str]]) -> tuple[Job, list
     Returns:
         The job with that name, and the name servers on which the record must appear.
     """
-    listed, errors = _resolve(job.name_servers), []
+    listed, errors = _resolve(job.name_servers), list[str]()
     if job.name_servers and not listed:
         raise _StepFailed("cannot resolve any host in `acme_dns.name_servers`")
     for name in _list_record_names(listed, job.name, errors):

@@ -497,7 +497,7 @@ def _join(found: _Found) -> list[ServerCertificate]:
             file = key_block.file
             remarks.append(f"the private key in `{file}` is world-readable: run `chmod 600 {file}`")
         one = _assemble(chain, key, block.location, *remarks)
-        if any(each.pem in new for each in (key, *chain)):
+        if key.pem in new or any(each.pem in new for each in chain):
             found.errors += _try_handshake(one)
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
     for block, key in found.keys:
