@@ -244,6 +244,21 @@ async def test_server_must_also_allow_the_target_that_is_served(
     assert not any(request.get(b"x-injected") for request in server.requests)
 
 
+async def test_server_is_asked_once_about_a_path_with_one_meaning(
+    origin: ScriptedOrigin, server: ScriptedOrigin, tmp_path: Path
+) -> None:
+    server.gives(b"/", b"")
+    once = [b"/users/a%40example.org", b"/a%2Bb%3A%2C%3D%26%28%29@", b"/[%20]|?a=%40", b"/a?"]
+    twice = {b"/%61%40": b"/a%40", b"/%c3%a9": b"/%C3%A9", b"/a%2Fb%40": b"/a/b@"}
+    async with open_edge(
+        tmp_path, origin.url, f'forward_auth = [{{url = "{server.url}"}}]'
+    ) as edge:
+        for target in (*once, *twice):
+            await edge.get(target)
+    expected = [*once, *(target for pair in twice.items() for target in pair)]
+    assert [request.get(b"x-forwarded-uri") for request in server.requests] == expected
+
+
 async def test_session_is_renewed_on_upgrades_and_errors_and_no_shield_is_used(
     origin: ScriptedOrigin, server: ScriptedOrigin, tmp_path: Path
 ) -> None:

@@ -10,6 +10,7 @@ const abi_types = @import("../../shared/abi_types.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const http_headers = @import("../../http/headers.zig");
 const rule_table = @import("../../rules/rule_table.zig");
+const rules_path = @import("../../rules/path.zig");
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const admission = @import("../admission.zig");
 const client_limit = @import("../client_limit.zig");
@@ -75,15 +76,25 @@ fn listTargets(miss: *const Miss, scratch: *Scratch) Error![]const []const u8 {
         sent
     else
         std.mem.trimEnd(u8, miss.input.primaryKey(), "#"));
-    const normal = std.fmt.alt(std.Uri.Component{ .raw = path.normal }, .formatPath);
     const served = try scratch.concat(&.{
-        if (path.readings.len == 1) path.raw else try scratch.print("{f}", .{normal}),
-        if (query.len > 0) "?" else "",
+        try spellNormalPath(scratch, path),
+        if (query.len > 0 or std.mem.eql(u8, sent[path.raw.len..], "?")) "?" else "",
         query,
     });
     const targets = try scratch.alloc([]const u8, 2);
     targets[0..2].* = .{ sent, served };
     return targets[0..if (std.mem.eql(u8, sent, served)) 1 else 2];
+}
+
+/// If all servers read the path alike, this is its normal form in RFC 3986 section 6.2.2. That
+/// keeps the escapes of reserved characters, such as the `%40` that URL encoders write for `@`.
+fn spellNormalPath(scratch: *Scratch, path: *const rules_path.Path) Scratch.Error![]const u8 {
+    if (path.readings.len == 1) return path.raw;
+    if (path.is_unambiguous) {
+        return rules_path.respell(path.raw, .decode, try scratch.alloc(u8, path.raw.len));
+    }
+    const normal = std.Uri.Component{ .raw = path.normal };
+    return scratch.print("{f}", .{std.fmt.alt(normal, .formatPath)});
 }
 
 fn begin(miss: *Miss, scratch: *Scratch, rule: *const Rule, target: []const u8) Error!void {
