@@ -26,7 +26,8 @@ class AccessLogWriter:
         """Write the lines of later responses to a duplicate of `descriptor`, or to no file.
 
         Raises:
-            OSError: The process is out of descriptors or memory. The old settings stay in effect.
+            OSError: The process is out of descriptors or memory, or the thread has been blocked
+                during many changes. The old settings stay in effect.
         """
         files = [] if descriptor is None else [descriptor]
         options = (config.access_clients, list(SYNTHETIC_REASONS))

@@ -2,15 +2,22 @@
 
 The engine formats and writes the lines. Python opens the file, and sees lines only while a client
 follows the live tail. While the log is neither written nor followed, it adds no cost to a hit.
+
+A frozen disk can block both `open` and `close` for any time. Each call therefore has its own daemon
+thread, which delays neither the event loop, nor the use of another file, nor the process's exit.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 import sys
-from contextlib import aclosing
+import threading
+from concurrent.futures import Future
+from contextlib import aclosing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.telemetry.access_log_tail import AccessTap, parse_filter, stream_events
@@ -23,6 +30,8 @@ if TYPE_CHECKING:
     from neuro.server.edge_service import EdgeService
 
 RETRY_S: Final = 1.0
+OPEN_TIMEOUT_S = 10.0
+"""How long a start or a reload waits for the file."""
 TAIL_INTERVAL_S: Final = 0.1
 WARN_INTERVAL_S: Final = 10.0
 _REOPEN: Final = "reopen access log"
@@ -48,30 +57,33 @@ class AccessLogController:
         self.error: str | None = None
         """Why the configured file is not being written."""
 
-    def apply_eventually(self, config: LogConfig) -> None:
+    async def apply_eventually(self, config: LogConfig) -> None:
         """Like `apply`, but if the file cannot be opened, set `error` and keep trying."""
-        self._config = config
-        self._retry()
-        if self.error:
-            _log.error("serving without the access log", extra={"reason": self.error})
-
-    def _retry(self) -> None:
-        if self._config is None or self._descriptor is not None:
-            return
         try:
-            self._use(self._config, _open(self._config))
+            await self.apply(config)
         except OSError as error:
+            self._config = config
             self.error = f"cannot open the access log `{error.filename}`: {error.strerror}"
-            asyncio.get_running_loop().call_later(RETRY_S, self._retry)
+            _log.error("serving without the access log", extra={"reason": self.error})
+            self._tasks[_REOPEN] = keep_running(partial(self._open_until_success, config), _REOPEN)
 
-    def apply(self, config: LogConfig) -> None:
+    async def _open_until_success(self, config: LogConfig) -> None:
+        while self.error:
+            await asyncio.sleep(RETRY_S)
+            with suppress(OSError):
+                self._use(config, await _open(config))
+
+    async def apply(self, config: LogConfig) -> None:
         """Reconfigure the access log.
 
         Raises:
-            OSError: The file cannot be opened. The previous settings stay in effect.
+            OSError: The file cannot be opened in time. The previous settings stay in effect.
         """
-        if config != self._config:
-            self._use(config, _open(config))
+        if config == self._config:
+            return
+        self._use(config, await _open(config, OPEN_TIMEOUT_S))
+        if reopening := self._tasks.pop(_REOPEN, None):
+            reopening.cancel()  # It may be waiting for the previous file.
 
     async def follow(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Stream the matching entries as server-sent events, after an empty first item.
@@ -94,11 +106,7 @@ class AccessLogController:
         while self._is_reopen_due and (config := self._config) and self._descriptor is not None:
             self._is_reopen_due = False
             try:
-                descriptor = await asyncio.to_thread(_open, config)  # A frozen disk blocks it.
-                if config is self._config:
-                    self._use(config, descriptor)
-                else:  # A reload has opened the file meanwhile.
-                    _close(descriptor)
+                self._use(config, await _open(config))
             except OSError as error:
                 _log.error(
                     "access log reopen failed, still writing to the old file",
@@ -120,7 +128,7 @@ class AccessLogController:
             return
         try:
             self._publish(self._config, self._descriptor)
-        except OSError:  # The process has no free descriptor.
+        except OSError:  # No descriptor is free, or the engine's log thread is blocked.
             asyncio.get_running_loop().call_later(RETRY_S, self._on_listeners)
 
     def _use(self, config: LogConfig, descriptor: int | None) -> None:
@@ -162,16 +170,40 @@ class AccessLogController:
                 _log.warning("access log entries dropped", extra={"lines": lines})
 
 
-def _open(config: LogConfig) -> int | None:
+async def _open(config: LogConfig, timeout_s: float | None = None) -> int | None:
     if not config.access:
         return None
-    if config.access_file is None:
+    if (file := config.access_file) is None:
         return os.dup(sys.stdout.fileno())
-    # Without O_NONBLOCK, opening a named pipe would wait for its reader.
-    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
-    return os.open(config.access_file, flags, 0o666)
+    opened = Future[int]()
+    opened.set_running_or_notify_cancel()
+
+    def run() -> None:
+        # Without O_NONBLOCK, opening a named pipe would wait for its reader.
+        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
+        try:
+            opened.set_result(os.open(file, flags, 0o666))
+        except OSError as error:
+            opened.set_exception(error)
+
+    threading.Thread(target=run, name="log-open", daemon=True).start()
+    descriptor = None
+    try:
+        descriptor = await asyncio.wait_for(asyncio.wrap_future(opened), timeout_s)
+    except TimeoutError:
+        raise OSError(errno.ETIMEDOUT, "the file system does not respond", str(file)) from None
+    finally:
+        if descriptor is None:  # The file may still be opened after a timeout or a cancellation.
+            opened.add_done_callback(lambda _: opened.exception() or _close(opened.result()))
+    return descriptor
 
 
 def _close(descriptor: int | None) -> None:
+    def run(descriptor: int) -> None:
+        with suppress(OSError):  # NFS reports failed writes here, but does close the file.
+            os.close(descriptor)
+
     if descriptor is not None:
-        os.close(descriptor)
+        threading.Thread(
+            target=run, args=[descriptor], name="log-close", daemon=True
+        ).start()

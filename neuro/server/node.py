@@ -272,7 +272,7 @@ class Node:
         stack.callback(lag.stop)
         await https.wait_for_cluster()
         edge.overload.start(edge.access, config.node.data_dir)
-        self._start_access_log(edge, access_log)
+        await self._start_access_log(edge, access_log)
         await edge.start(partial(self._wait_for_cache, store))
         self.policy.start()
         stack.push_async_callback(self.policy.stop)
@@ -519,7 +519,7 @@ class Node:
         """Apply a new configuration's sites, certificates, policy and access log settings."""
         certificates = await self.https.prepare(config) if self.https is not None else None
         if self.access_log is not None:
-            self.access_log.apply(config.log)
+            await self.access_log.apply(config.log)
         try:
             if self._edge is not None:
                 await self._reload_edge(self._edge, config)
@@ -537,7 +537,7 @@ class Node:
     async def _roll_back(self) -> None:
         """Undo the partial changes of a configuration that failed to apply."""
         if self.access_log is not None:
-            self.access_log.apply(self._config.log)
+            await self.access_log.apply(self._config.log)
         if self._edge is not None:
             # This can fail on a deleted file, but then the new sites were not installed either.
             with contextlib.suppress(ConfigError, OSError):
@@ -604,15 +604,15 @@ class Node:
         if self.access_log is not None:
             self.access_log.stop()
 
-    def _start_access_log(self, edge: EdgeService, access_log: AccessLogController) -> None:
+    async def _start_access_log(self, edge: EdgeService, access_log: AccessLogController) -> None:
         log = self._config.log
         # Always consume the ring, so that an overflow really means lost records.
         edge.access.subscribe(pick=lambda _: b"")
         try:
             if self._cause == Cause.RECOVERY:
-                access_log.apply_eventually(log)
+                await access_log.apply_eventually(log)
             else:
-                access_log.apply(log)
+                await access_log.apply(log)
         except OSError as error:
             raise StartError(
                 f"cannot open the access log `{log.access_file}`: {error.strerror}",

@@ -148,7 +148,7 @@ class RequestHistory:
                 weight=int(weight),
                 site=self._edge.sites.find_title(text.authority),
                 client=anonymize_client(format_client(text.address), masking),
-                agent=text.agent.decode("latin-1"),
+                agent=text.agent.decode("utf-8", "backslashreplace"),
                 method=text.method.decode("latin-1"),
                 # The path becomes part of a suggested setting, so `*` must be encoded too.
                 url=f"{scheme}://{host}" + quote(path + mark, safe="/%:@+,;=()?"),

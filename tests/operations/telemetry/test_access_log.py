@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import io
 import json
 import os
 import re
+import select
+import socket
 import threading
 import time
 from collections.abc import Iterator
@@ -31,6 +34,7 @@ from neuro.telemetry.access_records import anonymize_client
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
 from tests.support.access_log import capture_log
 from tests.support.edge import poll_until, run_edge
+from tests.support.node_process import wait_until
 from tests.support.scripted_origin import ScriptedOrigin
 
 
@@ -139,30 +143,142 @@ def test_blocked_pipe_does_not_prevent_stopping() -> None:
         assert writer.count_dropped() > 0
 
 
+def test_json_shows_utf_8_as_text_and_other_bytes_as_latin_1() -> None:
+    text = "Café € 😀 \u2028"
+    with run_logging() as (driver, writer), capture_log(writer, access_format="json") as log:
+        get_hits(driver, 1, f"User-Agent: {text.encode().decode('latin-1')}\xe9 \xed\xa0\x80\xc3")
+        assert json.loads(log.read_lines(1)[0])["user_agent"] == f"{text}é \xed\xa0\x80\xc3"
+
+
+def test_writes_to_a_pipe_are_whole_lines_that_no_other_writer_can_split() -> None:
+    reading, writing = socket.socketpair(type=socket.SOCK_SEQPACKET)  # It shows each write.
+    with reading, writing, run_logging() as (driver, writer):
+        reading.settimeout(30)
+        writer.configure(LogConfig(), writing.fileno(), has_tail=False)
+        get_hits(driver, 100, "User-Agent: " + "a" * 300)
+        line_count = 0
+        while line_count < 100:
+            piece = reading.recv(1 << 17)
+            assert len(piece) <= select.PIPE_BUF and piece.endswith(b"\n")
+            line_count += piece.count(b"\n")
+
+
+@pytest.mark.parametrize("earlier", [b"", b"an earlier line\n"])
+def test_line_that_a_full_disk_has_cut_adds_nothing_to_the_next_file(
+    earlier: bytes, tmp_path: Path
+) -> None:
+    file = tmp_path / "access.log"
+    file.write_bytes(earlier)
+    with (
+        os.fdopen(os.memfd_create("full", os.MFD_ALLOW_SEALING), "wb") as full,
+        file.open("ab") as rotated,
+        run_logging() as (driver, writer),
+    ):
+        full.truncate(4_096)
+        fcntl.fcntl(full, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+        writer.configure(LogConfig(), full.fileno(), has_tail=False)
+        get_hits(driver, 40, "User-Agent: " + "a" * 100)
+        wait_until(writer.count_dropped, "the disk is full")
+        writer.configure(LogConfig(), rotated.fileno(), has_tail=False)
+        get_hits(driver, 1)
+    assert file.read_bytes().startswith(earlier + b"127.0.0.1 ")
+
+
+def test_blocked_thread_keeps_a_bounded_number_of_replaced_files() -> None:
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as pipe, run_logging() as (driver, writer):
+        writer.configure(LogConfig(), writing, has_tail=False)
+        get_hits(driver, 200, "User-Agent: " + "a" * 1_000)
+        with pytest.raises(OSError, match="busy"):
+            for _ in range(1_000):
+                writer.configure(LogConfig(), writing, has_tail=False)
+        os.close(writing)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(pipe.read)  # This ends only when every duplicate is closed.
+            driver.engine.stop()
+
+
+class FrozenDisk:
+    """Blocks `open` and `close` of one file until `thawed` is set, and records who has waited."""
+
+    def __init__(self, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.thawed, self.calls = threading.Event(), list[str]()
+        self.has_blocked_loop = False
+        self.thawed.set()
+        self.descriptors = set[int]()
+        real_open, real_close = os.open, os.close
+
+        def open_file(path: Path, *arguments: int, **options: int) -> int:
+            if path != file:
+                return real_open(path, *arguments, **options)
+            self._wait("open")
+            self.descriptors.add(descriptor := real_open(path, *arguments, **options))
+            return descriptor
+
+        def close_file(descriptor: int) -> None:
+            if descriptor in self.descriptors:
+                self._wait("close")
+                self.descriptors.remove(descriptor)
+            real_close(descriptor)
+
+        monkeypatch.setattr(os, "open", open_file)
+        monkeypatch.setattr(os, "close", close_file)
+
+    def _wait(self, call: str) -> None:
+        self.has_blocked_loop |= threading.current_thread() is threading.main_thread()
+        self.calls.append(call)
+        self.thawed.wait(0 if self.has_blocked_loop else 60)
+
+
 async def test_file_is_reopened_after_rotation_without_blocking_the_event_loop(
     origin: ScriptedOrigin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file, thawed, real_open = tmp_path / "access.log", threading.Event(), os.open
-
-    def open_after_thaw(path: Path, *arguments: int, **options: int) -> int:
-        assert path != file or thawed.wait(10)
-        return real_open(path, *arguments, **options)
-
+    disk = FrozenDisk(file := tmp_path / "access.log", monkeypatch)
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=600")
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 16)) as edge:
         log = AccessLogController(edge.service)
-        log.apply(LogConfig(access=True, access_file=file, access_format="json"))
+        await log.apply(LogConfig(access=True, access_file=file, access_format="json"))
         await edge.get(b"/a")
         await poll_until(lambda: bool(file.read_bytes()))
         rotated = file.rename(tmp_path / "access.log.1")
-        monkeypatch.setattr(os, "open", open_after_thaw)
+        disk.thawed.clear()
         log.reopen()
-        await asyncio.sleep(0)
-        thawed.set()
-        await log._tasks["reopen access log"]
+        await poll_until(lambda: disk.calls == ["open", "open"])
+        disk.thawed.set()
+        await poll_until(lambda: "close" in disk.calls)
         await edge.get(b"/a")
         log.stop()
     assert [json.loads(each.read_text())["cache"] for each in (rotated, file)] == ["MISS", "HIT"]
+    await poll_until(lambda: not disk.descriptors)
+    assert not disk.has_blocked_loop
+
+
+async def test_reload_leaves_a_frozen_disk_and_fails_to_move_to_one(
+    origin: ScriptedOrigin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    frozen, healthy = tmp_path / "frozen.log", tmp_path / "healthy.log"
+    disk = FrozenDisk(frozen, monkeypatch)
+    async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 16)) as edge:
+        log = AccessLogController(edge.service)
+        await log.apply(LogConfig(access=True, access_file=frozen))
+        disk.thawed.clear()
+        log.reopen()
+        await log.apply(LogConfig(access=True, access_file=healthy))
+        healthy.unlink()
+        log.reopen()
+        await poll_until(healthy.exists)
+
+        monkeypatch.setattr("neuro.server.access_log_controller.OPEN_TIMEOUT_S", 0.05)
+        with pytest.raises(OSError, match="does not respond"):
+            await log.apply(LogConfig(access=True, access_file=frozen))
+        recovered = AccessLogController(edge.service)
+        await recovered.apply_eventually(LogConfig(access=True, access_file=frozen))
+        assert "does not respond" in (recovered.error or "")
+        recovered.stop()
+        log.stop()
+    disk.thawed.set()
+    await poll_until(lambda: disk.calls.count("close") == 4 and not disk.descriptors)
+    assert not disk.has_blocked_loop
 
 
 async def test_url_that_is_too_long_once_encoded_is_logged_with_its_client(
@@ -185,12 +301,12 @@ async def test_pipe_without_a_reader_is_an_error_and_a_full_one_can_be_replaced(
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 20)) as edge:
         log = AccessLogController(edge.service)
         with pytest.raises(OSError, match="No such device"):
-            log.apply(LogConfig(access=True, access_file=pipe))
+            await log.apply(LogConfig(access=True, access_file=pipe))
         with pipe.open("r+b", buffering=0):
-            log.apply(LogConfig(access=True, access_file=pipe))
+            await log.apply(LogConfig(access=True, access_file=pipe))
             for _ in range(200):
                 await edge.get(b"/a", b"User-Agent: " + b"a" * 400)
-            log.apply(LogConfig(access=True, access_file=file))
+            await log.apply(LogConfig(access=True, access_file=file))
             await edge.get(b"/a")
             await poll_until(lambda: bool(file.read_bytes()))
             assert edge.service.log_writer.count_dropped() > 0

@@ -204,31 +204,47 @@ fn isLiteralInPattern(byte: u8) bool {
 }
 
 /// Text whose quotes, backslashes, control characters and non-ASCII bytes are written in
-/// hexadecimal after `prefix`.
+/// hexadecimal. In JSON, valid UTF-8 is escaped by character, and any other byte as in Latin-1.
 const Escaped = struct {
     text: []const u8,
-    prefix: []const u8 = "\\u00",
-    quote: []const u8 = "\"",
+    is_json: bool = true,
     if_empty: []const u8,
 
     pub fn format(self: Escaped, out: *Writer) Writer.Error!void {
         if (self.text.len == 0) return out.writeAll(self.if_empty);
-        try out.writeAll(self.quote);
+        if (self.is_json) try out.writeByte('"');
         var start: usize = 0;
         for (self.text, 0..) |byte, at| {
+            if (at < start) continue;
             if (byte >= ' ' and byte <= '~' and byte != '"' and byte != '\\') continue;
             try out.writeAll(self.text[start..at]);
-            try out.writeAll(self.prefix);
-            try out.writeAll(&std.fmt.hex(byte));
             start = at + 1;
+            if (!self.is_json) {
+                try out.print("\\x{x:0>2}", .{byte});
+                continue;
+            }
+            const sequence = firstCharacter(self.text[at..]);
+            var units: [2]u16 = .{ std.mem.nativeToLittle(u16, byte), 0 };
+            const count = std.unicode.utf8ToUtf16Le(&units, sequence) catch 1;
+            for (units[0..count]) |unit| {
+                try out.print("\\u{x:0>4}", .{std.mem.littleToNative(u16, unit)});
+            }
+            start = at + sequence.len;
         }
         try out.writeAll(self.text[start..]);
-        try out.writeAll(self.quote);
+        if (self.is_json) try out.writeByte('"');
     }
 };
 
+/// Return the UTF-8 sequence with which `text` starts, or its first byte if that is invalid.
+fn firstCharacter(text: []const u8) []const u8 {
+    const length = std.unicode.utf8ByteSequenceLength(text[0]) catch 1;
+    const is_valid = length <= text.len and std.unicode.utf8ValidateSlice(text[0..length]);
+    return text[0..if (is_valid) length else 1];
+}
+
 fn plain(text: []const u8) Escaped {
-    return .{ .text = text, .prefix = "\\x", .quote = "", .if_empty = "-" };
+    return .{ .text = text, .is_json = false, .if_empty = "-" };
 }
 
 fn json(text: []const u8) Escaped {

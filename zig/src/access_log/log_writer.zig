@@ -20,6 +20,10 @@ const flush_interval_ms = 200;
 const stop_timeout_ms = 2000;
 /// The size of a read from a queue, which exceeds any record, and of a write to the file.
 const batch_bytes = 64 << 10;
+/// A pipe does not mix a write of up to this size with those of other writers (`PIPE_BUF`).
+const atomic_bytes_max = 4096;
+/// Destinations that may be replaced while the thread is blocked. Each holds a descriptor.
+const skipped_count_max = 64;
 /// Unread lines of the live tail, about 8,000. This bounds Python's work for each poll.
 const tail_bytes_max = 4 << 20;
 
@@ -75,6 +79,8 @@ pub const LogWriter = struct {
     /// The destination of the records from `next_start` on.
     next: ?Destination = null,
     next_start: Positions = undefined,
+    /// Former values of `next`. The thread closes them, because a frozen disk can block that too.
+    skipped: std.ArrayList(Destination) = .empty,
     /// Whether the thread has taken `next`, and is writing the last lines of the old destination.
     is_finishing: bool = false,
     tail: std.ArrayList(u8) = .empty,
@@ -94,16 +100,39 @@ pub const LogWriter = struct {
     }
 
     /// Apply encoded `Settings` to the responses that end from now on. The first use starts the
-    /// thread.
+    /// thread. Only one thread may call this.
     pub fn configure(self: *LogWriter, encoded: []const u8) !void {
-        var unused: ?Destination = try .decode(encoded);
-        defer if (unused) |destination| destination.deinit();
-        if (self.handle == null) try if (unused.?.isUsed()) self.start() else return;
+        try self.reserveSkipped();
+        const destination = try Destination.decode(encoded);
+        errdefer destination.deinit();
+        if (self.handle == null) {
+            try if (destination.isUsed()) self.start() else return destination.deinit();
+        }
         self.mutex.lock();
-        if (self.next == null) self.next_start = self.readEnds();
-        std.mem.swap(?Destination, &self.next, &unused);
+        if (self.next) |skipped| {
+            self.skipped.appendAssumeCapacity(skipped);
+        } else {
+            self.next_start = self.readEnds();
+        }
+        self.next = destination;
         self.mutex.unlock();
         records.wake(self.wake_fd.raw);
+    }
+
+    fn reserveSkipped(self: *LogWriter) error{ Busy, OutOfMemory }!void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        if (self.skipped.items.len == skipped_count_max) return error.Busy;
+        try self.skipped.ensureUnusedCapacity(sys.allocator, 1);
+    }
+
+    fn closeSkipped(self: *LogWriter) void {
+        while (true) {
+            self.mutex.lock();
+            const skipped = self.skipped.pop();
+            self.mutex.unlock();
+            (skipped orelse return).deinit();
+        }
     }
 
     fn start(self: *LogWriter) !void {
@@ -134,6 +163,8 @@ pub const LogWriter = struct {
         if (self.is_running.load(.acquire)) return;
         if (self.wake_fd.raw >= 0) _ = sys.os.close(self.wake_fd.raw);
         if (self.next) |destination| destination.deinit();
+        self.closeSkipped();
+        self.skipped.deinit(sys.allocator);
         for (self.queues) |*queue| sys.freeBytes(queue.ring.bytes);
         sys.allocator.free(self.queues);
         self.tail.deinit(sys.allocator);
@@ -199,6 +230,7 @@ pub const LogWriter = struct {
             self.next, self.is_finishing = .{ null, next != null };
             self.mutex.unlock();
             output.drain(&ends);
+            self.closeSkipped();
             if (next) |destination| {
                 output.destination.deinit();
                 output.destination = destination;
@@ -222,8 +254,8 @@ const Output = struct {
     destination: Destination = .{},
     joiner: records.Joiner = .{},
     length: usize = 0,
-    /// Whether a failed write has left a partial line in the file.
-    is_mid_line: bool = false,
+    /// The size of the file if a failed write has left a partial line at its end; -1 for a pipe.
+    torn_size: ?i64 = null,
 
     const Buffers = struct {
         records: [batch_bytes]u8,
@@ -272,11 +304,16 @@ const Output = struct {
         if (self.length == 0) return;
         defer self.length = 0;
         const fd, const lines = .{ self.destination.settings.fd.?, &self.buffers.lines };
-        // An empty file has been rotated or truncated since.
-        if (self.is_mid_line and std.c.lseek(fd, 0, std.c.SEEK.END) == 0) self.is_mid_line = false;
-        if (self.is_mid_line) self.is_mid_line = writeAll(self.log, fd, "\n") == 0;
-        const written = if (self.is_mid_line) 0 else writeAll(self.log, fd, lines[0..self.length]);
-        if (written > 0) self.is_mid_line = lines[written - 1] != '\n';
+        if (self.torn_size) |size| {
+            // A file of another size has been rotated or truncated since.
+            const is_same = std.c.lseek(fd, 0, std.c.SEEK.END) == size;
+            if (!is_same or writeAll(self.log, fd, "\n") > 0) self.torn_size = null;
+        }
+        const is_torn = self.torn_size != null;
+        const written = if (is_torn) 0 else writeAll(self.log, fd, lines[0..self.length]);
+        if (written > 0 and lines[written - 1] != '\n') {
+            self.torn_size = std.c.lseek(fd, 0, std.c.SEEK.END);
+        }
         self.countDropped(std.mem.count(u8, lines[written..self.length], "\n"));
     }
 
@@ -288,9 +325,11 @@ const Output = struct {
 /// Write until the end or an error, also to a nonblocking pipe. A pipe that stays full is given up
 /// once it has been replaced. Returns the bytes written.
 fn writeAll(log: *LogWriter, fd: i32, bytes: []const u8) usize {
+    const is_file = std.c.lseek(fd, 0, std.c.SEEK.CUR) >= 0;
     var at: usize = 0;
     while (at < bytes.len) {
-        const count = std.c.write(fd, bytes[at..].ptr, bytes.len - at);
+        const length = if (is_file) bytes.len - at else findAtomicLength(bytes[at..]);
+        const count = std.c.write(fd, bytes[at..].ptr, length);
         if (count > 0) {
             at += @intCast(count);
         } else if (count < 0 and (sys.errno() == c.EAGAIN or sys.errno() == c.EINTR)) {
@@ -299,4 +338,10 @@ fn writeAll(log: *LogWriter, fd: i32, bytes: []const u8) usize {
         } else break;
     }
     return at;
+}
+
+/// Return the size of the first lines that a pipe keeps together, or that of one longer line.
+fn findAtomicLength(lines: []const u8) usize {
+    const end = std.mem.lastIndexOfScalar(u8, lines[0..@min(lines.len, atomic_bytes_max)], '\n');
+    return 1 + (end orelse std.mem.indexOfScalar(u8, lines, '\n').?);
 }

@@ -246,6 +246,7 @@ fn setAccessLog(engine: *Engine, settings: []const u8) i64 {
     log.configure(settings) catch |err| return switch (err) {
         error.System => sys.errno(),
         error.Invalid => @backingInt(std.c.E.INVAL),
+        error.Busy => @backingInt(std.c.E.BUSY),
         else => @backingInt(std.c.E.NOMEM),
     };
     return 0;
