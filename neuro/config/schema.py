@@ -232,8 +232,8 @@ class EdgeConfig:
     )
     tunnels_max: int = option(
         INTEGER,
-        "Maximum number of concurrent WebSocket connections. At the limit, the client with the "
-        "most connections loses one to a client with fewer; other attempts get a 503",
+        "Maximum number of WebSockets and other upgraded connections. At the limit, the client "
+        "with the most connections loses one to a client with fewer; other attempts get a 503",
         reason="each uses one additional file descriptor and up to 32 KiB",
         default=4_096,
         minimum=0,
@@ -241,7 +241,8 @@ class EdgeConfig:
     )
     tunnel_idle_timeout_ms: int = option(
         DURATION,
-        "Close a WebSocket connection after this time without data in either direction",
+        "Close a WebSocket or other upgraded connection after this time without data in either "
+        "direction. A response without `Content-Length` may also be silent for this long",
         reason="common libraries send a ping every 15 to 60 seconds",
         default=600_000,
         minimum=100,
@@ -277,7 +278,7 @@ class OriginConfig:
     connections_max: int = option(
         INTEGER,
         "Maximum number of concurrent connections to one origin. Further requests are queued for "
-        "up to the response timeout. Event streams (`text/event-stream`) have a separate limit of "
+        "up to the response timeout. Streams such as server-sent events have a separate limit of "
         "the same size. Lower it to protect a weak origin while the cache is cold",
         reason="equals the default of `edge.requests_in_flight_max`",
         default=8_192,
@@ -303,8 +304,9 @@ class OriginConfig:
     )
     between_bytes_timeout_ms: int = option(
         DURATION,
-        "Maximum time without receiving any data of a response body. For event streams it is at "
-        "least 10 minutes",
+        "Maximum time without receiving any data of a response body. After that, a response "
+        "without `Content-Length` is no longer cached or shared, but continues as a stream within "
+        "`edge.tunnel_idle_timeout`",
         reason="a stalled origin must not block the clients that wait for it",
         default=30_000,
         minimum=10,

@@ -149,11 +149,11 @@ _FORWARD: Final = (
     Rule(
         "rule", "site.bypass", "a bypass rule, or a rule with `cache = false`, matches the request"
     ),
-    Rule("upgrade", "RFC 9110 section 7.8", "the request is a WebSocket upgrade"),
+    Rule("upgrade", "RFC 9110 section 7.8", "the request is a protocol upgrade, such as WebSocket"),
     Rule(
         "tunnels-full",
         "edge.tunnels_max",
-        "the WebSocket connection limit is reached, and no other client has more connections "
+        "the limit on upgraded connections is reached, and no other client has more connections "
         "than this one",
     ),
     Rule("headers-too-large", "RFC 6585 section 5", "the request headers are too large to process"),

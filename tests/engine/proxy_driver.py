@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
+import hashlib
+import re
 import socket
 import ssl
 import threading
@@ -43,6 +46,8 @@ class ProxyDriver(EngineDriver):
         connection, head = self.accept()
         assert head.startswith(b"GET /chat HTTP/1.1\r\n")
         assert b"\r\nUpgrade: websocket\r\n" in head
+        if key := re.search(rb"(?i)\nsec-websocket-key: (\S+)", head):
+            headers += format_accept(key[1])
         connection.sendall(SWITCHING + headers + b"\r\n" + early)
         return connection
 
@@ -75,6 +80,12 @@ def run_proxy(
             loop.call_soon_threadsafe(loop.stop)
             thread.join()
             runner.run(stack.aclose())
+
+
+def format_accept(key: bytes) -> bytes:
+    """Return the header line that accepts a WebSocket key (RFC 6455 section 4.2.2)."""
+    digest = hashlib.sha1(key + b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11", usedforsecurity=False)
+    return b"Sec-WebSocket-Accept: %b\r\n" % base64.b64encode(digest.digest())
 
 
 def buffering(mode: str) -> SiteConfig:

@@ -187,11 +187,13 @@ def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> Non
         ("GET", "1.1", ("Connection: Upgrade",)),
         ("GET", "1.0", ("Connection: Upgrade, keep-alive", "Upgrade: websocket")),
         ("GET", "1.1", (*UPGRADE_HEADERS, "Content-Length: 1")),
-        ("POST", "1.1", (*UPGRADE_HEADERS, "Content-Length: 0")),
-        ("HEAD", "1.1", UPGRADE_HEADERS),
+        *(
+            ("POST", "1.1", ("Connection: Upgrade", f"Upgrade: {value}"))
+            for value in ("a,H2C-14", "h2", "a, HTTP/2.0", "tls/1.2", "a TLS", '"h2"', "a/", ",")
+        ),
     ],
 )
-def test_every_other_upgrade_is_ignored(
+def test_unsafe_or_malformed_upgrade_is_ignored(
     driver: EngineDriver, method: str, version: str, lines: tuple[str, ...]
 ) -> None:
     client = driver.client()

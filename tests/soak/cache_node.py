@@ -27,6 +27,7 @@ PURGE_TOKEN: Final = "a-token-for-the-purges-of-a-soak"
 _WORDS: Final = (
     *("--log-level", "info", "--set", "log.format=json", "--no-cluster"),
     *("--set", "origin.first_byte_timeout=1s", "--set", "origin.between_bytes_timeout=1s"),
+    *("--set", "edge.tunnel_idle_timeout=1s"),
 )
 _START_S: Final = 120.0  # at the lowest priority of a busy machine
 _STOP_S: Final = 30.0

@@ -4,6 +4,7 @@ const std = @import("std");
 const c = @import("c");
 const sys = @import("../src/sys.zig");
 const date = @import("../src/http/date.zig");
+const upgrade = @import("../src/http/proxying/upgrade.zig");
 const content = @import("content.zig");
 const http1 = @import("http1.zig");
 const world = @import("world.zig");
@@ -189,14 +190,13 @@ const Connection = struct {
         } else if (self.fault == .malformed) {
             self.output.add("HTTP/1.1 200 OK\r\ncontent-length: many\r\n\r\n");
         } else if (request.has("upgrade", "websocket")) {
-            self.output.add("HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n");
+            const accept = upgrade.computeAccept(request.get("sec-websocket-key") orelse "");
+            self.output.add("HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n");
+            self.output.print("sec-websocket-accept: {s}\r\n\r\n", .{&accept});
             self.after_response = .echoing;
         } else {
             self.writeResponse(&request, resource, id);
         }
-        // A live stream may be silent for longer than clients wait.
-        const is_live = resource.properties.extension == .events;
-        if (is_live and self.fault == .stalled) self.fault = .truncated;
         self.damageResponse();
         self.pause_count = if (world.oneIn(world.scenario.slow_origin)) 1 + world.below(4) else 0;
         self.bytes_until_pause = if (world.oneIn(2)) 0 else world.below(self.output.unsent().len);

@@ -73,7 +73,8 @@ class TimeoutsConfig:
     )
     between_bytes_ms: int | None = option(
         DURATION,
-        "Maximum time without receiving any data of a response body",
+        "Maximum time without receiving any data of a response body. A response without "
+        "`Content-Length` then continues as a stream within `edge.tunnel_idle_timeout`",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,

@@ -28,7 +28,14 @@ from tests.engine.protocols.http2_client import (
     frame,
     request_headers,
 )
-from tests.engine.proxy_driver import ProxyDriver, buffering, read_exactly, run_proxy
+from tests.engine.proxy_driver import (
+    SWITCHING,
+    ProxyDriver,
+    buffering,
+    format_accept,
+    read_exactly,
+    run_proxy,
+)
 from tests.support.access_log import capture_log
 from tests.support.edge import site_rules
 
@@ -406,6 +413,16 @@ def test_ordinary_response_does_not_open_a_websocket(proxy: ProxyDriver, status:
     headers = block(*request_headers("/chat", "CONNECT"), (":protocol", "websocket"))
     stream = client.send_header_block(headers, is_end=False)
     proxy.accept()[0].sendall(b"HTTP/1.1 %d Page\r\nContent-Length: 0\r\n\r\n" % status)
+    assert client.read_stream(stream).status == -1  # 502 is not in the static table.
+
+
+@pytest.mark.parametrize("accept", [b"", format_accept(b"another key")])
+def test_wrong_accept_does_not_open_a_websocket(proxy: ProxyDriver, accept: bytes) -> None:
+    """RFC 6455 section 4.1. The node has made the key, so the client cannot check it."""
+    client = connect(proxy)
+    headers = block(*request_headers("/chat", "CONNECT"), (":protocol", "websocket"))
+    stream = client.send_header_block(headers, is_end=False)
+    proxy.accept()[0].sendall(SWITCHING + accept + b"\r\n")
     assert client.read_stream(stream).status == -1  # 502 is not in the static table.
 
 

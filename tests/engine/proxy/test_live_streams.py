@@ -4,46 +4,92 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
-from neuro.engine.settings import UpstreamTimeouts
-from tests.support.edge import Edge
+import pytest
+
+from tests.engine.engine_driver import listen_settings
+from tests.support.edge import CALM, poll_until
+from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.site_toml import FRESH
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n"
 EVENT = b"9\r\ndata: 1\n\n\r\n"
 WAIT_S = 30
+QUIET = replace(CALM, between_bytes_ms=100)
 
 
-def serve_events(origin: ScriptedOrigin, event: asyncio.Event) -> None:
-    @origin.on(b"/events")
-    async def respond(request: OriginRequest) -> None:
-        await request.send(HEAD % b"text/event-stream; charset=utf-8" + EVENT)
-        await event.wait()
-        await request.send(EVENT + b"0\r\n\r\n")
-
-
-async def test_an_event_stream_may_be_silent_for_longer_than_a_page(
-    origin: ScriptedOrigin, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
+@pytest.mark.usefixtures("patient_peers")
+@pytest.mark.parametrize("node_count", [1, 2])
+@pytest.mark.parametrize(
+    "lines",
+    [b"text/event-stream; charset=utf-8", b"application/x-ndjson", b"text/plain\r\n" + FRESH],
+)
+async def test_response_without_a_length_may_be_silent_for_longer_than_one_with_a_length(
+    origin: ScriptedOrigin, start_edge: Any, lines: bytes, node_count: int
 ) -> None:
-    event = asyncio.Event()
-    serve_events(origin, event)
+    origin.on(b"/events")(lambda request: request.send(HEAD % lines + EVENT))
+    origin.on(b"/page")(lambda r: r.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na"))
+    async with (
+        run_cluster(start_edge, origin.url, count=node_count, timeouts=QUIET) as cluster,
+        asyncio.timeout(WAIT_S),
+    ):
+        edge = cluster.ranked(b"/events")[-1].edge
+        with contextlib.closing(await edge.connect()) as client:
+            client.send(b"GET", b"/events")
+            reply = await client.read_head()
+            for rest in (EVENT, b"0\r\n\r\n"):
+                for _ in range(2):
+                    await edge.assert_cut(b"/page")  # This takes the ordinary timeout.
+                await origin.requests[0].send(rest)
+            await client.read_body(reply)
+    assert reply.is_whole and reply.body.count(b"data: 1") == 2
+
+
+async def test_stalled_fill_releases_its_readers_and_ends_after_the_idle_timeout(
+    origin: ScriptedOrigin, start_edge: Any
+) -> None:
+    may_start = asyncio.Event()
 
     @origin.on(b"/page")
     async def stall(request: OriginRequest) -> None:
-        await request.send(HEAD % b"text/plain" + EVENT)
-        await request.reader.read()
+        await may_start.wait()
+        await request.send(HEAD % (b"text/html\r\n" + FRESH) + EVENT)
 
-    timeouts = UpstreamTimeouts(WAIT_S * 1_000, WAIT_S * 1_000, 300, 5_000)
-    async with start_edge(origin.url, timeouts=timeouts) as edge, asyncio.timeout(WAIT_S):
-        client = await edge.connect()
-        client.send(b"GET", b"/events")
-        assert (await client.read_head()).status == 200
-        await edge.assert_cut(b"/page")  # This takes the idle timeout of a normal response.
-        event.set()
-        assert (await client.reader.readuntil(b"0\r\n\r\n")).count(b"data: 1") == 2
-        client.close()
+    listen = listen_settings(tunnel_idle_timeout_ms=600)
+    async with start_edge(origin.url, timeouts=QUIET, listen=listen) as edge:
+        stalled = asyncio.gather(*(edge.assert_cut(b"/page") for _ in range(3)))
+        await poll_until(lambda: edge.begun_count == 3)
+        may_start.set()
+        await stalled
+        origin.gives(b"/page", b"complete", FRESH)
+        assert (await edge.get(b"/page")).body == b"complete"
+
+
+async def test_quiet_stream_frees_its_origin_slot_and_ends_when_its_client_leaves(
+    origin: ScriptedOrigin, start_edge: Any
+) -> None:
+    has_ended = asyncio.Event()
+
+    @origin.on(b"/events")
+    async def stall(request: OriginRequest) -> None:
+        await request.send(HEAD % b"application/json" + EVENT)
+        await request.reader.read()
+        has_ended.set()
+
+    origin.gives(b"/page", b"page")
+    async with (
+        start_edge(origin.url, timeouts=QUIET, connections_max=1) as edge,
+        asyncio.timeout(WAIT_S),
+    ):
+        with contextlib.closing(await edge.connect()) as client:
+            client.send(b"GET", b"/events")
+            await client.reader.readuntil(b"data: 1")
+            assert (await edge.get(b"/page")).body == b"page"
+            assert not has_ended.is_set()
+        await has_ended.wait()
 
 
 async def test_client_with_all_stream_slots_loses_its_newest(start_edge: Any, origin: Any) -> None:

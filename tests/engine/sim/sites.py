@@ -106,5 +106,6 @@ def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]
         members = build_fetch_settings(cast("Site", site), settings)
         members["slice_bytes"] = slice_bytes
         members["tunnels_max"] = 1000  # The default depends on the host's descriptor limit.
+        members["tunnel_idle_ms"] = 30_000  # Clients outwait a stream that has stalled.
         fetch_settings.append(encode((list(rules.hosts), *members.values())))
     return encode_sites([rules], text_every=8), fetch_settings

@@ -8,6 +8,7 @@ import hashlib
 import re
 from dataclasses import dataclass
 
+from tests.engine.proxy_driver import SWITCHING, format_accept
 from tests.soak.stress import hostile_headers
 from tests.soak.stress.site import Resource, make_text
 from tests.soak.stress.state import Run
@@ -60,9 +61,8 @@ def _header(request: OriginRequest, name: bytes) -> str:
 
 
 async def _echo(run: Run, request: OriginRequest) -> None:
-    await request.send(
-        b"HTTP/1.1 101 X\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nX-Echo: 1\r\n\r\n"
-    )
+    accept = format_accept(request.get(b"sec-websocket-key") or b"")
+    await request.send(SWITCHING + accept + b"X-Echo: 1\r\n\r\n")
     while not run.chance(0.1) and (data := await request.reader.read(65_536)):
         await request.send(data)
     raise ConnectionError

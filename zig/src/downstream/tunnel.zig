@@ -36,6 +36,7 @@ pub const Upgrade = struct {
     headers: []const u8,
     early_bytes: []const u8,
     idle_ms: u64,
+    is_websocket: bool,
 };
 
 /// Take the origin socket, and queue the 101 response and any early origin bytes for the client.
@@ -56,6 +57,7 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
         .origin_fd = upgrade.origin.fd,
         .origin_tls = upgrade.origin.ssl,
         .idle_ms = upgrade.idle_ms,
+        .is_websocket = upgrade.is_websocket,
     };
     exchange.tunnel = tunnel;
     exchange.move(.respond);
@@ -109,8 +111,8 @@ pub fn serve(worker: *Worker, exchange: *Exchange, ready: u32, side: Side) void 
     settle(worker, exchange);
 }
 
-/// Close all tunnels gracefully. Each side gets the rest of its current frame, a Close frame and
-/// EOF.
+/// Close all tunnels gracefully. Each side gets EOF, in a WebSocket after the rest of its current
+/// frame and a Close frame.
 pub fn endAll(worker: *Worker) void {
     for (0..worker.exchanges.used) |index| {
         const exchange = worker.exchanges.at(index);

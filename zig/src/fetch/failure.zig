@@ -182,7 +182,7 @@ pub fn reject(miss: *Miss, scratch: *Scratch, comptime reason: Reason) Error!voi
         },
         .prefetch_declined => .{ browser_prefetch.declined.status, "Prefetch declined" },
         .rate_limited => .{ 429, "Too many requests; try again later" },
-        .tunnels_full => .{ 503, "Too many WebSocket connections; try again later" },
+        .tunnels_full => .{ 503, "Too many upgraded connections; try again later" },
         .headers_too_large => .{ 431, "The request headers are too large to process" },
         else => @compileError("not a reason to reject a request"),
     };

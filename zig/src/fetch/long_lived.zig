@@ -1,30 +1,28 @@
-//! Responses that may never end: WebSocket connections and live streams such as server-sent events.
+//! Responses that may never end: tunnels such as WebSocket connections, and live streams.
 //!
 //! Both give up their slot at the origin, so that they cannot starve ordinary requests, and count
 //! toward a limit of their own (shared/limits/fair_slots.zig). downstream/tunnel.zig relays
-//! WebSocket traffic.
+//! the traffic of a tunnel.
+//!
+//! A response is a live stream from its start if its media type says so. Any other response without
+//! a length becomes one when it would otherwise time out between two parts of its body.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
 const fair_slots = @import("../shared/limits/fair_slots.zig");
 const response_commands = @import("../downstream/response_commands.zig");
+const upgrade = @import("../http/proxying/upgrade.zig");
 const client_limit = @import("client_limit.zig");
 const failure = @import("failure.zig");
 const report = @import("report.zig");
 const Error = @import("miss.zig").Error;
+const Headers = http_headers.Headers;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Origin = @import("../upstream/origin_state.zig").Origin;
 const Scratch = @import("../http/scratch.zig").Scratch;
-
-/// The least time that a live stream may be silent. It equals the default for WebSocket
-/// connections.
-const stream_silence_ms = 600_000;
-
-pub const upgrade_headers = [_]http_headers.Header{
-    .{ .name = "Connection", .value = "Upgrade" },
-    .{ .name = "Upgrade", .value = "websocket" },
-};
+const Socket = @import("../downstream/socket.zig").Socket;
 
 /// A slot that a request holds until its client has gone.
 pub const Lease = struct {
@@ -39,8 +37,23 @@ pub const Lease = struct {
     }
 };
 
-/// Whether this is a WebSocket handshake that would get no slot, so that the origin need not see
-/// it.
+/// Return the headers of a request to an origin or a peer, with the client's upgrade if it has one.
+pub fn addUpgrade(input: *const Input, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
+    const request = &input.snapshot.request;
+    if (!request.is_upgrade) return headers;
+    return withUpgrade(scratch, headers, request.value(.upgrade));
+}
+
+fn withUpgrade(scratch: *Scratch, headers: Headers, protocols: []const u8) Scratch.Error!Headers {
+    // Some applications compare this name in lowercase only.
+    const value = if (upgrade.isWebSocket(protocols)) "websocket" else protocols;
+    return headers.extend(scratch, &.{
+        .{ .name = "Connection", .value = "Upgrade" },
+        .{ .name = "Upgrade", .value = value },
+    });
+}
+
+/// Whether this is an upgrade that would get no slot, so that the origin need not see it.
 pub fn exceedsTunnelLimit(miss: *const Miss) bool {
     if (!miss.input.snapshot.request.is_upgrade) return false;
     var slot = slotFor(miss);
@@ -59,14 +72,16 @@ pub fn wouldOpenTunnel(miss: *const Miss, status: u16) bool {
 }
 
 /// Forward the origin's 101 response with these headers, and join the two connections.
-pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers) Error!void {
+pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
     // Forwarding an interim response may have closed the client.
     if (!miss.hasClient()) return miss.finish();
     const connection = fetch.connection orelse return failure.respond(miss, scratch, fetch.cause());
     const settings = miss.input.snapshot.settings;
-    const own = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
+    const accepted = try findAccepted(miss, scratch) orelse
+        return failure.respond(miss, scratch, .invalid);
+    const own = try (try withUpgrade(scratch, headers, accepted)).serialize(scratch);
     const lines = try scratch.concat(&.{ miss.authorization.cookies, own });
     if (lines.len > abi_types.response_headers_bytes_max) return error.OutOfMemory;
     const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch {
@@ -97,9 +112,37 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
         .headers = lines,
         .early_bytes = fetch.reading.body.items,
         .idle_ms = settings.tunnel_idle_ms,
+        .is_websocket = upgrade.isWebSocket(accepted),
     });
     miss.endFetch();
     miss.enter(.tunneling);
+}
+
+/// Return the protocols that the origin has switched to, or null if its 101 is invalid.
+fn findAccepted(miss: *const Miss, scratch: *Scratch) Scratch.Error!?[]const u8 {
+    const fetch, const request = .{ miss.fetch.?, &miss.input.snapshot.request };
+    // The rest of a request body would be taken for the new protocol.
+    if (!fetch.hasSentRequest()) return null;
+    const response = try Headers.parse(scratch, fetch.reading.head.lines);
+    // For HTTP/2 and HTTP/3, the node has made the key, so no client can check it.
+    if (miss.exchange.?.link.carrier == .stream) {
+        const key = request.valueNamed("sec-websocket-key") orelse return null;
+        const accept = response.first("sec-websocket-accept") orelse return null;
+        if (!std.mem.eql(u8, accept, &upgrade.computeAccept(key))) return null;
+    }
+    return upgrade.findAccepted(request.value(.upgrade), response);
+}
+
+/// Make a response that is about to time out a live stream. Returns false if it is not one, or if
+/// there is no slot.
+pub fn admitIfSilent(miss: *Miss) bool {
+    if (!miss.fetch.?.is_silent or miss.lease != null) return false;
+    const exchange = miss.client() orelse return false;
+    // This client has probably left, and no send would reveal that.
+    if (Socket.of(exchange.link)) |socket| if (socket.inflow != .open) return false;
+    if (!admitStream(miss)) return false;
+    miss.releaseOriginSlot();
+    return true;
 }
 
 /// Move a live stream to the origin's limit for streams. Returns false if that is reached.
@@ -109,7 +152,8 @@ pub fn admitStream(miss: *Miss) bool {
         return false;
     };
     abi_types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
-    fetch.body_timeout_ms = stream_silence_ms;
+    const idle_ms = miss.input.snapshot.settings.tunnel_idle_ms;
+    fetch.body_timeout_ms = @max(fetch.body_timeout_ms, idle_ms);
     miss.exchange.?.on_half_close = .abort;
     return true;
 }

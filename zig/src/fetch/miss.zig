@@ -124,7 +124,7 @@ pub const Miss = struct {
     request_id: u64,
     /// The layout of the response body, if the client gets several ranges.
     multipart: []const Part = &.{},
-    /// The slot of a WebSocket connection or a live stream.
+    /// The slot of a tunnel or a live stream.
     lease: ?*Lease = null,
     client_shares: client_limit.Shares = &.{},
     /// What the metrics already include for this request.

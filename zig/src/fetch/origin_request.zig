@@ -213,6 +213,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
         .has_body = miss.input.snapshot.request.hasBody(),
         .has_more_body = miss.upload.inlineBody() == null,
         .may_upgrade = miss.input.snapshot.request.is_upgrade,
+        .reports_silence = true,
         .authenticates_connection = authenticates_connection,
         .has_content = upload.hasContent(method),
         .is_withdrawn = miss.input.from_peer.is_withdrawn,
@@ -304,9 +305,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     headers = try headers.without(scratch, .{http_headers.staticNames(&.{"host"})});
     headers = try forward_auth.addIdentity(miss, scratch, headers);
     headers = try upload.addFraming(&miss.input, scratch, method, headers);
-    if (snapshot.request.is_upgrade) {
-        headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    }
+    headers = try long_lived.addUpgrade(&miss.input, scratch, headers);
     if (miss.trace != null) {
         headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     }

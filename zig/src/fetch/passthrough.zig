@@ -127,6 +127,7 @@ pub fn advance(miss: *Miss) void {
         }
     }
     if (fetch.phase == .draining) return miss.releaseOriginSlot();
+    _ = long_lived.admitIfSilent(miss);
     if (!fetch.isHeld() or fetch.hasAlarm()) return;
     if (tryPreempt(miss, miss.loop().now_ms - fetch.moved_ms)) {
         abort(miss);

@@ -9,6 +9,7 @@ const char_scan = @import("char_scan.zig");
 const http_authority = @import("authority.zig");
 const request_parser = @import("request_parser.zig");
 const item_count_limits = @import("item_count_limits.zig");
+const upgrade = @import("proxying/upgrade.zig");
 
 pub const Header = request_parser.Header;
 pub const Head = request_parser.Head;
@@ -72,8 +73,8 @@ pub const Request = struct {
     is_chunked: bool = false,
     keep_alive: bool = false,
     expects_continue: bool = false,
-    /// Whether the client requests a WebSocket upgrade. Other upgrades are ignored, as RFC 9110
-    /// section 7.8 allows, because h2c would let a client bypass the site's rules.
+    /// Whether the client requests an upgrade that is forwarded; see proxying/upgrade.zig. Any
+    /// other is ignored, as RFC 9110 section 7.8 allows.
     is_upgrade: bool = false,
     /// Whether the request has a session cookie. Set by proxy/phases.zig once the site is known.
     has_session_cookie: bool = false,
@@ -324,11 +325,13 @@ fn interpretPersistence(request: *Request) void {
             }
         }
     }
-    request.is_upgrade = has_upgrade and request.method == .get and
+    // An origin may not read the body of a safe method, and would take it for the new protocol.
+    request.is_upgrade = has_upgrade and
         request.head.minor_version == 1 and
-        !request.hasBody() and request.has(.upgrade) and
+        (!request.hasBody() or request.method == .other) and
+        request.has(.upgrade) and
         !request.isRepeated(.upgrade) and
-        char_scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
+        upgrade.mayForward(request.value(.upgrade));
     // Bytes after an upgrade request may not be HTTP, so never parse them, whatever the response.
     request.keep_alive = !has_connection_close and !request.is_upgrade and
         (request.head.minor_version == 1 or has_keep_alive);

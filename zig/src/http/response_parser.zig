@@ -23,7 +23,6 @@ pub const Head = struct {
     content_length: ?u64 = null,
     is_chunked: bool = false,
     has_connection_close: bool = false,
-    has_websocket_upgrade: bool = false,
 };
 
 pub const ParseError = error{
@@ -152,9 +151,6 @@ fn recordFraming(
             head.has_connection_close = head.has_connection_close or
                 char_scan.equalsIgnoringCase(option, "close");
         }
-    }
-    if (char_scan.equalsIgnoringCase(name, "upgrade")) {
-        head.has_websocket_upgrade = char_scan.equalsIgnoringCase(value, "websocket");
     }
     return value.len;
 }

@@ -42,6 +42,8 @@ pub const Pipe = struct {
     origin_tls: ?*anyopaque,
     origin_watched: u32 = 0,
     idle_ms: u64,
+    /// Whether the bytes are WebSocket frames. Those of other protocols are opaque.
+    is_websocket: bool,
     /// Total bytes sent to the client, and how many of them were response headers.
     sent: u64 = 0,
     head_bytes: u64 = 0,
@@ -56,10 +58,11 @@ pub const Pipe = struct {
 
     /// Record bytes that `side` has sent, and return the part to forward.
     pub fn admit(self: *Pipe, side: Side, bytes: []const u8) []const u8 {
+        if (!self.is_websocket) return bytes;
         return bytes[0..self.from(side).frames.advance(bytes, self.is_ending)];
     }
 
-    /// End each direction that is between two frames, with a Close frame unless it has had one.
+    /// End each direction that is between two frames, in a WebSocket with one Close frame.
     pub fn endAtBoundaries(self: *Pipe, memory: *MemoryAccount) void {
         const close_frames = [_][]const u8{
             websocket_frames.close_to_origin,
@@ -68,7 +71,8 @@ pub const Pipe = struct {
         for (&self.flows, close_frames) |*flow, frame| {
             if (flow.is_ended or !flow.frames.isAtBoundary()) continue;
             flow.is_ended = true;
-            if (!flow.frames.has_seen_close and !flow.pending.append(memory, frame)) flow.drop();
+            if (!self.is_websocket or flow.frames.has_seen_close) continue;
+            if (!flow.pending.append(memory, frame)) flow.drop();
         }
     }
 };

@@ -27,7 +27,7 @@ pub const FetchSettings = struct {
     variants_max: u32,
     image_wait_ms: u64,
     image_timeout_ms: u64,
-    /// Limits on the node's WebSocket connections.
+    /// Limits on the node's tunnels. The idle timeout also applies to live streams.
     tunnels_max: u32,
     tunnel_idle_ms: u64,
     /// Whether a 304 updates the stored response even if its validator differs.

@@ -48,6 +48,9 @@ pub const FetchFlags = struct {
     /// Whether the request is safe to send twice.
     is_repeatable: bool = false,
     may_upgrade: bool = false,
+    /// Whether the listener is called with `is_silent` before a body without a length times out. It
+    /// may then raise `body_timeout_ms`.
+    reports_silence: bool = false,
     /// Whether the request authenticates the connection itself, so that reuse would leak the
     /// client's access.
     authenticates_connection: bool = false,
@@ -130,6 +133,8 @@ pub const Fetch = struct {
     moved_ms: u64 = 0,
     /// Overrides the origin's between-bytes timeout if it is longer.
     body_timeout_ms: u64 = 0,
+    /// See `FetchFlags.reports_silence`.
+    is_silent: bool = false,
     /// When to call the listener even if nothing has happened.
     alarm_ms: u64 = never,
     /// When to step without an event: to continue a dial, or to check for an acknowledgment.
@@ -478,6 +483,11 @@ pub const Fetch = struct {
         return self.unsent().len == 0;
     }
 
+    /// Whether the origin has been sent the whole request, including its body.
+    pub fn hasSentRequest(self: *const Fetch) bool {
+        return self.isSent() and !self.flags.has_more_body and !self.is_send_aborted;
+    }
+
     fn send(self: *Fetch) void {
         const transport = &self.connection.?.transport;
         if (self.isSent() or !transport.is_writable) return;
@@ -515,6 +525,7 @@ pub const Fetch = struct {
     fn take(self: *Fetch, bytes: []const u8) void {
         const had_head = self.reading.state != .head;
         const interim_count = self.reading.interim_count;
+        self.is_silent = false;
         self.received_bytes += bytes.len;
         self.fetches.received_bytes += bytes.len;
         self.fetches.steps_left -|= (bytes.len -| 1) / window_bytes_first;
@@ -541,8 +552,7 @@ pub const Fetch = struct {
         self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
         self.stats().recordHead(status, self.first_byte_us);
         // The origin would parse any unread part of this request as the next one.
-        const is_complete = self.isSent() and !self.flags.has_more_body and !self.is_send_aborted;
-        const is_read = is_complete and
+        const is_read = self.hasSentRequest() and
             (!self.flags.has_body or (self.flags.has_content and status < 400));
         if (!is_read or self.flags.authenticates_connection) self.reading.keeps_alive = false;
     }
@@ -591,6 +601,15 @@ pub const Fetch = struct {
         }
         self.fetches.pool.all.destroy(connection);
         self.connection = null;
+    }
+
+    /// Handle an expired deadline. If the fetch has not failed, the deadline must be checked again.
+    pub fn expire(self: *Fetch, failure: Failure) void {
+        const may_be_stream = failure == .body_timeout and self.reading.head.content_length == null;
+        if (!may_be_stream or !self.flags.reports_silence or self.is_silent) {
+            return self.fail(failure);
+        }
+        self.is_silent = true;
     }
 
     const Deadline = struct { at_ms: u64 = never, failure: Failure = .total_timeout };

@@ -138,7 +138,7 @@ pub const ResponseReader = struct {
             !head.has_connection_close and
             !self.may_upgrade;
         if (head.status == 101) {
-            if (!self.may_upgrade or !head.has_websocket_upgrade) return error.Switch;
+            if (!self.may_upgrade) return error.Switch;
             head.content_length = null;
             head.is_chunked = false;
         } else if (self.is_head_method or head.status == 204 or head.status == 304) {

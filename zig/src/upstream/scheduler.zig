@@ -152,11 +152,8 @@ pub const Fetches = struct {
                 self.scheduleScan(at_ms);
                 continue;
             }
-            if (now_ms >= deadline.at_ms) {
-                fetch.fail(deadline.failure);
-            } else {
-                self.scheduleScan(deadline.at_ms);
-            }
+            if (now_ms >= deadline.at_ms) fetch.expire(deadline.failure);
+            self.scheduleScan(fetch.deadline().at_ms);
             fetch.alarm_ms = never;
             fetch.listener(fetch);
         }

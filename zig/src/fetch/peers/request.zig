@@ -323,7 +323,7 @@ pub fn serialize(
             &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }},
         );
     }
-    if (request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
+    headers = try long_lived.addUpgrade(input, scratch, headers);
     if (trace_line.len > 0) {
         headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     }

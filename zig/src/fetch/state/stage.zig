@@ -36,7 +36,7 @@ pub const Stage = union(enum) {
     filling: *CacheFill,
     /// Streaming a response that is not stored.
     passing,
-    /// Counting toward the limits while downstream/tunnel.zig relays a WebSocket connection.
+    /// Counting toward the limits while downstream/tunnel.zig relays an upgraded connection.
     tunneling,
     /// Sending a sliced file. Each request for missing slices goes through `peering` or `fetching`.
     slicing,

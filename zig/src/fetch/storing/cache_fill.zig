@@ -16,6 +16,7 @@ const upstream_fetch = @import("../../upstream/fetch.zig");
 const client_response = @import("../client_response.zig");
 const control_plane = @import("../control_plane.zig");
 const delta_response = @import("delta_response.zig");
+const long_lived = @import("../long_lived.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const response_commands = @import("../../downstream/response_commands.zig");
@@ -356,7 +357,10 @@ pub const CacheFill = struct {
             if (self.job_result == null) {
                 body.read(miss);
                 self.unwritten = body.output.items;
-                if (self.unwritten.len == 0 and body.state == .open) return self.abortIfUnread();
+                if (self.unwritten.len == 0 and body.state == .open) {
+                    if (long_lived.admitIfSilent(miss)) return self.continueWithoutCache();
+                    return self.abortIfUnread();
+                }
                 if (body.length == null and !self.charge(self.charged_bytes + self.unwritten.len)) {
                     return self.continueWithoutCache();
                 }
@@ -401,8 +405,8 @@ pub const CacheFill = struct {
         self.miss.finish();
     }
 
-    /// Give up a fill that has run out of space. The first client gets the rest directly from the
-    /// origin, and the responses of other readers are aborted.
+    /// Give up a fill that has run out of space or has become a live stream. The first client gets
+    /// the rest directly from the origin, and the responses of other readers are aborted.
     fn continueWithoutCache(self: *CacheFill) void {
         const miss = self.miss;
         const loop = miss.loop();
