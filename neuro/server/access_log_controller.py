@@ -204,6 +204,4 @@ def _close(descriptor: int | None) -> None:
             os.close(descriptor)
 
     if descriptor is not None:
-        threading.Thread(
-            target=run, args=[descriptor], name="log-close", daemon=True
-        ).start()
+        threading.Thread(target=run, args=[descriptor], name="log-close", daemon=True).start()

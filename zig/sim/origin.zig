@@ -190,9 +190,9 @@ const Connection = struct {
         } else if (self.fault == .malformed) {
             self.output.add("HTTP/1.1 200 OK\r\ncontent-length: many\r\n\r\n");
         } else if (request.has("upgrade", "websocket")) {
-            const accept = upgrade.computeAccept(request.get("sec-websocket-key") orelse "");
+            const proof = upgrade.computeAccept(request.get("sec-websocket-key") orelse "");
             self.output.add("HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n");
-            self.output.print("sec-websocket-accept: {s}\r\n\r\n", .{&accept});
+            self.output.print("sec-websocket-accept: {s}\r\n\r\n", .{&proof});
             self.after_response = .echoing;
         } else {
             self.writeResponse(&request, resource, id);
