@@ -194,8 +194,13 @@ async def _open(config: LogConfig, timeout_s: float | None = None) -> int | None
         raise OSError(errno.ETIMEDOUT, "the file system does not respond", str(file)) from None
     finally:
         if descriptor is None:  # The file may still be opened after a timeout or a cancellation.
-            opened.add_done_callback(lambda _: opened.exception() or _close(opened.result()))
+            opened.add_done_callback(_discard)
     return descriptor
+
+
+def _discard(opened: Future[int]) -> None:
+    if opened.exception() is None:
+        _close(opened.result())
 
 
 def _close(descriptor: int | None) -> None:
