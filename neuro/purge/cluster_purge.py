@@ -12,8 +12,9 @@ has lost could have matched anything, so the entire cache is purged.
 
 A node that has never had a peer writes purges only to its local journal, which halves their disk
 writes. One purge of everything per start represents them in the replicated log. A node that joins
-later applies that placeholder to whatever it has cached until then. Its author skips it without
-recording the position, so that a node made from a copy of the data directory applies it too.
+later applies that placeholder to whatever it has cached until then. Its author skips it only while
+it has no peer, and records a position after it only once it has one. An older copy of the data
+directory, which may lack any of those purges, thus applies the placeholder under any node ID.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -38,6 +39,7 @@ APPLIED_WAIT_S: Final = 2.0
 """Maximum wait for other live nodes to apply a purge. On one host they need about 20 ms."""
 JOBS_KEPT: Final = 2_048
 RETRY_S: Final = 1.0
+FIRST_PEER_POLL_S: Final = 0.5
 _EVERYTHING: Final = (Selector(SelectorKind.ALL, b""),)
 
 
@@ -67,7 +69,7 @@ class ClusterPurges:
         self.has_had_peers = has_had_peers
         self._placeholder = Purge(0, 0, False, f"node {node} before it had peers", _EVERYTHING)
         self._placeholder_lock = asyncio.Lock()
-        self._has_placeholder = False
+        self._placeholder_sequence = 0
         self._purger = purger
         self._local = local
         self._shared = shared
@@ -78,7 +80,7 @@ class ClusterPurges:
         self._moved = asyncio.Condition()
         self._failure: OSError | None = None
         self._unsubscribe: Callable[[], None] | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self.is_catching_up = may_have_missed
         """Whether purge catch-up is active, so that objects from before the start are not served.
         """
@@ -95,18 +97,21 @@ class ClusterPurges:
             self._purger.hide()
         self._unsubscribe = self._shared.watch_purges(self._has_updates.set)
         self._has_updates.set()
-        self._task = keep_running(self._run, "shared purges")
+        self._tasks = [
+            keep_running(self._run, "shared purges"),
+            keep_running(self._wake_at_first_peer, "first peer"),
+        ]
 
     async def stop(self) -> None:
         """Stop applying purges. Pending ones are applied after the next start. Idempotent."""
         if self._unsubscribe is not None:
             self._unsubscribe()
             self._unsubscribe = None
-        task, self._task = self._task, None
-        if task is not None:
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
             task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await task
+        if tasks:
+            await asyncio.wait(tasks)
         async with self._moved:
             self._moved.notify_all()
 
@@ -132,17 +137,29 @@ class ClusterPurges:
     async def submit_placeholder(self) -> None:
         """Record in the cluster's log that it lacks some purges. Raises the errors of `submit`."""
         async with self._placeholder_lock:
-            if not self._has_placeholder:
-                await self.submit(self._placeholder)
-                self._has_placeholder = True
+            # A copy of this node would not apply a placeholder at or before its recorded position.
+            while (
+                self._placeholder_sequence <= self._recorded_position and not self.has_had_peers()
+            ):
+                self._placeholder_sequence, _ = await self.submit(self._placeholder)
+
+    @property
+    def _recorded_position(self) -> int:
+        return self._local.position_in(self._identity)
 
     @property
     def _is_stuck(self) -> bool:
-        return self._task is None or self._failure is not None
+        return not self._tasks or self._failure is not None
 
     async def wait_applied(self, sequence: int) -> PurgeProgress:
         """Wait up to `APPLIED_WAIT_S` for live nodes to apply a purge, and return the progress."""
         return await self._shared.wait_applied(sequence, APPLIED_WAIT_S)
+
+    async def _wake_at_first_peer(self) -> None:
+        """Have the position recorded then, so that the next start does not apply a placeholder."""
+        while not self.has_had_peers():
+            await sleep_until_tick(FIRST_PEER_POLL_S)
+        self._has_updates.set()
 
     async def _run(self) -> None:
         while True:
@@ -188,7 +205,7 @@ class ClusterPurges:
         identity = self._shared.identity
         if identity != self._identity:
             self._identity = identity
-            self._position = self._local.position_in(identity)
+            self._position = self._recorded_position
             self._jobs.clear()
             self._shared.mark_applied(self._position)
 
@@ -206,11 +223,14 @@ class ClusterPurges:
             _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
             last = max(self._shared.last_sequence, self._position)
             purges = (Purge(last, 0, False, "missed purges", _EVERYTHING),)
+        is_alone = not self.has_had_peers()
         if not purges:
-            if is_current and recorded is None:
-                await self._purger.record_position((self._identity, self._position))
+            position = 0 if is_alone else self._position
+            if is_current and (recorded is None or position > self._recorded_position):
+                await self._purger.record_position((self._identity, position))
             return False
-        await self._apply([purge for purge in purges if purge.actor != self._placeholder.actor])
+        skipped = self._placeholder.actor if is_alone else None
+        await self._apply([purge for purge in purges if purge.actor != skipped])
         async with self._moved:
             self._failure = None
             self._position = purges[-1].sequence

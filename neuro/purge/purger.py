@@ -23,6 +23,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.engine.cache.purge_rule import (
     INVALIDATION_ACTOR,
     SELECTORS_MAX,
@@ -238,12 +239,21 @@ class Purger:
     ) -> tuple[int, PurgeJob | None, PurgeProgress | None]:
         if (shared := self._shared) is None:
             return *await self._apply_locally(purge), None
+        if shared.has_had_peers():
+            sequence, job = await shared.submit(purge)
+            return sequence, job, await shared.wait_applied(sequence)
+        await shared.submit_placeholder()
+        sequence, job = await self._apply_locally(purge)
         if not shared.has_had_peers():
-            await shared.submit_placeholder()
-            applied = await self._apply_locally(purge)
-            if not shared.has_had_peers():  # A node may have joined and copied the objects.
-                return *applied, await shared.wait_applied(shared.position)
-        sequence, job = await shared.submit(purge)
+            return sequence, job, await shared.wait_applied(shared.position)
+        # A node has joined meanwhile, and may have copied the objects. `job` has the counts.
+        try:
+            sequence, _ = await shared.submit(purge)
+        except PurgeRejected as error:
+            raise PurgeUncertain(
+                "the purge is in effect on this node, but may not have reached the node that has "
+                "just joined: send it again"
+            ) from error
         return sequence, job, await shared.wait_applied(sequence)
 
     async def _apply_locally(self, purge: Purge) -> tuple[int, PurgeJob]:

@@ -3,20 +3,63 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from neuro.cli.main import main
+from tests.support.node_process import wait_until
 from tests.support.purge_client import purge
 from tests.support.recording_origin import start_tagging_origin
-from tests.support.sharing_cluster import SharingCluster, bootstrap_args, purge_everywhere
+from tests.support.sharing_cluster import (
+    SharingCluster,
+    bootstrap_args,
+    purge_everywhere,
+    wait_until_joined,
+)
+
+PAUSING_PROGRAM = """
+import asyncio, pathlib, sys
+from neuro.cli.main import main
+from neuro.cluster.control_plane.command_batcher import CommandBatcher, LogUnavailable
+from neuro.purge.purger import Purger
+
+apply_locally, submit = Purger._apply_locally, CommandBatcher.submit
+
+async def apply_and_pause(self, purge):
+    applied = await apply_locally(self, purge)
+    pathlib.Path(f"paused-{applied[0]}").touch()
+    while not pathlib.Path("resume").exists():
+        await asyncio.sleep(0.02)
+    return applied
+
+async def submit_or_fail(self, message):
+    if b"/no-quorum" in message:
+        raise LogUnavailable("no leader")
+    return await submit(self, message)
+
+Purger._apply_locally, CommandBatcher.submit = apply_and_pause, submit_or_fail
+sys.exit(main())
+"""
+
+
+def add_member(peers: str, node: int) -> None:
+    """Add a node of the `--peers` list through the first one."""
+    entries = peers.split(",")
+    address, port = entries[node - 1][2:].partition("/")[0], entries[0].partition("/")[2]
+    words = ["ctl", "members", "add", str(node), address, "--endpoints", f"127.0.0.1:{port}"]
+    assert main(words) == 0
 
 
 @pytest.mark.slow
 def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) -> None:
     peers = bootstrap_args(1, 2)[1]
-    first, second = peers.split(",")
+    first = peers.partition(",")[0]
     with contextlib.ExitStack() as stack:
         origin = stack.enter_context(start_tagging_origin())
         cluster = SharingCluster(tmp_path, origin, "--peers", first)
@@ -35,8 +78,77 @@ def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) 
         assert cluster.get(1, "/page") not in purged
         assert cluster.get(2, "/page") in purged
 
-        address, endpoint = second[2:].partition("/")[0], f"127.0.0.1:{first.partition('/')[2]}"
-        assert main(["ctl", "members", "add", "2", address, "--endpoints", endpoint]) == 0
+        add_member(peers, 2)
         purge_everywhere(cluster.nodes[1], [1, 2], urls=["http://example.org/other"])
         assert cluster.get(2, "/page") not in purged
         assert cluster.get(1, "/kept") == kept
+
+
+@pytest.mark.slow
+def test_old_image_of_the_first_node_applies_the_purges_that_it_lacks(tmp_path: Path) -> None:
+    peers = bootstrap_args(1, 2, 3)[1]
+    data, image = tmp_path / "1" / "data", tmp_path / "image"
+    with contextlib.ExitStack() as stack:
+        origin = stack.enter_context(start_tagging_origin())
+        cluster = SharingCluster(tmp_path, origin, "--peers", peers.partition(",")[0])
+        stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
+
+        def start_first(*args: str) -> None:
+            cluster.spawn(1, *args).wait_until_ready()
+            read_metric = cluster.nodes[1].read_metric
+            wait_until(lambda: not read_metric("purge_catchup_active"), "it has caught up")
+
+        def stop_first() -> None:
+            cluster.nodes[1].signal(signal.SIGTERM)
+            assert cluster.nodes.pop(1).wait() == 0
+
+        start_first()
+        assert purge(cluster.nodes[1], urls=["http://example.org/other"])[0] == 200
+        kept, purged = cluster.get(1, "/kept"), cluster.get(1, "/page")
+        stop_first()
+        subprocess.run(["cp", "-a", "--sparse=always", data, image], check=True)
+        start_first()
+        assert cluster.get(1, "/page") == purged
+        assert purge(cluster.nodes[1], urls=["http://example.org/page"])[0] == 200
+
+        journal = (data / "purges").read_bytes()
+        for node in (2, 3):
+            cluster.spawn(node, "--join", "--peers", peers).wait_until_listening()
+            add_member(peers, node)
+        wait_until_joined(cluster)
+        wait_until(lambda: (data / "purges").read_bytes() != journal, "its position is recorded")
+        stop_first()
+        start_first()
+        assert cluster.get(1, "/kept") == kept, "the original keeps its cache"
+
+        stop_first()
+        shutil.rmtree(data)
+        image.rename(data)
+        shutil.rmtree(data / "raft")
+        start_first("--join", "--peers", peers)
+        assert cluster.get(1, "/page") != purged
+
+
+@pytest.mark.slow
+def test_purge_during_the_first_join_reports_its_local_effect(tmp_path: Path) -> None:
+    peers = bootstrap_args(1, 2)[1]
+    (program := tmp_path / "program.py").write_text(PAUSING_PROGRAM)
+    with contextlib.ExitStack() as stack:
+        origin = stack.enter_context(start_tagging_origin())
+        threads = stack.enter_context(ThreadPoolExecutor())
+        cluster = SharingCluster(tmp_path, origin, "--peers", peers.partition(",")[0])
+        stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
+        first = cluster.spawn(1, program=(sys.executable, str(program)))
+        first.wait_until_ready()
+        purges = []
+        for number, path in enumerate(("/page", "/no-quorum"), 1):
+            cluster.get(1, path)
+            purges.append(threads.submit(purge, first, urls=[f"http://example.org{path}"]))
+            wait_until((tmp_path / "1" / f"paused-{number}").exists, "it is applied locally")
+        cluster.spawn(2, "--join", "--peers", peers).wait_until_listening()
+        add_member(peers, 2)
+        wait_until_joined(cluster)
+        (tmp_path / "1" / "resume").touch()
+
+        (_, report), (status, error) = (each.result() for each in purges)
+        assert (report["objects"], status, error["code"]) == (1, 503, "purge_uncertain")
