@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -75,6 +76,18 @@ def test_binary_unpacks_all_files_and_executes_the_program(
     compared = subprocess.run(["diff", "-r", "--no-dereference", folder, build], check=False)
     assert compared.returncode == 0
     assert (tmp_path / "new" / "cache").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize("command", ["serve", "ctl"])
+def test_only_a_node_starts_with_its_control_signals_blocked(tmp_path: Path, command: str) -> None:
+    (made := tmp_path / "frozen").mkdir()
+    (made / "neurocache").write_text("#!/usr/bin/env -S grep -hs SigBlk /proc/self/status\n")
+    (made / "neurocache").chmod(0o755)
+    single_binary.pack(made, tmp_path / "neurocache", single_binary.build_launcher())
+    mask = int(run(tmp_path / "neurocache", tmp_path / "cache", command)[1].split()[1], 16)
+    blocked = {number for number in signal.Signals if mask >> (number - 1) & 1}
+    expected = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2} if command == "serve" else set()
+    assert blocked == expected
 
 
 def test_unpacked_files_are_readable_under_any_umask(program: Path, tmp_path: Path) -> None:

@@ -29,6 +29,7 @@ const Part = struct { offset: u64, size: u64, id: [32]u8 };
 const starts_max = 3;
 
 pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.c) c_int {
+    if (std.mem.eql(u8, std.mem.span(arguments[1] orelse ""), "serve")) blockControlSignals();
     const self_fd = c.open("/proc/self/exe", c.O_RDONLY | c.O_CLOEXEC);
     if (self_fd < 0) libc.fail("cannot read this file: {s}", .{libc.reason(libc.errno())}, "");
     const end: u64 = @intCast(c.lseek(self_fd, 0, c.SEEK_END));
@@ -62,6 +63,15 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
         libc.fail("cannot start {s}: {s}", .{ program, cause }, unpack_dir.directory_hint);
     }
     libc.fail("{s} has no program", .{path}, "Remove that folder, and start again");
+}
+
+/// Keep the signals that control a node pending until its supervisor handles them, because their
+/// default action ends the process. The mask and the pending signals survive each exec.
+fn blockControlSignals() void {
+    var signals: c.sigset_t = undefined;
+    _ = c.sigemptyset(&signals);
+    for ([_]c_int{ c.SIGHUP, c.SIGUSR1, c.SIGUSR2 }) |number| _ = c.sigaddset(&signals, number);
+    _ = c.sigprocmask(c.SIG_BLOCK, &signals, null);
 }
 
 /// Return the part whose trailer ends at offset `end`, or null if its magic differs.
