@@ -63,6 +63,7 @@ async def drain(body: DrainRequest, services: Services, by: Actor) -> Json[Readi
 
     A drained node reports `drained` in `/readyz`, transfers leadership and keeps serving requests.
     """
+    services.handover_changes.report_drain(is_drained=body.drained)
     await services.cluster.membership.drain(is_drained=body.drained, by=by)
     reasons = services.readiness.get_unready_reasons()
     return Json({"ready": not reasons, "reasons": reasons})

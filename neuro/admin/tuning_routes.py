@@ -42,9 +42,11 @@ async def change_knobs(body: KnobRequest, services: Services, by: Actor) -> Json
     if not (body.set or body.reset):
         raise ApiError(400, "invalid request body: expected a knob in `set` or `reset`")
     try:
-        return Json(services.policy.change(body.set, body.reset, by=by))
+        policy = services.policy.change(body.set, body.reset, by=by)
     except KnobInvalid as error:
         raise ApiError(400, error.message) from error
+    services.handover_changes.report_knobs(body.set, body.reset)
+    return Json(policy)
 
 
 @router.route(

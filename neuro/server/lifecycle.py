@@ -87,8 +87,8 @@ def run_node(
 class _Signals:
     """Signal handlers. The first stop signal resolves `first`."""
 
-    def __init__(self, channel: Channel) -> None:
-        self._channel = channel
+    def __init__(self, link: WorkerLink) -> None:
+        self._link = link
         self.first: asyncio.Future[signal.Signals] = asyncio.get_running_loop().create_future()
         self._reloads: set[asyncio.Task[ReloadReport]] = set()
 
@@ -101,18 +101,20 @@ class _Signals:
             loop.add_signal_handler(signal.SIGHUP, self._reload, node)
         assert node.access_log is not None
         loop.add_signal_handler(signal.SIGUSR1, node.access_log.reopen)
-        self.ignore(signal.SIGUSR2)  # It is meant for the supervisor.
+        loop.add_signal_handler(  # It is meant for the supervisor.
+            signal.SIGUSR2, lambda: _log.warning("signal ignored", extra={"signal": "SIGUSR2"})
+        )
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
 
-    def ignore(self, number: signal.Signals) -> None:
-        """Log a signal instead of acting on it."""
-        asyncio.get_running_loop().add_signal_handler(
-            number, lambda: _log.warning("signal ignored", extra={"signal": number.name})
-        )
+    async def finish_reloads(self) -> None:
+        """Wait for the reloads in progress."""
+        if self._reloads:
+            await asyncio.wait(self._reloads)
 
     def _reload(self, node: Node) -> None:
-        if not self.first.done():
-            self._channel.send(Kind.RELOADING)
+        # During a handover, the supervisor repeats the signal for the new worker.
+        if not self.first.done() and not self._link.must_release.is_set():
+            self._link.channel.send(Kind.RELOADING)
             task = asyncio.get_running_loop().create_task(node.reloader.run(by="SIGHUP"))
             self._reloads.add(task)
             task.add_done_callback(self._end_reload)
@@ -120,7 +122,7 @@ class _Signals:
     def _end_reload(self, task: asyncio.Task[ReloadReport]) -> None:
         self._reloads.discard(task)
         has_failed = task.cancelled() or task.exception() is not None or bool(task.result().errors)
-        self._channel.send(Kind.RELOADED, is_applied=not has_failed)
+        self._link.channel.send(Kind.RELOADED, is_applied=not has_failed)
 
     def _on_signal(self, number: signal.Signals) -> None:
         if not self.first.done():
@@ -175,7 +177,7 @@ async def _serve(
     config = loaded.config
     node = Node(loaded, load, admin, log_records_dropped=lambda: pipe.dropped, link=link)
     await node.start()
-    signals = _Signals(link.channel)
+    signals = _Signals(link)
     signals.install(node)
     heartbeat = keep_running(lambda: _send_heartbeats(node, link.channel), "heartbeat")
     huge_pages = keep_running(collapse_heap_while_busy, "huge pages")
@@ -219,7 +221,7 @@ async def _run_until_stopped(
     endings: set[asyncio.Future[Any]] = {signals.first, ended, replaced}
     await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
     if replaced.done():
-        signals.ignore(signal.SIGHUP)
+        await signals.finish_reloads()
         return await _hand_over(node, link, config.node.shutdown_timeout_ms)
     link.report_stopping()
     timeout = format_duration_ms(config.node.shutdown_timeout_ms)

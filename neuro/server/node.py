@@ -32,6 +32,7 @@ from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
+from neuro.server.handover_changes import HandoverChanges
 from neuro.server.reload import Reloader
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.member_monitor import MemberMonitor
@@ -144,7 +145,8 @@ class Node:
         self._loaded = loaded
         config = self._config = loaded.config
         self._admin_names = get_admin_names(config)
-        self.reloader = Reloader(loaded, load, self._apply)
+        self._changes = HandoverChanges(link)
+        self.reloader = Reloader(loaded, load, self._apply, self._changes.report_reload)
         self._clock = SystemClock()
         self._failures = UnhandledErrorCounter(self._clock)
         self._log_records_dropped = log_records_dropped
@@ -201,6 +203,9 @@ class Node:
             self._certificates = prepare_takeover(config)
         if self._link is not None:
             await self._link.wait_for_takeover()
+        # After a failed restart, the configuration snapshot already includes the reload.
+        if self._cause == Cause.RESTART and await self._changes.repeat_reload(self.reloader):
+            config, self._certificates = self._config, None
         self._directory.open()
         stack.callback(self._directory.close)
         self._settings_factory = EdgeSettingsBuilder(self._directory.read_name())
@@ -263,9 +268,11 @@ class Node:
             access_log=access_log,
             request_history=history,
             reloader=self.reloader,
+            handover_changes=self._changes,
             restart=self._restart,
             describe_supervisor=self._describe_supervisor,
         )
+        await self._changes.repeat_overrides(cluster.membership, self.policy)
         await self._admin.start(self.services, tokens.for_purges, lambda: self._admin_names)
 
         lag.start()

@@ -63,11 +63,13 @@ class Reloader:
         loaded: LoadedConfig,
         load: Callable[[], LoadedConfig],
         apply: Callable[[Config], Awaitable[None]],
+        on_reload: Callable[[], None] = lambda: None,
     ) -> None:
         self._loaded = loaded
         self._files = digest_named_files(loaded)
         self._load = load
         self._apply = apply
+        self._on_reload = on_reload
         self._lock = asyncio.Lock()
 
     @property
@@ -158,6 +160,7 @@ class Reloader:
         except (ConfigError, OSError) as error:
             return ReloadReport(False, changes, fixed, errors=(str(error),))
         self.keep_files()
+        self._on_reload()
         return ReloadReport(True, changes, fixed)
 
     def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from neuro.learning.tuning.service import TuningService
     from neuro.server.access_log_controller import AccessLogController
     from neuro.server.edge_service import EdgeService
+    from neuro.server.handover_changes import HandoverChanges
     from neuro.server.reload import Reloader
     from neuro.server.reports.capacity_monitor import CapacityMonitor
     from neuro.server.reports.member_monitor import MemberMonitor
@@ -74,6 +75,7 @@ class NodeServices:
     access_log: AccessLogController
     request_history: RequestHistory
     reloader: Reloader
+    handover_changes: HandoverChanges
     describe_supervisor: Callable[[], SupervisorState | None]
     restart: Callable[[str], Awaitable[int]]
     """Given the requester, begins a restart and returns the new PID, or raises `RestartFailed`."""

@@ -42,7 +42,7 @@ class Kind(enum.StrEnum):
     FORKED = "forked"  # pid
     # To a worker.
     START = "start"  # cause, state; the file for a crash report
-    TAKE_OVER = "take_over"  # The data directory is free.
+    TAKE_OVER = "take_over"  # changes. The data directory is free.
     RELEASE = "release"  # pid of the successor
     STATE = "state"  # state
     RESTART_FAILED = "restart_failed"  # reason
@@ -52,6 +52,7 @@ class Kind(enum.StrEnum):
     HEARTBEAT = "heartbeat"  # stalled_thread
     RELOADING = "reloading"
     RELOADED = "reloaded"  # is_applied
+    CHANGED = "changed"  # name, value. See `neuro.server.handover_changes`.
     RESTART = "restart"  # by
     RELEASED = "released"  # It no longer accepts connections or uses the data directory.
     STOPPING = "stopping"  # The whole node is to stop.

@@ -3,6 +3,9 @@
 The first SIGINT or SIGTERM stops the node gracefully, and the second exits immediately with status
 128 + signal. SIGUSR2 restarts the node. SIGHUP and SIGUSR1 are forwarded to the worker.
 
+A restart reads the files on disk when it begins. A later signal or change therefore also reaches
+the new worker, and a later request for a restart causes another one.
+
 The supervisor may be root while its children are not. It therefore opens no path that a child names
 or can write, and passes a child's descriptors on without reading them.
 """
@@ -16,7 +19,7 @@ import os
 import signal
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.server.supervisor.channel import (
@@ -61,6 +64,9 @@ RETRY_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
 _WATCHDOG_SILENCE_S: Final = 4 * HEARTBEAT_S
 _SOCKET_COUNT_MAX: Final = 1_024
 """More than 64 threads with 9 addresses each."""
+_CHANGE_COUNT_MAX: Final = 64
+_CHANGE_CHARS_MAX: Final = 64
+"""Limits of the changes during a restart, and of each name and value. They fit in one message."""
 _SOCKET_KINDS: Final = (Kind.EDGE_SOCKETS, Kind.ADMIN_SOCKETS, Kind.ACTIVATED_SOCKETS)
 _KINDS: Final = frozenset(Kind)
 _log = logging.getLogger("neuro.server")
@@ -114,6 +120,20 @@ def _fork() -> tuple[int, Channel]:
     return 0, theirs
 
 
+@dataclass(slots=True)
+class _Handover:
+    """What has reached the `old` worker since a restart began, and must reach its successor."""
+
+    old: Child
+    signals: set[signal.Signals] = field(default_factory=set)
+    changes: dict[str, str] = field(default_factory=dict)
+
+    def record_change(self, message: Message) -> None:
+        name, value = (message.get(key, "")[:_CHANGE_CHARS_MAX] for key in ("name", "value"))
+        if name in self.changes or len(self.changes) < _CHANGE_COUNT_MAX:
+            self.changes[name] = value
+
+
 class _StartFailed(Exception):
     def __init__(self, reason: str, exit_code: int = 1) -> None:
         super().__init__(reason)
@@ -148,6 +168,7 @@ class Supervisor:
         }
         self._start_allowance_s = math.inf  # The first start has no time limit.
         self._restart_by = ""
+        self._handover: _Handover | None = None  # Also during the recovery from a failed restart.
         self._pending_signals: set[signal.Signals] = set()
         self._stop_signal: signal.Signals | None = None
         self._is_stopping = False
@@ -177,21 +198,34 @@ class Supervisor:
         while True:
             since_s = self._children.now_s
             self._wait(lambda: self._serving is None or self._restart_by)
-            if self._serving is not None:
+            if old := self._serving:
+                self._handover = _Handover(old)
                 self._restart()
+                self._end_handover()
                 continue
             if self._children.now_s - since_s >= STABLE_S:
                 crash_count = 0
             self._back_off(CRASH_DELAYS_S, crash_count)
             crash_count += 1
             self._recover()
+            self._end_handover()
+
+    def _end_handover(self) -> None:
+        """Repeat the signals of a restart, once it is certain which worker continues."""
+        if self._handover is None or self._serving is None:
+            return
+        if self._serving is not self._handover.old:
+            self._pending_signals |= self._handover.signals
+        self._handover = None
+        self._forward_signals()
 
     def _restart(self) -> None:
         _log.info("restarting", extra={"by": self._restart_by})
+        self._restart_by = ""
         try:
             self._start_from_disk(Cause.RESTART)
         except _StartFailed as error:
-            self._restart_by, self._state["restart_error"] = "", str(error)
+            self._state["restart_error"] = str(error)
             _log.error("restart failed, keeping the previous version", extra={"reason": str(error)})
             if worker := self._serving:
                 worker.channel.send(Kind.STATE, state=self._state)
@@ -256,10 +290,10 @@ class Supervisor:
             if self._serving is not None:
                 self._children.abort(old)
                 self._wait(lambda: self._serving is None)
-        if cause == Cause.RESTART:
-            self._restart_by = ""
         self._worker = worker
-        worker.channel.send(Kind.TAKE_OVER)
+        worker.channel.send(
+            Kind.TAKE_OVER, changes=self._handover.changes if self._handover else {}
+        )
         self._expect(worker, Kind.SERVING, FROZEN_S + START_TIME_FACTOR * prepare_s)
         self._template = template
         self._start_allowance_s = START_TIME_FACTOR * (self._children.now_s - began_s)
@@ -325,13 +359,19 @@ class Supervisor:
 
     def _poll(self, timeout_s: float) -> None:
         self._children.poll(min(timeout_s, self._notifier.ping_interval_s))
+        self._forward_signals()
         worker = self._serving
-        while worker and self._pending_signals:
-            worker.send_signal(self._pending_signals.pop())
         # Also ping during a replacement: a restart by systemd would lose the last working version.
         left_s = math.inf if worker is None else worker.deadline_s - self._children.now_s
         if left_s > FROZEN_S - _WATCHDOG_SILENCE_S:
             self._notifier.ping_watchdog()
+
+    def _forward_signals(self) -> None:
+        while (worker := self._serving) and self._pending_signals:
+            number = self._pending_signals.pop()
+            worker.send_signal(number)
+            if self._handover is not None and worker is self._handover.old:
+                self._handover.signals.add(number)
 
     def on_signal(self, number: signal.Signals) -> None:
         """Record what a signal requests."""
@@ -339,6 +379,11 @@ class Supervisor:
             self._restart_by = number.name
         elif number not in STOP_SIGNALS:
             self._pending_signals.add(number)
+            for child in self._children.running.values():
+                # A replaced worker still logs the requests that it finishes.
+                is_draining = Kind.RELEASED in child.received and Kind.CLOSING not in child.received
+                if is_draining and number == signal.SIGUSR1:
+                    child.send_signal(number)
         elif self._stop_signal is None:
             self._stop_signal, self._is_stopping = number, True
         else:
@@ -375,6 +420,8 @@ class Supervisor:
                 self._keep(Kind.CONFIG_SNAPSHOT, message.fds)
             case Kind.CONFIG_SNAPSHOT:
                 self._keep(Kind.CONFIG_SNAPSHOT, message.fds)
+            case Kind.CHANGED if self._handover is not None:
+                self._handover.record_change(message)
             case Kind.RESTART:
                 self._restart_by = message.get("by", "")[:REASON_CHARS_MAX] or "worker"
             case Kind.STOPPING:

@@ -29,6 +29,7 @@ class WorkerLink:
 
     Attributes:
         fds: The inherited descriptors by kind of message.
+        changes: What the previous worker has reported during this restart; set at the takeover.
         must_release: Set when a new worker, `successor_pid`, is waiting for the data directory.
     """
 
@@ -41,6 +42,7 @@ class WorkerLink:
         _report_crashes_to(message.fds[0])
         self.cause = Cause(message.fields["cause"])
         self.state: SupervisorState = message.fields["state"]
+        self.changes: dict[str, str] = {}
         self.must_release = asyncio.Event()
         self.successor_pid = 0
         self._may_take_over = asyncio.Event()
@@ -70,6 +72,10 @@ class WorkerLink:
         config_files.on_change = lambda: self._send_config_snapshot(Kind.CONFIG_SNAPSHOT)
         self._restart_rejection = ""
 
+    def report_change(self, name: str, value: str) -> None:
+        """Report a change for the next worker, in case a restart is in progress."""
+        self.channel.send(Kind.CHANGED, name=name, value=value)
+
     def report_stopping(self) -> None:
         """Report that this worker exits on purpose, so that it is not replaced."""
         self.channel.send(Kind.STOPPING)
@@ -84,9 +90,9 @@ class WorkerLink:
         """
         if self._restart_rejection:
             raise RestartFailed(self._restart_rejection)
+        self.channel.send(Kind.RESTART, by=by)
         if self._restart is None and not self.must_release.is_set():
             self._restart = asyncio.get_running_loop().create_future()
-            self.channel.send(Kind.RESTART, by=by)
         if self._restart is not None and (reason := await asyncio.shield(self._restart)):
             raise RestartFailed(reason)
         return self.successor_pid
@@ -115,6 +121,7 @@ class WorkerLink:
     def _handle(self, message: Message) -> None:
         match message.kind:
             case Kind.TAKE_OVER:
+                self.changes = message.fields.get("changes", {})
                 self._may_take_over.set()
             case Kind.STATE:
                 self.state = message.fields["state"]
