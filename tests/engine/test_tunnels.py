@@ -189,7 +189,18 @@ def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> Non
         ("GET", "1.1", (*UPGRADE_HEADERS, "Content-Length: 1")),
         *(
             ("POST", "1.1", ("Connection: Upgrade", f"Upgrade: {value}"))
-            for value in ("a,H2C-14", "h2", "a, HTTP/2.0", "tls/1.2", "a TLS", '"h2"', "a/", ",")
+            for value in (
+                "a,H2C-14",
+                "h2",
+                "h2-14",
+                "TLS1.2",
+                "a, HTTP/2.0",
+                "tls/1.2",
+                "a TLS",
+                '"h2"',
+                "a/",
+                ",",
+            )
         ),
     ],
 )

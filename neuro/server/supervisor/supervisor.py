@@ -169,6 +169,7 @@ class Supervisor:
         self._start_allowance_s = math.inf  # The first start has no time limit.
         self._restart_by = ""
         self._handover: _Handover | None = None  # Also during the recovery from a failed restart.
+        self._carried_changes: dict[str, str] = {}
         self._pending_signals: set[signal.Signals] = set()
         self._stop_signal: signal.Signals | None = None
         self._is_stopping = False
@@ -199,7 +200,7 @@ class Supervisor:
             since_s = self._children.now_s
             self._wait(lambda: self._serving is None or self._restart_by)
             if old := self._serving:
-                self._handover = _Handover(old)
+                self._handover = _Handover(old, changes=self._carried_changes)
                 self._restart()
                 self._end_handover()
                 continue
@@ -216,6 +217,8 @@ class Supervisor:
             return
         if self._serving is not self._handover.old:
             self._pending_signals |= self._handover.signals
+        # A restart that is already requested precedes some of these changes too.
+        self._carried_changes = self._handover.changes if self._restart_by else {}
         self._handover = None
         self._forward_signals()
 

@@ -237,6 +237,7 @@ async def test_only_strong_chains_are_accepted(
 MIDDLE = issue("middle", ROOT, is_authority=True)
 SIGNED = issue("signed", MIDDLE, names=("other.test",))
 NAMELESS = issue("*")
+ISSUED_BY_LEAF = issue("app", NAMELESS, names=("app.test",))
 EXPIRED = issue("*", days=-1)
 WEAK = issue("*", key=rsa.generate_private_key(65_537, 1_024))
 
@@ -254,6 +255,7 @@ WEAK = issue("*", key=rsa.generate_private_key(65_537, 1_024))
         pytest.param([issue("root", ROOT)], [ROOT], "verify failed", id="subject of the CA"),
         pytest.param([issue("*"), NAMELESS], [NAMELESS], "verify failed", id="another key"),
         pytest.param([issue("*", key=NAMELESS.key)], [NAMELESS], "verify failed", id="reissued"),
+        pytest.param([ISSUED_BY_LEAF], [NAMELESS], "verify failed", id="issued by the leaf"),
         pytest.param([EXPIRED], [EXPIRED], "expired", id="expired"),
         pytest.param([WEAK], [WEAK], "too weak", id="weak"),
     ],

@@ -166,7 +166,9 @@ def test_a_restart_that_is_requested_during_another_follows_it(
     with restarting(node, LOADED):
         configure(tmp_path, settings="edge.threads = 3")
         node.signal(signal.SIGUSR2)
+        ctl(node, "drain")
     wait_until(lambda: node.find_all("ready")[-1]["threads"] == 3, "the setting is in effect")
+    assert node.get_json("/readyz")[1]["reasons"] == ["drained"]
     with restarting(node, RELEASING):
         configure(tmp_path, settings="edge.threads = 5")
         assert post_restart(node) == 200

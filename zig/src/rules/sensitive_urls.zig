@@ -58,7 +58,8 @@ fn decode(scratch: *Scratch, text: []const u8) Scratch.Error![]const u8 {
     return path.decode(text, try scratch.alloc(u8, text.len));
 }
 
-fn isSecretName(name: []const u8) bool {
+/// Whether the lowercase name of a parameter indicates a secret or personal value.
+pub fn isSecretName(name: []const u8) bool {
     var words = std.mem.tokenizeAny(u8, name, "-_.[]");
     while (words.next()) |word| {
         if (secret_words.has(word)) return true;

@@ -53,6 +53,11 @@ pub fn verifyChain(verification: ?*c.X509_STORE_CTX, _: ?*anyopaque) callconv(.c
     if (c.X509_verify_cert(verification) != 1) return 0;
     const chain = c.X509_STORE_CTX_get0_chain(verification);
     const length = c.sk_X509_num(chain);
+    // A trusted leaf must not issue other certificates.
+    if (length > 1 and c.X509_check_ca(c.sk_X509_value(chain, length - 1)) != 1) {
+        c.X509_STORE_CTX_set_error(verification, c.X509_V_ERR_INVALID_CA);
+        return 0;
+    }
     for (0..length) |depth| {
         const certificate = c.sk_X509_value(chain, depth).?;
         const is_trust_anchor = depth == length - 1;

@@ -25,7 +25,9 @@ pub fn mayForward(offered: []const u8) bool {
         const name, const version = std.mem.cutScalar(u8, protocol, '/') orelse .{ protocol, "1" };
         if (!char_scan.isToken(name) or !char_scan.isToken(version)) return false;
         for (http_carriers) |carrier| {
-            if (char_scan.equalsIgnoringCase(name, carrier)) return false;
+            if (!std.ascii.startsWithIgnoreCase(name, carrier)) continue;
+            // A version may be part of the name, as in `h2-14` or `TLS1.2`.
+            if (name.len == carrier.len or !std.ascii.isAlphabetic(name[carrier.len])) return false;
         }
     }
     return has_protocol;

@@ -9,6 +9,7 @@
 
 const std = @import("std");
 const parameters = @import("../conditions/parameters.zig");
+const sensitive_urls = @import("../sensitive_urls.zig");
 const signed_url = @import("../access/signed_url.zig");
 const uri_reference = @import("../../http/uri_reference.zig");
 const Reference = uri_reference.Reference;
@@ -56,6 +57,7 @@ pub fn restore(
     while (received.next()) |parameter| {
         if (!hasName(to.query, parameter.name)) return null;
     }
+    if (hasOwnSecret(to.query, from.query)) return null;
 
     // A query that was copied is replaced, which also restores the client's order.
     const kept = if (has_same_query) "" else std.mem.trimEnd(u8, to.query, "&");
@@ -69,6 +71,18 @@ pub fn restore(
         out.print("{c}{s}", .{ separator, parameter.text }) catch unreachable;
     }
     return if (out.end == 0) null else .{ .start = start, .end = url.len, .text = out.buffered() };
+}
+
+/// Whether the origin has added a parameter such as a signature, which may cover the whole query.
+fn hasOwnSecret(query: []const u8, received: []const u8) bool {
+    var all = parameters.Query.init(query);
+    while (all.next()) |parameter| {
+        var buffer: parameters.NameBuffer = undefined;
+        if (parameter.name.len > buffer.len) return true;
+        const name = std.ascii.lowerString(&buffer, parameter.name);
+        if (sensitive_urls.isSecretName(name) and !hasName(received, parameter.name)) return true;
+    }
+    return false;
 }
 
 /// Whether a browser resolves `url` to the host of `authority`, with or without `www.`.
