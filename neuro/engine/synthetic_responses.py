@@ -23,6 +23,7 @@ def text_headers(now_s: int, status: CacheStatus, extra_headers: Iterable[Header
             (b"Date", format_date(now_s)),
             (b"Content-Type", b"text/plain; charset=utf-8"),
             (b"Cache-Control", b"no-store"),
+            (b"Vary", b"*"),  # The Cache API of service workers ignores `no-store`.
             (b"Cache-Status", status.to_bytes()),
             *extra_headers,
         )

@@ -55,8 +55,8 @@ WAITING_PAGE: Final = Page(
     make_security_policy(_SCRIPT).encode(),
 )
 _CHALLENGE_PAGE: Final = Page(
-    render_page(Mode.RELOAD, RETRY_AFTER_S).encode(),
-    render_page(Mode.SANDBOX, RETRY_AFTER_S).encode(),
+    render_page(Mode.RELOAD, RETRY_AFTER_S, queues=True).encode(),
+    render_page(Mode.SANDBOX, RETRY_AFTER_S, queues=True).encode(),
     CONTENT_SECURITY_POLICY.encode(),
 )
 

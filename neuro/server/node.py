@@ -543,12 +543,12 @@ class Node:
 
     async def _roll_back(self) -> None:
         """Undo the partial changes of a configuration that failed to apply."""
-        if self.access_log is not None:
-            await self.access_log.apply(self._config.log)
         if self._edge is not None:
             # This can fail on a deleted file, but then the new sites were not installed either.
             with contextlib.suppress(ConfigError, OSError):
                 await self._reload_edge(self._edge, self._config)
+        if self.access_log is not None:  # This comes last, because a frozen disk makes it fail.
+            await self.access_log.apply(self._config.log)
 
     async def _reload_edge(self, edge: EdgeService, config: Config) -> None:
         settings_factory = self._settings_factory

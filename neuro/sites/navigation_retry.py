@@ -25,7 +25,10 @@ RETRY_SCRIPT: Final = (
     'url=location.href.split("#")[0];if(mode=="reload")location.reload();if(mode=="sandbox")'
     'location.replace(url+(url.indexOf("?")<0?"?":"&")+"neurocache_retry"+location.hash)}'
 )
-"""Defines `retry()`. Unlike the `Refresh` header, it preserves the URL's fragment."""
+"""Defines `retry()`. Unlike the `Refresh` header, it preserves the URL's fragment.
+
+`neurocache_retry` mirrors `parameter` in zig/src/rules/access/navigation_retry.zig.
+"""
 
 
 def render_head(mode: Mode, title: str) -> str:

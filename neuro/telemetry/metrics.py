@@ -94,11 +94,11 @@ _ENGINE_COUNTERS = (
     ),
     ("image_saved_bytes", "image_saved_bytes", "Bytes removed from images, once per conversion"),
     ("image_worker_starts", "image_worker_starts", "Starts of the image worker process"),
-    ("tunnels_joined", "tunnels", "WebSocket connections proxied to an origin"),
+    ("tunnels_joined", "tunnels", "WebSockets and other tunnels proxied to an origin"),
     (
         "tunnels_dropped",
         "tunnels_dropped",
-        "WebSocket connections closed at the limit to admit clients that had fewer",
+        "Tunnels closed at the limit to admit clients that had fewer",
     ),
     (
         "native_misses",

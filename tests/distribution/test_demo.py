@@ -61,8 +61,9 @@ def test_demo_says_what_to_try_and_one_signal_ends_both_processes(tmp_path: Path
         after = int(processes.fetch(edge, "/api/count").body.split(b":")[1].strip(b" }\n"))
         assert after == before + 1, "the page came from the origin again"
         rules = processes.fetch(edge, "/tour/1.html", visitor=9).headers["Speculation-Rules"]
+        predicted = b'["/tour/2.html"],"eagerness":"immediate"'
         wait_until(
-            lambda: b"/tour/2.html" in processes.fetch(edge, rules.strip('"'), visitor=9).body,
+            lambda: predicted in processes.fetch(edge, rules.strip('"'), visitor=9).body,
             "the node predicts the tour",
         )
         demo.send_signal(signal.SIGINT)

@@ -29,7 +29,7 @@ class EdgeCounters(TypedDict):
             "Client connections rejected because the connection limit was reached",
         ),
     ]
-    tunnels_open: Annotated[int, "Open WebSocket connections", Gauge("tunnels_open")]
+    tunnels_open: Annotated[int, "Open WebSockets and other tunnels", Gauge("tunnels_open")]
     requests: Annotated[
         int, "Valid requests", Counter("http_requests", "Valid HTTP requests received")
     ]

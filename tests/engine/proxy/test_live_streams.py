@@ -48,18 +48,24 @@ async def test_response_without_a_length_may_be_silent_for_longer_than_one_with_
     assert reply.is_whole and reply.body.count(b"data: 1") == 2
 
 
-async def test_stalled_fill_releases_its_readers_and_ends_after_the_idle_timeout(
-    origin: ScriptedOrigin, start_edge: Any
+@pytest.mark.parametrize(
+    ("media_type", "idle_timeout_ms"), [(b"text/plain", 600), (b"text/html", 600_000)]
+)
+async def test_stalled_fill_ends_after_the_idle_timeout_or_earlier_if_it_is_a_page(
+    origin: ScriptedOrigin, start_edge: Any, media_type: bytes, idle_timeout_ms: int
 ) -> None:
     may_start = asyncio.Event()
 
     @origin.on(b"/page")
     async def stall(request: OriginRequest) -> None:
         await may_start.wait()
-        await request.send(HEAD % (b"text/html\r\n" + FRESH) + EVENT)
+        await request.send(HEAD % (media_type + b"\r\n" + FRESH) + EVENT)
 
-    listen = listen_settings(tunnel_idle_timeout_ms=600)
-    async with start_edge(origin.url, timeouts=QUIET, listen=listen) as edge:
+    listen = listen_settings(tunnel_idle_timeout_ms=idle_timeout_ms)
+    async with (
+        start_edge(origin.url, timeouts=QUIET, listen=listen) as edge,
+        asyncio.timeout(WAIT_S),
+    ):
         stalled = asyncio.gather(*(edge.assert_cut(b"/page") for _ in range(3)))
         await poll_until(lambda: edge.begun_count == 3)
         may_start.set()

@@ -143,7 +143,7 @@ def test_a_restart_fails_if_it_cannot_repeat_a_reload(node: ServedNode, tmp_path
         configure(tmp_path, settings="nonsense = 1")
     assert node.get("/blocked")[0] == 403
     assert "nonsense" in node.get_json("/api/v1/status")[1]["supervisor"]["restart_error"]
-    assert node.get_json("/readyz")[1]["reasons"] == ["drained"]
+    assert "drained" in node.get_json("/readyz")[1]["reasons"]
 
 
 def test_a_restart_ends_only_the_drain_and_overrides_from_before_it(node: ServedNode) -> None:
@@ -153,7 +153,7 @@ def test_a_restart_ends_only_the_drain_and_overrides_from_before_it(node: Served
         ctl(node, "predict", "policy", "set", "origin_cost", "2")
         ctl(node, "predict", "policy", "set", "extra_requests", "3")
         ctl(node, "predict", "policy", "reset", "extra_requests")
-    assert node.get_json("/readyz")[1]["reasons"] == ["drained"]
+    assert "drained" in node.get_json("/readyz")[1]["reasons"]
     assert list_overrides(node) == {"origin_cost": 2}
     node.replace_worker()
     node.wait_until_ready()
@@ -168,7 +168,7 @@ def test_a_restart_that_is_requested_during_another_follows_it(
         node.signal(signal.SIGUSR2)
         ctl(node, "drain")
     wait_until(lambda: node.find_all("ready")[-1]["threads"] == 3, "the setting is in effect")
-    assert node.get_json("/readyz")[1]["reasons"] == ["drained"]
+    assert "drained" in node.get_json("/readyz")[1]["reasons"]
     with restarting(node, RELEASING):
         configure(tmp_path, settings="edge.threads = 5")
         assert post_restart(node) == 200

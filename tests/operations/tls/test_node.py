@@ -6,6 +6,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,18 @@ HTTPS = """
 certificates = "certificates"
 redirect = true
 hsts = "5m"
+"""
+FAILING_PROGRAM = """
+import sys
+from neuro.cli.main import main
+from neuro.tls.service import HttpsService
+install = HttpsService.install
+async def fail(self, config, prepared):
+    if config.https.redirect:
+        raise OSError("injected")
+    await install(self, config, prepared)
+HttpsService.install = fail
+sys.exit(main())
 """
 REFUSED = 56
 """curl's exit code for a receive failure, which is how a TLS 1.3 rejection appears."""
@@ -121,6 +134,20 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             )
             _, fields = get(node.edge, "b.example", authority, "/fresh?3")
             assert fields["strict-transport-security"] == "max-age=300"
+
+
+@pytest.mark.slow
+def test_failure_to_install_certificates_rolls_the_sites_back(tmp_path: Path) -> None:
+    (program := tmp_path / "program.py").write_text(FAILING_PROGRAM)
+    server = issue("a.example", names=("a.example",))
+    write(tmp_path / "certificates" / "a.pem", server.pem, server.key_pem())
+    with running_origin() as origin:
+        (config := tmp_path / "neurocache.toml").write_text(SITE.format(origin=origin.url))
+        with served(tmp_path, program=(sys.executable, str(program))) as node:
+            config.write_text(HTTPS + SITE.format(origin=origin.url))
+            node.signal(signal.SIGHUP)
+            wait_until(lambda: node.find("configuration reload failed"), "the reload has failed")
+            assert node.get("/fresh")[0] == 200  # The new sites would redirect it.
 
 
 # -- Clients that have to show a certificate, at a real node: by curl, and with no way round.

@@ -233,7 +233,7 @@ export interface Edge {
   connections_open: number;
   connections_accepted: number;
   connections_refused: number;
-  /** Open WebSocket connections */
+  /** Open WebSockets and other tunnels */
   tunnels_open: number;
   /** Valid requests */
   requests: number;

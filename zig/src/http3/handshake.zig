@@ -84,7 +84,11 @@ pub fn checkRetry(
 /// every error.
 fn verifyClient(tls: c.gnutls_session_t) callconv(.c) c_int {
     const self = ofTls(tls);
-    self.alert = gnutls_credentials.checkClientCertificate(tls, self.identity.?.client_cas.?);
+    // The credentials lack CAs if the table has changed during the handshake.
+    self.alert = if (self.identity.?.client_cas) |client_cas|
+        gnutls_credentials.checkClientCertificate(tls, client_cas)
+    else
+        c.GNUTLS_A_INTERNAL_ERROR;
     return if (self.alert == null) 0 else c.GNUTLS_E_CERTIFICATE_ERROR;
 }
 

@@ -46,7 +46,7 @@ pub const declined = Template{
     .accepts_page = false,
 };
 
-pub const rules_path = PrefetchEdits.rules_path;
+pub const rules_path = PrefetchEdits.speculation_rules_path;
 pub const empty_rules = Template{
     .status = 200,
     .reason = 1,

@@ -198,7 +198,7 @@ fn applyRules(
     }, &loop.rule_scratch);
     if (is_from_peer) return;
     decision.prefetch_edits = browser_prefetch.chooseEdits(request, site);
-    if (!request.is_object_api) decision.reduced = .init(key, request.target);
+    if (!request.is_object_api) decision.removed_query = .init(key, request.target);
     if (response_headers.hasEffect(decision) or decision.body_limit != null) {
         exchange.decision = decision;
     }

@@ -28,7 +28,7 @@ pub fn hasEffect(decision: *const Decision) bool {
         .headers, .cors => return true,
         else => {},
     };
-    return decision.prefetch_edits != PrefetchEdits{} or decision.reduced.key.len > 0;
+    return decision.prefetch_edits != PrefetchEdits{} or decision.removed_query.key.len > 0;
 }
 
 /// Edit the status line and header lines in `buffer[0..length]` in place, and return their new
@@ -74,10 +74,11 @@ pub fn apply(decision: *const Decision, buffer: []u8, length: usize, confirmed: 
 /// Like `apply`, but add the parameters that the cache key has removed to the target of a redirect.
 pub fn restoreQuery(decision: *const Decision, buffer: []u8, length: usize) usize {
     var head = Head{ .buffer = buffer, .length = length };
-    if (decision.reduced.key.len == 0 or head.status() / 100 != 3) return length;
+    if (decision.removed_query.key.len == 0 or head.status() / 100 != 3) return length;
     const location = (head.find("location") orelse return length).value;
     var text: [redirect_query.added_bytes_max]u8 = undefined;
-    const edit = redirect_query.restore(decision.reduced, head.status(), location, &text) orelse
+    const removed = decision.removed_query;
+    const edit = redirect_query.restore(removed, head.status(), location, &text) orelse
         return length;
     const offset = @intFromPtr(location.ptr) - @intFromPtr(buffer.ptr);
     head.replace(offset + edit.start, offset + edit.end, edit.text);
@@ -155,7 +156,7 @@ const Head = struct {
         }
         if (!edits.removes_rules) return;
         const rules = self.find("speculation-rules") orelse return;
-        if (std.mem.startsWith(u8, rules.value, "\"" ++ PrefetchEdits.rules_path)) {
+        if (std.mem.startsWith(u8, rules.value, "\"" ++ PrefetchEdits.speculation_rules_path)) {
             self.remove(&.{.{ .parts = &.{"speculation-rules"} }}, &.{});
         }
     }

@@ -101,7 +101,7 @@ pub const PrefetchEdits = packed struct {
     pub const cleared_type = "\"prefetchCache\"";
     /// Followed by the escaped target of a page. Mirrors `RULES_PATH` in
     /// neuro/learning/prefetch/speculation_rules.py.
-    pub const rules_path = "/.neurocache/next/";
+    pub const speculation_rules_path = "/.neurocache/next/";
 };
 
 /// The result of evaluating a site's rules. It points into the table, the request and the scratch
@@ -123,7 +123,7 @@ pub const Decision = struct {
     /// The value of Access-Control-Allow-Origin, or empty.
     allowed_origin: []const u8 = "",
     prefetch_edits: PrefetchEdits = .{},
-    reduced: redirect_query.Reduced = .{},
+    removed_query: redirect_query.RemovedQuery = .{},
 
     /// Return the content of `response`: the first error page for it, or the template's own.
     pub fn responseContent(self: *const Decision) rules_action.Content {
@@ -176,8 +176,8 @@ pub const Decision = struct {
         copy.matches = try memory.dupe(Match, self.matches);
         copy.allowed_origin = try memory.dupe(u8, self.allowed_origin);
         copy.rewritten = try memory.dupe(u8, self.rewritten);
-        copy.reduced.key = try memory.dupe(u8, self.reduced.key);
-        copy.reduced.sent_query = try memory.dupe(u8, self.reduced.sent_query);
+        copy.removed_query.key = try memory.dupe(u8, self.removed_query.key);
+        copy.removed_query.sent_query = try memory.dupe(u8, self.removed_query.sent_query);
         return copy;
     }
 
@@ -188,7 +188,7 @@ pub const Decision = struct {
     fn copyBytes(self: *const Decision) usize {
         return @sizeOf(Decision) + self.matches.len * @sizeOf(Match) +
             self.allowed_origin.len + self.rewritten.len +
-            self.reduced.key.len + self.reduced.sent_query.len;
+            self.removed_query.key.len + self.removed_query.sent_query.len;
     }
 };
 

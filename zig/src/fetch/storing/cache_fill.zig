@@ -7,6 +7,7 @@
 //! A response that was purged during its fetch (slab/purge/purge_history.zig) or fails its
 //! digest check is completed for its current readers, but not stored.
 
+const std = @import("std");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const fill = @import("../../slab/fill.zig");
@@ -27,6 +28,7 @@ const Command = @import("../../shared/python_command.zig").Command;
 const Error = @import("../miss.zig").Error;
 const Input = @import("../state/input.zig").Input;
 const Job = @import("../../shared/thread_pool.zig").Job;
+const Lines = @import("../../http/response_parser.zig").Lines;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Objects = @import("cache_entry.zig").Objects;
@@ -358,7 +360,7 @@ pub const CacheFill = struct {
                 body.read(miss);
                 self.unwritten = body.output.items;
                 if (self.unwritten.len == 0 and body.state == .open) {
-                    if (long_lived.admitIfSilent(miss)) return self.continueWithoutCache();
+                    if (self.becomesStream()) return self.continueWithoutCache();
                     return self.abortIfUnread();
                 }
                 if (body.length == null and !self.charge(self.charged_bytes + self.unwritten.len)) {
@@ -403,6 +405,15 @@ pub const CacheFill = struct {
         delta_response.endFill(self.miss, null);
         report.recordBrokenBody(self.miss, self.miss.input.primaryKey());
         self.miss.finish();
+    }
+
+    /// Make a silent response a live stream. A cacheable HTML page is none: its origin has stalled.
+    fn becomesStream(self: *CacheFill) bool {
+        if (!self.miss.fetch.?.is_silent) return false;
+        if (Lines.find(self.object.?.headers(), "content-type")) |media_type| {
+            if (std.ascii.startsWithIgnoreCase(media_type.value, "text/html")) return false;
+        }
+        return long_lived.admitIfSilent(self.miss);
     }
 
     /// Give up a fill that has run out of space or has become a live stream. The first client gets

@@ -36,6 +36,7 @@ pub const Mode = enum {
 };
 
 /// The last query parameter in the URL of the retry page. The rest is the URL that it loads.
+/// Mirrored in `RETRY_SCRIPT`.
 const parameter = "neurocache_retry";
 const no_referrer = "Referrer-Policy: no-referrer\r\n";
 

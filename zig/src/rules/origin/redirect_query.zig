@@ -23,11 +23,11 @@ const parameter_count_max = 128;
 pub const added_bytes_max = 1 + query_bytes_max;
 
 /// A request whose query differs from that of its cache key. Both are empty for any other request.
-pub const Reduced = struct {
+pub const RemovedQuery = struct {
     key: []const u8 = "",
     sent_query: []const u8 = "",
 
-    pub fn init(key: []const u8, target: []const u8) Reduced {
+    pub fn init(key: []const u8, target: []const u8) RemovedQuery {
         const mark = std.mem.indexOfScalar(u8, target, '?') orelse return .{};
         const sent = std.mem.sliceTo(target[mark + 1 ..], '#');
         if (sent.len == 0 or sent.len > query_bytes_max) return .{};
@@ -42,7 +42,7 @@ pub const Edit = struct { start: usize, end: usize, text: []const u8 };
 
 /// Return how the Location of a response changes, or null if it does not. The text is in `buffer`.
 pub fn restore(
-    request: Reduced,
+    request: RemovedQuery,
     status: u16,
     location: []const u8,
     buffer: *[added_bytes_max]u8,
