@@ -91,6 +91,8 @@ def test_5861_3_stale_while_revalidate_applies_only_within_its_window() -> None:
     [
         ("max-age=2, stale-if-error=60", 61, "stale-if-error"),
         ("max-age=2, stale-if-error=60", 62, None),
+        ("max-age=2", 1, "origin-failed"),
+        ("max-age=2", 2, None),
         ("max-age=2", 3, None),
         ("max-age=2, must-revalidate, stale-if-error=60", 3, None),
         ("s-maxage=2, stale-if-error=60", 3, None),

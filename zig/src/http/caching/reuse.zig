@@ -97,7 +97,7 @@ pub fn decideOnFailure(
         return .deny(if (status == null) .must_revalidate else .origin_failed);
     }
     const stale_s = now_s - stored.expires_s;
-    if (status == null and stale_s <= 0) return .allow(.origin_failed);
+    if (status == null and stale_s < 0) return .allow(.origin_failed);
     if ((status == null or classification.isServerFailure(status.?)) and
         stale_s < stored.stale_if_error_s)
     {
