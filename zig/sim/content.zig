@@ -122,6 +122,13 @@ pub const Resource = struct {
     /// All versions before this one have been purged.
     unpurged_version: u64 = 0,
     request_count: u64 = 0,
+    /// When Python last allowed an expired response under the staleness budget.
+    stale_granted_us: u64 = 0,
+    /// Whether an origin has sent a Date that is decades old.
+    has_had_old_date: bool = false,
+    /// Whether there has been no response and no purge, and the plain requests until then.
+    is_cold: bool = true,
+    cold_fetch_count: u32 = 0,
 
     pub fn get(number: u64) *Resource {
         while (resources.items.len <= number) {
@@ -157,7 +164,11 @@ pub const Resource = struct {
     }
 
     pub fn isPrivate(self: *const Resource) bool {
-        return std.mem.eql(u8, self.properties.cache_control, "private");
+        return self.hasDirective("private");
+    }
+
+    pub fn hasDirective(self: *const Resource, name: []const u8) bool {
+        return std.mem.indexOf(u8, self.properties.cache_control, name) != null;
     }
 
     pub fn mediaType(self: *const Resource) []const u8 {

@@ -282,9 +282,15 @@ pub const ControlPlane = struct {
             },
             .@"slot-acquire" => self.grantSlot(query),
             .@"slot-release" => self.claim_count -= 1,
-            .@"serve-stale" => self.control(.reply, query, world.pickText(&.{ "", "1" })),
+            .@"serve-stale" => self.decideOnStale(query, message[reader.at..]),
             .image => self.convertImage(query, message[reader.at..]),
         }
+    }
+
+    fn decideOnStale(self: *ControlPlane, query: u64, key: []const u8) void {
+        const verdict = world.pickText(&.{ "", "1" });
+        if (verdict.len > 0) content.Resource.find(key).?.stale_granted_us = world.now_us;
+        self.control(.reply, query, verdict);
     }
 
     fn grantSlot(self: *ControlPlane, query: u64) void {

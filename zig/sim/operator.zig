@@ -127,6 +127,7 @@ const Purge = struct {
         const details = .{ self.selector, self.text, self.new_version, phase };
         world.trace("purge by {t} of {s} before version {d} is {t}", details);
         self.phase = phase;
+        self.resource.is_cold = false;
         if (phase != .done) self.task.pause(world.below(20 * world.scenario.latency_us));
     }
 

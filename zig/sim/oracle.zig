@@ -3,6 +3,7 @@
 const std = @import("std");
 const c = @import("c");
 const content = @import("content.zig");
+const freshness = @import("freshness.zig");
 const http1 = @import("http1.zig");
 const world = @import("world.zig");
 const Head = http1.Head;
@@ -48,6 +49,9 @@ pub const Exchange = struct {
             304 => {
                 const version = request.known_version orelse self.fail("no precondition");
                 self.require(version >= request.version_min, "a purged version was confirmed");
+                var known = request.resource.select(request.language, request.id);
+                known.version = version;
+                self.require(freshness.allows(request, known, head), "confirmed while expired");
             },
             else => {
                 self.format = .local_text;
@@ -77,6 +81,7 @@ pub const Exchange = struct {
         wanted.version = @min(wanted.version, received.version);
         self.require(std.meta.eql(received, wanted), "the response is for another request");
         self.require(received.version >= request.version_min, "a purged version was served");
+        self.require(freshness.allows(request, received, head), "an expired response was served");
 
         self.expected = received.body();
         if (head.has("neurocache-image", "converted")) {

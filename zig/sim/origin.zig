@@ -5,7 +5,9 @@ const c = @import("c");
 const sys = @import("../src/sys.zig");
 const date = @import("../src/http/date.zig");
 const upgrade = @import("../src/http/proxying/upgrade.zig");
+const collapsing = @import("collapsing.zig");
 const content = @import("content.zig");
+const freshness = @import("freshness.zig");
 const http1 = @import("http1.zig");
 const world = @import("world.zig");
 const File = @import("network.zig").File;
@@ -78,6 +80,11 @@ const Connection = struct {
     reader: http1.Reader = .{},
     output: http1.Output = .{},
     fault: Fault = .none,
+    /// The resource of the current request, and whether the response has yet to begin.
+    resource: *Resource = undefined,
+    is_unanswered: bool = false,
+    /// What the current response may store or renew in a cache.
+    renewed: ?content.Representation = null,
     /// The part of the request body that has yet to arrive.
     expected_upload: []const u8 = "",
     pause_count: u64 = 0,
@@ -126,6 +133,10 @@ const Connection = struct {
     fn send(self: *Connection) bool {
         if (self.socket.is_reset) return self.close();
         if (self.pause_count == 0) self.bytes_until_pause = self.output.unsent().len;
+        // A resource stays cold during one pause before the first byte.
+        if (!self.is_unanswered or self.bytes_until_pause > 0) self.resource.is_cold = false;
+        self.is_unanswered = false;
+        if (self.renewed) |representation| freshness.confirm(representation);
         self.bytes_until_pause -= self.output.flush(self.socket, self.bytes_until_pause);
         if (self.output.unsent().len == 0) {
             self.state = self.after_response;
@@ -179,6 +190,8 @@ const Connection = struct {
             const entry = world.must(posts.getOrPut(world.allocator, id));
             if (entry.found_existing) world.fail("request {d}: the POST was sent twice", .{id});
         }
+        collapsing.checkFetch(resource, id);
+        self.resource, self.is_unanswered, self.renewed = .{ resource, true, null };
         self.expected_upload = content.bytesOf(id, upload_bytes);
         self.reader.expectBody(&request, .empty);
         self.after_response = .receiving;
@@ -251,7 +264,10 @@ const Connection = struct {
         if (!is_unchanged) self.writeContentHeaders(resource, body);
         // Without a validator, a HEAD may update any stored version (RFC 9111 section 4.3.5).
         const is_head = std.mem.startsWith(u8, request.start_line, "HEAD");
-        if (!is_unchanged and !(is_head and properties.validator == .none)) {
+        const renews_any = is_head and properties.validator == .none;
+        self.renewed = selected;
+        if (renews_any) self.renewed.?.version = freshness.any_version;
+        if (!is_unchanged and !renews_any) {
             out.print(content.name_header ++ ": {s}{f}\r\n", .{ content.name_prefix, selected });
         }
         out.add("\r\n");
@@ -274,7 +290,7 @@ const Connection = struct {
         return if (std.mem.indexOfScalar(u8, range, ',') == null) range else null;
     }
 
-    fn writeCachingHeaders(self: *Connection, resource: *const Resource, etag: []const u8) void {
+    fn writeCachingHeaders(self: *Connection, resource: *Resource, etag: []const u8) void {
         const out = &self.output;
         const properties = &resource.properties;
         out.print("cache-control: {s}\r\n", .{properties.cache_control});
@@ -292,7 +308,10 @@ const Connection = struct {
         if (properties.vary != .none) out.print("vary: {t}\r\n", .{properties.vary});
         // A 304 with a changed header makes the engine copy the stored object.
         if (world.oneIn(4)) out.print("x-served-at: {d}\r\n", .{world.now_us});
-        if (self.fault == .odd_header) out.print("{s}\r\n", .{world.pickText(&odd_headers)});
+        if (self.fault != .odd_header) return;
+        const odd_header = world.pickText(&odd_headers);
+        if (std.mem.startsWith(u8, odd_header, "date:")) resource.has_had_old_date = true;
+        out.print("{s}\r\n", .{odd_header});
     }
 
     fn writeContentHeaders(self: *Connection, resource: *const Resource, body: []const u8) void {

@@ -1,6 +1,7 @@
 //! The workload: random requests, independent of the protocol that carries them.
 
 const std = @import("std");
+const collapsing = @import("collapsing.zig");
 const content = @import("content.zig");
 const operator = @import("operator.zig");
 const world = @import("world.zig");
@@ -27,6 +28,7 @@ const special_headers = [_][2][]const u8{
 
 pub const Request = struct {
     id: u64,
+    started_us: u64,
     resource: *content.Resource,
     /// The oldest version that had not been purged when the request was made.
     version_min: u64,
@@ -47,6 +49,8 @@ pub const Request = struct {
     known_version: ?u64 = null,
     /// The status, if the node responds without an origin.
     local_status: ?u16 = null,
+    /// Whether it has `max-stale`.
+    accepts_stale: bool = false,
 
     headers: [13][2][]const u8 = undefined,
     header_count: usize = 0,
@@ -61,6 +65,7 @@ pub const Request = struct {
         const resource = content.Resource.pickPopular(count);
         self.* = .{
             .id = count,
+            .started_us = world.now_us,
             .resource = resource,
             .version_min = resource.unpurged_version,
             .language = world.below(content.languages.len),
@@ -86,6 +91,10 @@ pub const Request = struct {
         if (oneIn(scenario.special_header)) {
             const name, const value = world.pick([2][]const u8, &special_headers);
             self.add(name, value);
+            self.accepts_stale = std.mem.eql(u8, value, "max-stale");
+        } else if (self.method == .GET and !self.is_tunnel and self.ranges == null) {
+            // An image has variants that the request selects.
+            if (resource.properties.extension != .png) collapsing.recordPlain(self.id);
         }
     }
 

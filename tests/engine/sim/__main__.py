@@ -79,16 +79,22 @@ def main() -> bool:
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--requests", type=int, default=10_000_000, help="the total of all seeds")
     parser.add_argument("--trace", action="store_true", help="replay one seed and print its events")
-    parser.add_argument("--mutants", action="store_true", help="search for each planted fault")
+    names = [each.name for each in MUTANTS]
+    parser.add_argument(
+        "--mutants", nargs="*", metavar="NAME", help="search for these planted faults, or for all"
+    )
     parser.add_argument("--mode", choices=("safe", "debug"), default="safe", help="the build mode")
     options = parser.parse_args()
     extent = options.seed, options.requests
     if options.trace:
         request_count = min(options.requests, REQUESTS_PER_SEED)
         return not run_seed(build("debug"), options.seed, request_count, trace=True).failure
-    if options.mutants:
+    if options.mutants is not None:
+        if unknown := sorted(set(options.mutants) - set(names)):
+            parser.error(f"unknown planted fault `{unknown[0]}`: expected one of {names}")
         program = build_mutants(options.mode)
-        return sum(find_mutant(program, *extent, each.name) for each in MUTANTS) == len(MUTANTS)
+        found = [find_mutant(program, *extent, name) for name in options.mutants or names]
+        return all(found)
     return check_engine(build(options.mode), *extent)
 
 

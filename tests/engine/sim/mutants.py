@@ -116,7 +116,21 @@ LIFETIME_FAULTS = (
         "PLANTED or ORIGINAL",
     ),
 )
-MUTANTS = (*FORMER_BUGS, *LIFETIME_FAULTS)
+CACHING_FAULTS = (
+    Mutant(
+        "expired-response-is-not-revalidated",
+        "fetch/lookup.zig",
+        "} else if (decision.action.serves()) {",
+        "} else if (decision.action.serves() or (PLANTED and decision.action == .revalidate)) {",
+    ),
+    Mutant(
+        "cold-misses-are-not-collapsed",
+        "fetch/lookup.zig",
+        "try collapsing.lockOrWait(miss, is_cold)",
+        "!(PLANTED and is_cold) and ORIGINAL",
+    ),
+)
+MUTANTS = (*FORMER_BUGS, *LIFETIME_FAULTS, *CACHING_FAULTS)
 
 
 def build_mutants(mode: str) -> Path:

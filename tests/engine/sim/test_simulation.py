@@ -15,6 +15,7 @@ REACHED = (
     *("HIT", "MISS", "COLLAPSED", "REVALIDATED", "STALE", "BYPASS"),
     *("HTTP/2 requests", "uploads", "tunnels", "multipart", "image", "dcz", "peer responses"),
     *("purges", "prefetches", "slot-acquire", "allocation failures", "abandoned", "broken"),
+    *("checked cold fetches", "expired responses"),
 )
 """Counters that show that the workload still reaches each feature."""
 
