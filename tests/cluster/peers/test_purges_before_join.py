@@ -48,6 +48,11 @@ sys.exit(main())
 """
 
 
+def kill_nodes(cluster: SharingCluster) -> None:
+    for node in list(cluster.nodes):
+        cluster.kill(node)
+
+
 def add_member(peers: str, node: int) -> None:
     """Add a node of the `--peers` list through the first one."""
     entries = peers.split(",")
@@ -91,7 +96,7 @@ def test_old_image_of_the_first_node_applies_the_purges_that_it_lacks(tmp_path: 
     with contextlib.ExitStack() as stack:
         origin = stack.enter_context(start_tagging_origin())
         cluster = SharingCluster(tmp_path, origin, "--peers", peers.partition(",")[0])
-        stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
+        stack.callback(kill_nodes, cluster)
 
         def start_first(*args: str) -> None:
             cluster.spawn(1, *args).wait_until_ready()
@@ -137,7 +142,7 @@ def test_purge_during_the_first_join_reports_its_local_effect(tmp_path: Path) ->
         origin = stack.enter_context(start_tagging_origin())
         threads = stack.enter_context(ThreadPoolExecutor())
         cluster = SharingCluster(tmp_path, origin, "--peers", peers.partition(",")[0])
-        stack.callback(lambda: [cluster.kill(node) for node in list(cluster.nodes)])
+        stack.callback(kill_nodes, cluster)
         first = cluster.spawn(1, program=(sys.executable, str(program)))
         first.wait_until_ready()
         purges = []
