@@ -288,9 +288,9 @@ pub const ControlPlane = struct {
     }
 
     fn decideOnStale(self: *ControlPlane, query: u64, key: []const u8) void {
-        const verdict = world.pickText(&.{ "", "1" });
-        if (verdict.len > 0) content.Resource.find(key).?.stale_granted_us = world.now_us;
-        self.control(.reply, query, verdict);
+        const grant = world.pickText(&.{ "", "1" });
+        if (grant.len > 0) content.Resource.find(key).?.stale_granted_us = world.now_us;
+        self.control(.reply, query, grant);
     }
 
     fn grantSlot(self: *ControlPlane, query: u64) void {

@@ -113,7 +113,7 @@ def browsers_without_javascript(difference: Difference) -> bool:
 
 
 def cookies_set_by_scripts(difference: Difference) -> bool:
-    states = set()  # The states since the last step that has certainly sent a request.
+    states = set[str]()  # The states since the last step that has certainly sent a request.
     for step, observation in zip(difference.steps, difference.earlier, strict=False):
         if not re.match("cookie|hover|purge|.*#", step):
             states.clear()

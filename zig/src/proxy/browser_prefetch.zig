@@ -8,7 +8,7 @@
 //! therefore gets a small cached page or is declined, and never reaches an origin. Browsers mark it
 //! with the tag of the rule, and those without support for tags ignore the rule.
 //!
-//! A service worker can remove that tag, store a prefetched page, or replace a refusal with its
+//! A service worker can remove that tag, store a prefetched page, or replace a 300 with its
 //! offline page. Pages that a worker fetches therefore have no rules.
 
 const std = @import("std");
@@ -89,7 +89,7 @@ pub fn isForScript(request: *const Request) bool {
 
 /// Choose the changes to the response that keep a browser from showing a wrong prefetched page.
 pub fn chooseEdits(request: *const Request, site: *const Site) PrefetchEdits {
-    // Clear-Site-Data would not discard a copy in the HTTP cache. With a refusal, it cancels the
+    // Clear-Site-Data would not discard a copy in the HTTP cache. With `declined`, it cancels the
     // prefetch, whichever response a service worker then returns.
     if (isSpeculative(request)) return .{
         .prevents_storing = true,
