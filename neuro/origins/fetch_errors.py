@@ -87,4 +87,6 @@ def _find_connect_error(pool: Endpoint, failure: Failure, event: FetchEvent) -> 
             ". Set `tls_server_name` to a name in the origin's certificate, or `tls_ca_file` to a "
             "file with only that certificate"
         )
+    elif "self signed" in reason or "issuer" in reason:
+        reason += ". Set `tls_ca_file` to the origin's CA or to its current certificate"
     return ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {reason}")

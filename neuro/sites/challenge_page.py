@@ -57,7 +57,8 @@ function search(counter) {
   document.cookie = `neurocache_pass=${pass}; path=/; max-age=86400; samesite=lax`;
   // This copy is also sent with forms and frames of other sites. It needs HTTPS.
   document.cookie = `neurocache_pass_secure=${pass}; path=/; max-age=86400; samesite=none; secure`;
-  if (isForm) show("The check is complete. Please go back and send the form again.");
+  // A download leaves this page open.
+  show("The check is complete." + (isForm ? " Please go back and send the form again." : ""));
   retry();
 }
 

@@ -512,8 +512,8 @@ def _try_handshake(one: ServerCertificate) -> Iterator[str]:
     if failure is not None:
         yield (
             f"`{one.location}`: a TLS handshake with this certificate ({one.title}) fails: "
-            f"{failure.decode().replace('_', ' ').lower()}; get a server certificate that allows "
-            "`digitalSignature`, with an RSA or P-256 key and SHA-256 signatures"
+            f"{failure.decode().replace('_', ' ').lower()}; get a certificate that allows "
+            "`serverAuth` and `digitalSignature`, with an RSA or P-256 key and SHA-256 signatures"
         )
 
 

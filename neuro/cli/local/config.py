@@ -232,7 +232,8 @@ def validate(
     try:
         validate_certificates(loaded.config.https)
     except ConfigError as error:
-        _fail_invalid(error)
+        print_error(error.message)  # It includes the faults.
+        raise typer.Exit(exit_codes.USAGE) from None
     print(f"OK: {loaded.file or 'no file, all defaults'}")
 
 

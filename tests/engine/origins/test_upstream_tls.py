@@ -269,6 +269,14 @@ async def test_only_the_exact_certificate_is_trusted_without_its_name(
         await check_clients(OriginSettings(url, None, str(file), name, timeouts=CALM), error)
 
 
+async def test_error_for_an_unknown_certificate_names_the_setting(tmp_path: Path) -> None:
+    for sent in (NAMELESS, SIGNED):
+        own = write(tmp_path / "own.pem", sent.pem, sent.key_pem())
+        async with run_origin(make_context(own)) as url:
+            with pytest.raises(UpstreamConnectError, match="Set `tls_ca_file`"):
+                await fetch(open_pool(OriginSettings(url, timeouts=CALM)))
+
+
 async def test_certificate_in_the_system_store_needs_its_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
