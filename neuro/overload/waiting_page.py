@@ -34,8 +34,8 @@ _SCRIPT: Final = (
     f"{RETRY_SCRIPT}setTimeout(function(){{stop();retry()}},{1_000 * RETRY_AFTER_S - 100})"
 )
 _CONTENT: Final = (
-    "<p>This site is receiving more traffic than it can handle. This page will reload "
-    "automatically in a few seconds, and your request will then have priority.</p></main>\n"
+    "<p>This site is very busy. This page will reload in a few seconds, and your request will "
+    "then have priority.</p></main>\n"
     f"<script>{_SCRIPT}</script></html>\n"
 )
 
