@@ -88,7 +88,8 @@ def frames_in_other_sites(difference: Difference) -> bool:
     is_anonymous = all(
         not each.cookies and each.fetch_site == "cross-site" for each in difference.proxied.requests
     )
-    must_load = difference.steps[-1] == "embed same-site" and difference.visit.scheme == "https"
+    visit, is_same_site = difference.visit, difference.steps[-1] == "embed same-site"
+    must_load = is_same_site and visit.scheme == "https" and visit.has_javascript
     if must_load and difference.member == "headings" and not difference.is_only_in_state:
         return False
     return is_embedded and difference.is_challenged and is_anonymous

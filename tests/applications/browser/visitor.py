@@ -193,8 +193,11 @@ class Visitor:
 
     async def _read(self, frame: Frame) -> dict[str, Any]:
         """Wait until the frame has loaded a page on which a visitor would stop waiting."""
-        may_get_pass = frame.parent_frame is None or self._page.url.startswith(
-            (self._url, f"https://blog.{DOMAINS['https']}")
+        parent = self._page.url
+        may_get_pass = (
+            frame.parent_frame is None
+            or parent.startswith(self._url)
+            or (parent.startswith("https://blog.") and self._visit.has_javascript)
         )
         while True:
             with contextlib.suppress(Error):  # A navigation has interrupted the script.

@@ -84,6 +84,7 @@ SCENARIOS = (
     _script("same-site link", _ALL, "leave same-site, click /do/add", is_signed_in=True),
     _script("cross-site frame", _ALL, "embed cross-site", is_signed_in=True),
     _script("same-site frame", _ALL, "embed same-site", is_signed_in=True),
+    _script("same-site frame without JavaScript", _ALL, "embed same-site", has_javascript=False),
     _script("fragment without JavaScript", _ALL, "open /cart#total", has_javascript=False),
     _script("styles of a cached page", _MISSES, f"purge {STYLESHEET}, open /, post /do/add, click /cart"),
     _script("worker that stores any response", _PREDICTIVE,
