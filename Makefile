@@ -206,7 +206,7 @@ sim: tools ## simulate the KV store, or with NAME=engine the engine, under injec
 ifeq ($(NAME),engine)
 	@$(PYTHON) -m tests.engine.sim $(SIM_ARGS)
 else
-	@$(PYTHON) -m tests.cluster.sim $(or $(SIM_ARGS),--count 200)
+	@$(PYTHON) -m tests.kvstore.sim $(or $(SIM_ARGS),--count 200)
 endif
 
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names

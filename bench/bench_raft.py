@@ -10,7 +10,7 @@ import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.raft import Entry, EntryKind, LogStore
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 ENTRY_COUNT = 1_000
 ENTRIES = tuple(

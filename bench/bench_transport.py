@@ -16,20 +16,20 @@ import pytest
 import uvloop
 
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import TlsFiles
-from neuro.cluster.transport import (
+from neuro.kvstore.mtls.certificates import TlsFiles
+from neuro.kvstore.transport import (
     Member,
     MemberTransport,
     TransportProtocol,
     TransportSettings,
     make_transport,
 )
-from neuro.cluster.transport.codec import decode_message, encode_message
-from neuro.cluster.transport.settings import TransportLimits
+from neuro.kvstore.transport.codec import decode_message, encode_message
+from neuro.kvstore.transport.settings import TransportLimits
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
 from neuro.util.units import Address
-from tests.cluster.transport.transport_contract import MemorySource, RecordingDriver
+from tests.kvstore.transport.transport_contract import MemorySource, RecordingDriver
 
 ENTRY_BYTES = 256 + 8 + 16  # Value, key and command overhead.
 ENTRY_COUNT = 64

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 import uvloop
 
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.wal import Wal
-from neuro.cluster.log.wal_format import Record, encode_records, frame_batch
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica_interfaces import ReplicaError
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.log.wal import Wal
+from neuro.kvstore.log.wal_format import Record, encode_records, frame_batch
+from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, bootstrap_snapshot
 from tests.support.in_memory_cluster import InMemoryCluster, Member
 

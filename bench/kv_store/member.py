@@ -17,15 +17,15 @@ from pathlib import Path
 
 import uvloop
 
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.kv import KvStateMachine
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.pki import ca
-from neuro.cluster.replica_interfaces import format_member_address
-from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.config.value_types import PEERS
+from neuro.kvstore.driver.raft_driver import Driver
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.log.storage import BootstrapOptions
+from neuro.kvstore.replica.interfaces import format_member_address
+from neuro.kvstore.server.server import ClientApi
+from neuro.kvstore.state_machine import KvStateMachine
+from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.raft import Configuration
 from neuro.server.lifecycle import GC_THRESHOLDS
 

@@ -20,10 +20,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
-from neuro.cluster.protocol.errors import ClientError
 from neuro.framing import FrameEncoder
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
 from tests.support.failure_report import describe_cluster
 from tests.support.ports import reserve_ports
 from tests.support.program import SOURCES

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from neuro.cluster.protocol.json_bytes import parse_bytes
+from neuro.kvstore.client_protocol.json_bytes import parse_bytes
 
 Row = Mapping[str, Any]
 FORMATS: Final = ("plain", "table", "json", "jsonl")

@@ -1,10 +1,23 @@
-"""Clustering: the I/O layer around the `neuro.raft` core, and the services built on it.
+"""The CDN's cluster: the metadata that nodes share, and how nodes join and authenticate each other.
 
-All disk and network I/O for consensus is here, so the Raft rules can be tested without it. Start
-with `member`, which drives the core using `log` (write-ahead log and snapshots) and `transport`
-(peer connections). It applies committed entries to the `kv` and `metadata` state machines.
+Nodes never replicate cached content. They append commands to one totally ordered log, and each node
+applies that log to its own copy of the metadata: live nodes, the object directory, uploaded
+objects, purges, access patterns and secrets. Lookups therefore read local memory. The log is either
+that of the built-in KV store (`neuro.kvstore`) or a range of keys in an external etcd.
 
-`api` and `client` expose the KV store. `control_plane` gives the cache its object directory and
-purge log, on Raft or on `etcd`. `join`, `pki` and `secrets` manage join tokens, certificates and
-keys. `service` wires everything into a running node.
+A package imports only from the rows below it:
+
+    lifecycle             Starts and stops all of this on one node; status, backups and draining
+    coordination          What the cache calls: node leases, announcements, purges and uploads
+    join                  Join tokens, the managed CA, certificate renewal and member removal
+    secrets               ACME keys, site certificates and other values that all nodes need
+    backends              The `ReplicatedLog` interface, on Raft and on etcd
+    metadata              The commands and the deterministic state machine that applies them
+    pki                   The cluster's CA, its certificates and its list of accepted keys
+
+Start with `metadata.control_plane_interfaces`, then read `coordination.control_plane`.
+
+On Raft, three modules extend the KV store: `metadata.combined_state_machine` adds the metadata to
+its log, `lifecycle.kv_extensions` adds operations to its API, and `pki.key_list` restricts the keys
+that it accepts.
 """

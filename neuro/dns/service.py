@@ -37,7 +37,7 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.service.membership_admin import Control
+    from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.config.sections.dns import ZoneConfig
     from neuro.telemetry.schemas.status import Dns, ZoneNode

@@ -22,7 +22,6 @@ from urllib.parse import parse_qsl, urlencode
 
 from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord, WriteOutcome
-from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.endpoints.object_replica import make_staged_key
 from neuro.endpoints.stored_objects import (
     VERSION_HEADER,
@@ -35,12 +34,13 @@ from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError, SlabError, UpstreamError
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.peers.node_requests import PEER_HEADER, parse_peer_header
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from neuro.cluster.control_plane.object_log import ObjectLog
+    from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import Decision, Preconditions
     from neuro.endpoints.object_replica import ObjectReplica
     from neuro.engine.client_exchange import ClientExchange

@@ -20,7 +20,7 @@ from neuro.util.tasks import sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from neuro.cluster.control_plane.object_log import ObjectLog
+    from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import ObjectRecord
     from neuro.endpoints.object_cluster import ObjectCluster
     from neuro.engine.storage import ObjectStore

@@ -34,7 +34,7 @@ from neuro.util.tasks import finish_in_thread, sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.control_plane.object_log import ObjectLog
+    from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import ObjectTable
     from neuro.engine.storage import ObjectStore
     from neuro.native import Engine, Fill, Object

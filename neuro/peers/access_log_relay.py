@@ -22,7 +22,7 @@ from neuro.util.units import parse_address
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
 
-    from neuro.cluster.service.membership_admin import Control
+    from neuro.cluster.lifecycle.membership_admin import Control
 
     FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str, None]]
 

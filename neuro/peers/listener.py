@@ -11,8 +11,8 @@ import socket
 from functools import partial
 from typing import TYPE_CHECKING
 
-from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
+from neuro.kvstore.mtls.certificates import CertificateError, is_witness, read_identity
 from neuro.peers.connections import PeerRejected
 from neuro.peers.service import PeerServiceParts
 from neuro.peers.settings import LEARNED_BYTES_MAX, SharingRules
@@ -22,10 +22,10 @@ from neuro.util.units import format_address
 if TYPE_CHECKING:
     import asyncio
 
+    from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
-    from neuro.cluster.pki.trust_store import TrustStore
-    from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
+    from neuro.kvstore.mtls.trust_store import TrustStore
 
 _log = logging.getLogger("neuro.server")
 

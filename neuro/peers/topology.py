@@ -20,8 +20,8 @@ from neuro.util.units import format_address
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from neuro.cluster.control_plane.member_reports import MemberReport
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
+    from neuro.cluster.metadata.member_reports import MemberReport
     from neuro.engine.settings import OriginsSettings
 
 NEAR_S: Final = 0.005

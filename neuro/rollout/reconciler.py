@@ -26,7 +26,7 @@ from neuro.rollout.revision_store import RevisionStore, write_files
 from neuro.rollout.state_machine import Counts, Report
 
 if TYPE_CHECKING:
-    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.config.revision import Revision, SharedText
     from neuro.engine.settings import EdgeSettings
     from neuro.engine.storage import ObjectStore

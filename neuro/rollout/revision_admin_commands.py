@@ -14,7 +14,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.control_plane.replicated_log import CommandRejected
+from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.config.diff import diff_revisions
 from neuro.config.revision import (
     Revision,

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from neuro.cluster.control_plane.replicated_log import LogUnavailable
+from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.config.revision import Revision, hash_bytes
 from neuro.engine.storage.atomic_files import replace_file
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.rollout.state_machine import (
     Counts,
     Entry,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
     from neuro.config.revision import SharedText
 
 _STATE: Final = "config/state"

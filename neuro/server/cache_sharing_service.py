@@ -22,9 +22,9 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.coordination.control_plane import ClusterControlPlane
+    from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.metadata.access_patterns import AccessPattern
-    from neuro.cluster.service.membership_admin import Control
     from neuro.engine.storage import ObjectStore
     from neuro.learning.prefetch.access_pattern_collector import PatternCollector
     from neuro.peers.warmup_scheduler import WarmupGate

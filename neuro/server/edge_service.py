@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
     from pathlib import Path
 
-    from neuro.cluster.control_plane.object_log import ObjectLog
+    from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.engine.cache.purge_rule import Selector
     from neuro.engine.settings import (
         EdgeSettings,

@@ -20,7 +20,7 @@ from neuro.learning.tuning.core.knobs import KnobInvalid
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from neuro.cluster.service.membership_admin import MembershipAdmin
+    from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
     from neuro.learning.tuning.service import TuningService
     from neuro.server.reload import Reloader
     from neuro.server.supervisor.worker_link import WorkerLink

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import neuro
-from neuro.cluster.service.membership_admin import MembershipAdmin
+from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.config.file_snapshot import config_files
 from neuro.dns.service import DnsService
 from neuro.engine.storage.data_format import check_data_format
@@ -73,7 +73,7 @@ from neuro.util.units import Address
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from neuro.cluster.service.membership_admin import Control
+    from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.engine.http.bearer_auth import Tokens
     from neuro.engine.storage import ObjectStore
@@ -709,9 +709,9 @@ class Node:
 def _make_control(config: Config, content_address: str) -> Control:
     """Create the etcd or Raft control plane. Imports are lazy, so only one of them is loaded."""
     if config.cluster.control_plane:
-        from neuro.cluster.service.etcd_control_plane import EtcdControlPlane  # noqa: PLC0415
+        from neuro.cluster.lifecycle.etcd_control_plane import EtcdControlPlane  # noqa: PLC0415
 
         return EtcdControlPlane(config, content_address)
-    from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane  # noqa: PLC0415
+    from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane  # noqa: PLC0415
 
     return RaftControlPlane(config, content_address)

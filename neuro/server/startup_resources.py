@@ -213,10 +213,10 @@ def import_lazy_modules(config: Config) -> None:
     native.load_all()
     names = ["encodings.ascii", "encodings.idna", "uvicorn.lifespan.off"]
     if config.cluster.enabled and config.cluster.control_plane:
-        names += [*_CLUSTER_MODULES, "neuro.cluster.service.etcd_control_plane"]
+        names += [*_CLUSTER_MODULES, "neuro.cluster.lifecycle.etcd_control_plane"]
     elif config.cluster.enabled:
-        names += [*_CLUSTER_MODULES, "neuro.cluster.service.raft_member_lifecycle"]
-        names += [f"neuro.cluster.transport.{config.cluster.transport}"]
+        names += [*_CLUSTER_MODULES, "neuro.cluster.lifecycle.raft_control_plane"]
+        names += [f"neuro.kvstore.transport.{config.cluster.transport}"]
     if config.https.certificates == ACME or config.cluster.shared_config:
         names += ["neuro.tls.acme_issuer", "netrc"]  # Its HTTP client imports the latter.
     if config.node.geo_file:

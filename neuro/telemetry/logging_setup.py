@@ -24,7 +24,12 @@ QUEUE_RECORDS_MAX = 8_192
 STOP_TIMEOUT_S = 2
 """How long shutdown waits for a blocked output stream."""
 
-RATE_LIMITED_LOGGERS: Final = ("neuro.edge", "neuro.cluster", "neuro.cluster.transport")
+RATE_LIMITED_LOGGERS: Final = (
+    "neuro.edge",
+    "neuro.cluster",
+    "neuro.kvstore",
+    "neuro.kvstore.transport",
+)
 """Loggers that remote clients can trigger at any rate. Operator actions use other loggers. The
 messages are constants, so the table that counts them is bounded.
 """

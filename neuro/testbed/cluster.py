@@ -16,11 +16,10 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.log.sync_delay_injection import VARIABLE
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import TlsFiles
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster_state import ClusterLocation, ClusterState, NodeState
 from neuro.testbed.detached_processes import (
@@ -91,7 +90,7 @@ class LocalCluster:
             count: Number of nodes.
             has_auto_ports: Whether to pick free ports instead of the default ones.
             origin_url: Origin to proxy; empty to run the demo origin.
-            has_faults: Whether to enable network partitions and disk delays.
+            has_faults: Whether to enable network partitions.
             extra: Additional arguments for `neurocache serve`.
             program: Command that starts a different build; empty for this one.
 
@@ -179,14 +178,11 @@ class LocalCluster:
         node = self.state.find_node(node_id)
         if command is not None:
             node.command = list(command)
-        environment = program_environment()
-        if self.state.has_faults:
-            environment[VARIABLE] = str(self._delay_file(node_id))
         node.process = spawn(
             [*(node.program or program_command()), *node.command],
             directory=self.location.directory,
             log=self.location.log_path(f"node-{node_id}"),
-            environment=environment,
+            environment=program_environment(),
         )
         node.is_paused = False
         self.save()
@@ -266,21 +262,6 @@ class LocalCluster:
         pairs = read_partition(self.location)[1] | isolate(self.state, node_id)
         set_partition(self.location, self.state, pairs)
 
-    def slow_disk(self, node_id: int, delay_us: int) -> None:
-        """Delay every fsync of a node's write-ahead log by `delay_us` microseconds.
-
-        Raises:
-            LocalClusterError: The cluster was started without fault injection.
-        """
-        self.state.find_node(node_id)
-        if not self.state.has_faults:
-            raise LocalClusterError(
-                f"cannot slow down a disk: cluster `{self.state.name}` has fault injection "
-                "disabled",
-                hint="start it with `neurocache test start --faults`",
-            )
-        self._delay_file(node_id).write_text(str(delay_us), encoding="ascii")
-
     def heal(self) -> list[str]:
         """Remove all injected faults, restart dead nodes, and wait until every node is ready.
 
@@ -288,14 +269,9 @@ class LocalCluster:
             A description of each action taken.
         """
         done = []
-        if self.state.has_faults:
-            if read_partition(self.location)[1]:
-                set_partition(self.location, self.state, ())
-                done.append("healed the network partition")
-            for node in self.state.nodes:
-                if self._read_delay(node.id):
-                    self._delay_file(node.id).unlink(missing_ok=True)
-                    done.append(f"removed the disk delay of node {node.id}")
+        if self.state.has_faults and read_partition(self.location)[1]:
+            set_partition(self.location, self.state, ())
+            done.append("healed the network partition")
         for node in self.state.nodes:
             if node.is_paused and node.process.is_running():
                 self.resume(node.id)
@@ -316,8 +292,6 @@ class LocalCluster:
             found.append("paused")
         if isolate(self.state, node_id) <= read_partition(self.location)[1]:
             found.append("partitioned")
-        if delay_us := self._read_delay(node_id):
-            found.append(f"slow disk ({delay_us // 1_000} ms)")
         return found
 
     # -- Node queries
@@ -344,7 +318,7 @@ class LocalCluster:
         chosen = [node for node in self.state.nodes if not nodes or node.id in nodes]
         context = None
         if self.state.transport == "quic":
-            context = ca.make_client_context(self._certificates("client-test"))
+            context = make_client_context(self._certificates("client-test"))
         return Client([node.endpoint for node in chosen], timeout_ms=timeout_ms, tls=context)
 
     def purge_token(self) -> str:
@@ -416,14 +390,6 @@ class LocalCluster:
     def _certificates(self, name: str) -> TlsFiles:
         directory = self._ca_directory()
         return TlsFiles(directory / "ca.pem", directory / f"{name}.pem", directory / f"{name}.key")
-
-    def _delay_file(self, node_id: int) -> Path:
-        return self.location.directory / f"node-{node_id}.delay"
-
-    def _read_delay(self, node_id: int) -> int:
-        with suppress(OSError, ValueError):
-            return int(self._delay_file(node_id).read_text(encoding="ascii"))
-        return 0
 
     def spawn_role(self, role: str, *args: str) -> ProcessId:
         """Start a helper process (see `subprocess_roles`). The caller must save the returned ID."""

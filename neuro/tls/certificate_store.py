@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.pki.ca import CertificateError
+from neuro.cluster.pki.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.pki.cert_renewal import read_validity_periods
-from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import ACME, OFF, REQUIRED, certificate_names
 from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
+from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.tls import internal_ca, pem_index
 from neuro.tls.pem import FILE_BYTES_MAX, SNAPSHOT_GROUP, CertificateReader, list_files
 from neuro.util.tasks import keep_running

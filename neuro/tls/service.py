@@ -21,7 +21,7 @@ from neuro.tls.session_tickets import TicketKeys
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.config import Config
     from neuro.dns.service import DnsService

@@ -25,7 +25,7 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.engine.settings import TlsEngine
 

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.testbed.checks.faults import History
 from neuro.testbed.linearizability import UNKNOWN_END
 from tests.soak import rounds

@@ -1,7 +1,7 @@
 """Tests that this build reads and writes the formats of the last release identically.
 
 If a test fails because a format or command changed on purpose, read both forms, and keep writing
-the old one until the cluster version allows the new one (`neuro.cluster.feature_versions`).
+the old one until the cluster version allows the new one (`neuro.kvstore.replica.feature_versions`).
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from typing import Any
 import msgpack
 import pytest
 
-from neuro.cluster.feature_versions import FIRST_VERSION
-from neuro.cluster.kv import commands as key_commands
-from neuro.cluster.kv import snapshot_codec
-from neuro.cluster.kv.state import State
-from neuro.cluster.log import snapshot_format, wal_format
-from neuro.cluster.log.snapshot_format import SnapshotCorrupt, SnapshotReader
-from neuro.cluster.log.wal_format import SegmentHead, WalCorrupt
-from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata_commands
-from neuro.cluster.transport import frames
-from neuro.cluster.transport.channel import MessageMalformed
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.engine.cache.purge_rule import Purge
 from neuro.framing import FrameDecoder
+from neuro.kvstore.log import snapshot_format, wal_format
+from neuro.kvstore.log.snapshot_format import SnapshotCorrupt, SnapshotReader
+from neuro.kvstore.log.wal_format import SegmentHead, WalCorrupt
+from neuro.kvstore.replica.feature_versions import FIRST_VERSION
+from neuro.kvstore.state_machine import commands as key_commands
+from neuro.kvstore.state_machine import snapshot_codec
+from neuro.kvstore.state_machine.state import State
+from neuro.kvstore.transport import frames
+from neuro.kvstore.transport.channel import MessageMalformed
 from neuro.purge.log import LocalPurgeLog
 from neuro.raft import Configuration, HardState
 from neuro.raft.types import SnapshotMeta
@@ -129,7 +129,7 @@ def test_a_state_of_another_form_is_rejected(monkeypatch: pytest.MonkeyPatch) ->
 def test_metadata_of_another_version_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     state = ReplicatedState()
     state.apply(1, 1, metadata_commands.make_command(metadata_commands.Op.JOIN, 1, 0, b"a:1"))
-    monkeypatch.setattr("neuro.cluster.member.combined_state_machine.HEAD_VERSION", NEXT)
+    monkeypatch.setattr("neuro.cluster.metadata.combined_state_machine.HEAD_VERSION", NEXT)
     chunks = list(state.snapshot())
     monkeypatch.undo()
     with pytest.raises(ValueError, match="unsupported metadata version"):

@@ -11,9 +11,9 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.driver_state import encode_version
-from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import PROTOCOL_VERSION, FrameWriter, Member
+from neuro.kvstore.replica.system_state import encode_version
+from neuro.kvstore.transport.codec import encode_message
+from neuro.kvstore.transport.frames import PROTOCOL_VERSION, FrameWriter, Member
 from neuro.raft import messages as m
 from tests.support.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.support.ports import reserve_ports

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import (
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.transport.codec import encode_message
+from neuro.kvstore.transport.frames import (
     PROTOCOL_VERSION,
     ChannelType,
     FrameWriter,

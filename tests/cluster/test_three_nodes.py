@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from neuro.cluster.pki.cert_renewal import renew
-from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.replica_interfaces import format_member_address
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.replica.interfaces import format_member_address
 from neuro.testbed.checks.faults import History
 from tests.support.cluster_processes import DEADLINE_S, NODES, ProcessCluster, running_cluster
 

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cluster.feature_versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.engine.cache.rendezvous_hash import rank_nodes
+from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.peers.settings import SharingRules
 from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.cluster_state import NodeState

@@ -10,10 +10,10 @@ import asyncio
 import sys
 from pathlib import Path
 
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.raft_driver import Driver
-from neuro.cluster.member.settings import DriverSettings
+from neuro.kvstore.driver.raft_driver import Driver
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.log.storage import BootstrapOptions
 from neuro.raft import Configuration
 from tests.support.in_memory_cluster import FAST, ListMachine, MemoryTransport, Network
 

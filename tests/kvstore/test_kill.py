@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from random import Random
 
-from neuro.cluster.log import offline_recovery
-from neuro.cluster.log.filesystem_interface import RealDisk
+from neuro.kvstore.log import offline_recovery
+from neuro.kvstore.log.filesystem_interface import RealDisk
 from tests.support.repository import ROOT
 
 LIVES = 6
@@ -19,7 +19,7 @@ ACKNOWLEDGED_MAX = 400
 def run_once(directory: Path, random: Random) -> tuple[list[int], list[int]]:
     """Run the process once, and return what it recovered and what it acknowledged."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "tests.cluster.member_process", str(directory), "16"],
+        [sys.executable, "-m", "tests.kvstore.member_process", str(directory), "16"],
         stdout=subprocess.PIPE,
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},

@@ -53,7 +53,7 @@ FEATURES = {
     "HTTP/3": ("engine/protocols/test_http3", "a_miss_with_an_upload_passes_both_ways"),
     "HTTPS": ("operations/tls/test_node", "https_works_at_once"),
     "image optimization": ("engine/images/test_node", "hundred_spellings_of_accept"),
-    "key-value store": ("cluster/test_kill", "what_was_acknowledged_before_a_kill"),
+    "key-value store": ("kvstore/test_kill", "what_was_acknowledged_before_a_kill"),
     "local test cluster": (
         "operations/testbed/test_local_cluster",
         "the_checks_pass_on_a_healthy_cluster",
@@ -77,7 +77,7 @@ FEATURES = {
     "purge": ("engine/purge/test_node", "each_kind_of_purge_takes_out"),
     "Raft over TCP": ("operations/testbed/test_local_cluster", "status_has_a_row_for_each_node"),
     "Raft over QUIC": ("cluster/test_three_nodes", "acknowledged_writes_survive"),
-    "Raft simulation": ("cluster/sim/test_simulator", "fresh_seeds_pass"),
+    "Raft simulation": ("kvstore/sim/test_simulator", "fresh_seeds_pass"),
     "rate limiting": ("engine/rules/test_site_rules", "a_client_over_its_rate_gets_429"),
     "redirects": ("engine/rules/test_site_rules", "redirects_come_before"),
     "refresh-ahead": ("learning/prefetch/test_refresh_ahead", "popular_page_is_refreshed"),

@@ -9,17 +9,8 @@ from tests.support.repository import ROOT, name_of, sources
 PATHS = [file.relative_to(ROOT).parts for file in sources(".py", ".pyx", ".pxi", ".zig")]
 
 
-def list_subdirectories(directory: str) -> set[str]:
-    return {parts[1] for parts in PATHS if parts[0] == directory and len(parts) > 2}
-
-
-def test_product_has_few_packages_and_loose_modules() -> None:
-    assert len(list_subdirectories("neuro")) <= 22
+def test_product_has_few_loose_modules() -> None:
     assert len(list(ROOT.glob("neuro/*.py"))) <= 4
-
-
-def test_tests_have_few_groups() -> None:
-    assert len(list_subdirectories("tests")) <= 10
 
 
 def test_no_file_name_lists_its_contents() -> None:

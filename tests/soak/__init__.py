@@ -1,7 +1,7 @@
 """Soak tests: real processes, disks and sockets under random faults, for minutes or hours.
 
 A seed selects the faults, but the host decides the order of events, so a run is not exactly
-reproducible. `tests/cluster/sim` is the deterministic counterpart.
+reproducible. `tests/kvstore/sim` is the deterministic counterpart.
 
 `make soak` tests the KV store: `cluster` runs the members, `networks` connects and partitions them,
 `faults` injects faults, and `rounds` runs clients and checks their history.

@@ -9,18 +9,17 @@ import asyncio
 import contextlib
 import os
 import signal
-import struct
 import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.compiler import find_c_compiler
-from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import TlsFiles
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
+from tests.soak import slow_sync
 from tests.soak.networks import Network
 from tests.support.failure_report import describe_cluster, find_ended
 from tests.support.node_process import NodeProcess, clean_environment
@@ -61,7 +60,7 @@ class Cluster:
             node: ca.issue_node(authority, node, hosts=network.hosts(node)) for node in self.nodes
         }
         self._client_tls = ca.issue_client(authority, "soak")
-        self._preload = _build_slow_sync(directory)
+        self._preload = slow_sync.build_library(directory)
 
     async def start(self) -> None:
         """Bootstrap the cluster."""
@@ -70,8 +69,7 @@ class Cluster:
             data.mkdir(parents=True)
             if self.has_small_disks:
                 self._mount(data)
-            control = self._sync_control(node)
-            control.write_bytes(bytes(8))
+            self.slow_disk(node, 0)
             self.spawn(node)
         await self.wait_for_leader(is_new=True)
 
@@ -123,8 +121,7 @@ class Cluster:
         ]
         environment = clean_environment()
         if self._preload is not None:
-            environment["LD_PRELOAD"] = str(self._preload)
-            environment["SOAK_SYNC_CONTROL"] = str(self._sync_control(node))
+            environment |= slow_sync.make_environment(self._preload, self._sync_control(node))
         with (directory / "log.jsonl").open("ab") as log:
             self.processes[node] = NodeProcess(
                 [*self.network.command(node), *self._program, "serve", *words],
@@ -178,8 +175,7 @@ class Cluster:
 
     def slow_disk(self, node: int, delay_us: int, *, next_errno: int = 0) -> None:
         """Makes each sync take longer; the next one may fail."""
-        with self._sync_control(node).open("r+b") as file:
-            file.write(struct.pack("<II", delay_us, next_errno))
+        slow_sync.set_faults(self._sync_control(node), delay_us, next_errno=next_errno)
 
     @property
     def can_slow_disks(self) -> bool:
@@ -203,7 +199,7 @@ class Cluster:
     def client(self, *nodes: int, timeout_ms: int = 5_000) -> Client:
         """A client of these members, or of all."""
         endpoints = [self.network.binds(node)[1] for node in nodes or self.nodes]
-        context = ca.make_client_context(self._client_tls)
+        context = make_client_context(self._client_tls)
         return Client(endpoints, timeout_ms=timeout_ms, tls=context)
 
     async def status(self, node: int) -> dict[str, Any] | None:
@@ -313,15 +309,3 @@ def can_mount(directory: Path) -> str:
     if done.returncode == 0:
         subprocess.run(["umount", str(probe)], check=False)
     return done.stderr.strip()
-
-
-def _build_slow_sync(directory: Path) -> Path | None:
-    """The library in front of fdatasync; None where it can not be built."""
-    library = directory / "slow_sync.so"
-    source = Path(__file__).with_name("slow_sync.c")
-    done = subprocess.run(
-        [*find_c_compiler(), "-shared", "-fPIC", "-O1", "-o", str(library), str(source)],
-        capture_output=True,
-        check=False,
-    )
-    return library if done.returncode == 0 else None

@@ -13,7 +13,7 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError
 from tests.soak.cluster import Cluster
 
 SLOW_SYNC_US = 150_000

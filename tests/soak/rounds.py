@@ -12,7 +12,7 @@ import random
 import time
 from dataclasses import dataclass, field
 
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.testbed.checks.faults import KEYS, History
 from neuro.testbed.linearizability import UNKNOWN_END
 from tests.soak.cluster import SETTLE_S, Cluster

@@ -6,7 +6,7 @@ pytest() { $python -m pytest -q -o faulthandler_timeout=0 "$@"; }
 
 case $1 in
 sim) # run the simulation with thousands of seeds
-    $python -m tests.cluster.sim ${SIM_ARGS:---count 5000}
+    $python -m tests.kvstore.sim ${SIM_ARGS:---count 5000}
     ;;
 seeds) # run every randomized test with new seeds; the test suite uses fixed seeds
     NEUROCACHE_NEW_SEEDS=1 pytest -n 2 -m hypothesis tests

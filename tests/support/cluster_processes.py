@@ -17,10 +17,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import TlsFiles
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.http_client import fetch
@@ -113,7 +113,7 @@ class ProcessCluster:
 
     def client(self, *nodes: int, timeout_ms: int = 15_000) -> Client:
         """Return a client for these members, or for all three."""
-        context = ca.make_client_context(self.client_tls) if self.client_tls else None
+        context = make_client_context(self.client_tls) if self.client_tls else None
         endpoints = [self.endpoint(node) for node in nodes or NODES]
         return Client(endpoints, timeout_ms=timeout_ms, tls=context)
 

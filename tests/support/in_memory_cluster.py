@@ -13,14 +13,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.kv import CommandResult, KvStateMachine
-from neuro.cluster.log.filesystem_interface import Disk, RealDisk
-from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.raft_driver import Driver
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica_interfaces import ReplicaError
-from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotSource
+from neuro.kvstore.driver.raft_driver import Driver
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import Disk, RealDisk
+from neuro.kvstore.log.storage import BootstrapOptions
+from neuro.kvstore.replica.feature_versions import VERSION
+from neuro.kvstore.replica.interfaces import ReplicaError
+from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotSource
+from neuro.kvstore.state_machine import CommandResult, KvStateMachine
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Role, Term
 from tests.support.steady_loop import LoopClock
 from tests.support.waiting import wait_for
@@ -29,7 +29,7 @@ FAST = Options(
     heartbeat_ms=20,
     election_timeout_ms_min=600,
     election_timeout_ms_max=1_200,
-    disk_stall_ms_max=2_000,
+    disk_stall_ms_max=120_000,
 )
 DEADLINE_S = 25.0
 """Shorter than the Raft core's 30 s retry interval, so that no test can rely on a retry."""

@@ -19,7 +19,7 @@ from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail, require_one_of
 
 if TYPE_CHECKING:
-    from neuro.cluster.pki.ca import TlsFiles
+    from neuro.kvstore.mtls.certificates import TlsFiles
 
 Directory = Annotated[Path, typer.Argument(metavar="DIRECTORY", help="Directory of the CA.")]
 OwnDirectory = Annotated[
@@ -88,7 +88,7 @@ def issue(
 ) -> None:
     """Issue a certificate for a node (`--node`) or a client (`--client`)."""
     from neuro.cluster.pki.ca import issue_client, issue_node
-    from neuro.cluster.protocol.permissions import ClientRole
+    from neuro.kvstore.client_protocol.permissions import ClientRole
 
     require_one_of({"--node": node, "--client": client})
     if directory is None:
@@ -111,7 +111,8 @@ def _issue_managed(cluster: ClusterOptions, name: str, role: str, out: Path) -> 
     from cryptography.hazmat.primitives.asymmetric import ec
 
     from neuro.cluster.join.join_protocol import name_key
-    from neuro.cluster.pki.ca import TlsFiles, encode_key, make_client_identity, write_new
+    from neuro.cluster.pki.ca import encode_key, write_new
+    from neuro.kvstore.mtls.certificates import TlsFiles, make_client_identity
 
     stem = f"client-{make_client_identity(name).name}"
     files = TlsFiles(out / f"{stem}-ca.pem", out / f"{stem}.pem", out / f"{stem}.key")
@@ -195,8 +196,9 @@ def revoke(
     This adds them to the revocation list in DIRECTORY. It takes effect on the nodes that you copy
     the list to. Without DIRECTORY, the cluster revokes a client of its managed CA immediately.
     """
-    from neuro.cluster.pki import trust_store
-    from neuro.cluster.pki.ca import Identity, IdentityKind
+    from neuro.cluster.pki import revocation_list
+    from neuro.kvstore.mtls import trust_store
+    from neuro.kvstore.mtls.certificates import Identity, IdentityKind
 
     require_one_of({"--node": node, "--client": client, "--certificate": certificate})
     if directory is None:
@@ -207,11 +209,11 @@ def revoke(
         print_one(output, ("client",), cluster.connect().call("client_revoke", name=client))
         return
     if certificate is not None:
-        serials = trust_store.revoke_file(directory, certificate)
+        serials = revocation_list.revoke_file(directory, certificate)
     elif client is not None:
-        serials = trust_store.revoke(directory, Identity(IdentityKind.CLIENT, client))
+        serials = revocation_list.revoke(directory, Identity(IdentityKind.CLIENT, client))
     else:
-        serials = trust_store.revoke(directory, Identity(IdentityKind.NODE, str(node)))
+        serials = revocation_list.revoke(directory, Identity(IdentityKind.NODE, str(node)))
     file = directory / trust_store.REVOKED_NAME
     rows = [{"serial": f"{serial:x}", "file": str(file)} for serial in serials]
     print_rows(output, ("serial", "file"), rows)

@@ -17,8 +17,8 @@ from neuro.cli.output_formats import print_one
 from neuro.cli.typer_extensions import App
 
 if TYPE_CHECKING:
-    from neuro.cluster.client.blocking import BlockingClient
     from neuro.cluster.join.join_token import JoinToken
+    from neuro.kvstore.client.blocking import BlockingClient
 
 DEFAULT_TTL_MS: Final = duration("1h")
 

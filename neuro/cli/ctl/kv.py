@@ -16,9 +16,9 @@ from neuro.cli.error_output import print_error
 from neuro.cli.option_value_parsers import duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, require_one_of
-from neuro.cluster.protocol.errors import ClientError, InvalidRequest, KeyNotFound
-from neuro.cluster.protocol.json_bytes import parse_bytes
-from neuro.cluster.protocol.request_limits import check_value
+from neuro.kvstore.client_protocol.errors import ClientError, InvalidRequest, KeyNotFound
+from neuro.kvstore.client_protocol.json_bytes import parse_bytes
+from neuro.kvstore.client_protocol.request_limits import check_value
 
 PAGE_SIZE: Final = 500
 RECORD: Final = ("key", "value", "mod_revision", "version", "lease")

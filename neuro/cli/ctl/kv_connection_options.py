@@ -17,7 +17,7 @@ from neuro.cli.typer_extensions import Shared
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
-    from neuro.cluster.client.blocking import BlockingClient
+    from neuro.kvstore.client.blocking import BlockingClient
 
 
 def _parse_endpoints(text: str) -> list[Address]:
@@ -76,16 +76,16 @@ class ClusterOptions:
     def connect(self) -> "BlockingClient":
         """Return a client for the selected members."""
         # `ctl health` and `--help` do not need asyncio or the native library.
-        from neuro.cluster.client.blocking import BlockingClient  # noqa: PLC0415
+        from neuro.kvstore.client.blocking import BlockingClient  # noqa: PLC0415
 
         values = self._read_configuration()
         own = to_destination(values.get("cluster.client_bind", DEFAULT_ENDPOINT))
         files = find_tls_files((self.tls_ca, self.tls_certificate, self.tls_key), self.tls, values)
         context = None
         if files:
-            from neuro.cluster.pki import ca  # noqa: PLC0415 (imports cryptography)
+            from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context  # noqa: PLC0415 (imports cryptography)
 
-            context = ca.make_client_context(ca.TlsFiles(*files))
+            context = make_client_context(TlsFiles(*files))
         return BlockingClient(self.endpoints or [own], self.timeout_ms, context)
 
     def find_own_admin_address(self) -> Address | None:

@@ -16,13 +16,13 @@ from neuro.cli.error_output import print_warnings
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
-from neuro.cluster.protocol.errors import ClientError
 from neuro.errors import AdminError
+from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
-    from neuro.cluster.client.blocking import BlockingClient
-    from neuro.telemetry.schemas.member_status import MemberStatus
+    from neuro.kvstore.client.blocking import BlockingClient
+    from neuro.kvstore.client_protocol.member_status import MemberStatus
     from neuro.telemetry.schemas.status import Status
 
 MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")

@@ -24,13 +24,13 @@ from neuro.cli.error_output import print_warnings
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
-from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.protocol.json_bytes import parse_bytes
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.client_protocol.json_bytes import parse_bytes
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.cluster.log.filesystem_interface import RealDisk
+    from neuro.kvstore.log.filesystem_interface import RealDisk
 
 DUMPED: Final = ("file", "offset", "kind", "index", "term", "size_bytes", "preview")
 VERIFIED: Final = (
@@ -190,7 +190,7 @@ def restore(
 
     DIRECTORY must be empty or not exist.
     """
-    from neuro.cluster.log import offline_recovery
+    from neuro.kvstore.log import offline_recovery
 
     if node == 0:
         fail("invalid `--node`: expected an ID of 1 or more, got 0")
@@ -210,7 +210,7 @@ def restore(
 @wal.command("dump", examples=["ctl cluster wal dump data/raft -o table"])
 def dump(*, directory: Directory, output: Output) -> None:
     """Print every record of the log, in order."""
-    from neuro.cluster.log import offline_recovery
+    from neuro.kvstore.log import offline_recovery
 
     def read_rows(disk: "RealDisk") -> Iterator[dict[str, Any]]:
         for record in offline_recovery.dump(disk):
@@ -228,7 +228,7 @@ def verify(*, directory: Directory, output: Output) -> None:
 
     If there is any, print its position and exit with code 1.
     """
-    from neuro.cluster.log import offline_recovery
+    from neuro.kvstore.log import offline_recovery
 
     with closing(_open_disk(directory)) as disk:
         found = offline_recovery.verify(disk)
@@ -251,7 +251,7 @@ def force_new(
     Writes that only the other members had are lost, and those members can never rejoin. The node's
     cache is purged, because the node may have missed purges.
     """
-    from neuro.cluster.log import offline_recovery
+    from neuro.kvstore.log import offline_recovery
 
     if not is_confirmed:
         fail("this discards all writes that only other members have", "add `--yes` to confirm")
@@ -263,8 +263,8 @@ def force_new(
 
 
 def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
-    from neuro.cluster.log.filesystem_interface import RealDisk
     from neuro.engine.storage.data_format import check_data_format
+    from neuro.kvstore.log.filesystem_interface import RealDisk
 
     check_data_format(directory.resolve().parent)
     if must_exist and not directory.is_dir():

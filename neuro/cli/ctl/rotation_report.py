@@ -5,10 +5,10 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli.output_formats import escape
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError
 
 if TYPE_CHECKING:
-    from neuro.cluster.client.blocking import BlockingClient
+    from neuro.kvstore.client.blocking import BlockingClient
 
 _NAMES_SHOWN_MAX: Final = 10
 _RETRY_S: Final = 0.2

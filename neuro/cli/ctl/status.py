@@ -10,12 +10,12 @@ from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOption, connect_node
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.util.units import Address, format_age, format_size_rounded, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
-    from neuro.cluster.client.blocking import BlockingClient
+    from neuro.kvstore.client.blocking import BlockingClient
     from neuro.telemetry.schemas.member_health import MemberHealth
     from neuro.telemetry.schemas.status import Status
 

@@ -22,17 +22,17 @@ from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import Home, Settings
 from neuro.cli.setup.service_launcher import stop_unit
 from neuro.cluster.join.join_server import MEMBER_DAYS
-from neuro.cluster.log import offline_recovery
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.membership_record import MembershipRecord
+from neuro.cluster.lifecycle.backup import BackupUnusable, read_backup
+from neuro.cluster.lifecycle.membership_record import MembershipRecord
+from neuro.cluster.lifecycle.raft_control_plane import DIRECTORY_NAME as RAFT_DIRECTORY_NAME
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import KeyList, describe_certificate, get_key_list_path
-from neuro.cluster.pki.trust_store import read_certificate
-from neuro.cluster.replica_interfaces import format_member_address
-from neuro.cluster.service.backup import BackupUnusable, read_backup
-from neuro.cluster.service.raft_member_lifecycle import DIRECTORY_NAME as RAFT_DIRECTORY_NAME
+from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.config.revision import Revision, SharedText, hash_bytes, is_shared, read_text
 from neuro.errors import StartError
+from neuro.kvstore.log import offline_recovery
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.replica.interfaces import format_member_address
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.rollout.revision_store import read_stable_revision, write_files
 from neuro.util.units import format_address

@@ -20,7 +20,6 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
-from neuro.cluster.pki.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
@@ -28,6 +27,7 @@ from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
+from neuro.kvstore.mtls.certificates import TlsFiles
 from neuro.server.startup_resources import probe_address
 from neuro.util.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
 from neuro.util.units import Address, format_address, parse_address

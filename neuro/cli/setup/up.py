@@ -25,13 +25,13 @@ from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption
 from neuro.cli.setup.service_launcher import Service, get_store
 from neuro.cli.typer_extensions import App, fail
-from neuro.cluster.client.blocking import BlockingClient
-from neuro.cluster.pki import ca
 from neuro.config import load_config
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, render_sites
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import StartError
+from neuro.kvstore.client.blocking import BlockingClient
+from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 
 _EXAMPLES: Final = (
@@ -190,7 +190,7 @@ def _print_join_commands(service: Service, count: int) -> None:
     if count < 1:
         return
     names = ("ca", "certificate", "key")
-    tls = ca.make_client_context(ca.TlsFiles(*(values[f"cluster.tls_{n}_file"] for n in names)))
+    tls = make_client_context(TlsFiles(*(values[f"cluster.tls_{n}_file"] for n in names)))
     client = BlockingClient([values["cluster.client_bind"]], timeout_ms=_LINK_MS, tls=tls)
     tokens = [create_token(client) for _ in range(count)]
     own = homes.find_own_address(values)

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _FOLLOW_POLL_S: Final = 0.2
-_US_PER_MS: Final = 1_000
 
 app = App()
 
@@ -62,8 +61,7 @@ def start(
         bool,
         typer.Option(
             "--faults",
-            help="Enable the `partition` and `slow-disk` faults. Members "
-            "then connect through relays.",
+            help="Enable the `partition` fault. Members then connect through relays.",
         ),
     ] = False,
 ) -> None:
@@ -166,26 +164,23 @@ def print_status(cluster: LocalCluster, output: str) -> list[dict[str, Any]]:
 
 @app.command(
     "fault",
-    examples=["test fault kill leader", "test fault slow-disk 1 --delay 200", "test fault heal"],
+    examples=["test fault kill leader", "test fault partition 2", "test fault heal"],
 )
 def fault(
     *,
     kind: Annotated[
-        Literal["kill", "pause", "partition", "slow-disk", "heal"],
+        Literal["kill", "pause", "partition", "heal"],
         typer.Argument(metavar="KIND", help="Fault to inject, or `heal` to undo all faults."),
     ],
     target: Annotated[
         str, typer.Argument(metavar="[NODE]", help="Node ID, or `leader`.")
     ] = "leader",
-    delay_ms: Annotated[
-        int, typer.Option("--delay", metavar="MS", help="Disk delay for `slow-disk`.")
-    ] = 200,
     name: NameOption = None,
 ) -> None:
     """Inject a fault into a node, or undo all faults.
 
     `kill` sends SIGKILL and `pause` sends SIGSTOP. `partition` cuts the node off from the other
-    members, and `slow-disk` delays its disk writes; both need a cluster started with `--faults`.
+    members, and needs a cluster started with `--faults`.
     """
     location = select_cluster(name)
     with location.locked():
@@ -199,10 +194,8 @@ def fault(
             cluster.kill(node)
         elif kind == "pause":
             cluster.pause(node)
-        elif kind == "partition":
-            cluster.partition(node)
         else:
-            cluster.slow_disk(node, _US_PER_MS * delay_ms)
+            cluster.partition(node)
     print_progress(f"node {node}: {', '.join(cluster.list_faults(node)) or 'no faults'}")
     print_progress("undo: neurocache test fault heal")
 

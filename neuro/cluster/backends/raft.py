@@ -9,10 +9,10 @@ import asyncio
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.member_reports import MemberReports
-from neuro.cluster.control_plane.replicated_log import LogUnavailable, unwrap_result
+from neuro.cluster.backends.callback_list import Signal
+from neuro.cluster.backends.replicated_log import LogUnavailable, unwrap_result
 from neuro.cluster.metadata import Op, make_command
+from neuro.cluster.metadata.member_reports import MemberReports
 from neuro.errors import NeuroCacheError
 from neuro.raft import NotLeader
 from neuro.util.tasks import sleep_until_tick
@@ -20,11 +20,11 @@ from neuro.util.tasks import sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from neuro.cluster.kv import CommandResult
-    from neuro.cluster.member.combined_state_machine import ReplicatedState
     from neuro.cluster.metadata import MetadataStateMachine
+    from neuro.cluster.metadata.combined_state_machine import ReplicatedState
     from neuro.cluster.metadata.node_registry import NodeRegistry
-    from neuro.cluster.replica_interfaces import Replica
+    from neuro.kvstore.replica.interfaces import Replica
+    from neuro.kvstore.state_machine import CommandResult
 
 _IDENTITY_BYTES = 16
 MEMBERSHIP_POLL_S = 1.0

@@ -13,14 +13,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.replica_interfaces import ReplicaError
+from neuro.kvstore.replica.interfaces import ReplicaError
+from neuro.kvstore.state_machine import command_result as codes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from neuro.cluster.kv import CommandResult
     from neuro.cluster.metadata import MetadataStateMachine, Op
+    from neuro.kvstore.state_machine import CommandResult
 
 NO_IDENTITY = bytes(16)
 """Placeholder ID of a log that has not been reached since startup."""

@@ -1,7 +1,6 @@
-"""Cluster services for the cache: object directory, node leases, purge log and secrets.
+"""Coordination between cache nodes: node leases, the object directory, purges and uploads.
 
 `control_plane` implements the interfaces of `neuro.cluster.metadata.control_plane_interfaces` on
-top of a `replicated_log`, which is backed by the built-in Raft (`raft_backend`) or by etcd
-(`neuro.cluster.etcd`). Both backends pass the same contract tests. `node_registration`, `purge_log`
-and `secret_store` implement the individual services.
+either of `neuro.cluster.backends`. `node_registration`, `purge_log` and `object_log` implement the
+individual services, and `command_batcher` combines their concurrent commands.
 """

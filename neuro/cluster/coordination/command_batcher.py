@@ -12,14 +12,14 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.control_plane.replicated_log import LogUnavailable
-from neuro.cluster.replica_interfaces import OutcomeUnknown
+from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.raft import Busy
 
 if TYPE_CHECKING:
-    from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
-    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.cluster.coordination.node_registration import ControlPlaneSettings
     from neuro.cluster.metadata import Op
 
 BATCH_BYTES_MAX: Final = 64 << 10

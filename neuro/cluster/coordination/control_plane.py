@@ -12,21 +12,20 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.control_plane import member_reports
-from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
-from neuro.cluster.control_plane.object_log import ObjectLog
-from neuro.cluster.control_plane.purge_log import ClusterPurgeLog
-from neuro.cluster.control_plane.replicated_log import LeaseLost
-from neuro.cluster.control_plane.secret_store import ClusterSecrets
-from neuro.cluster.metadata import Op, commands
+from neuro.cluster.backends.replicated_log import LeaseLost
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
+from neuro.cluster.coordination.object_log import ObjectLog
+from neuro.cluster.coordination.purge_log import ClusterPurgeLog
+from neuro.cluster.metadata import Op, commands, member_reports
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
+from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.cluster.metadata import NodeRecord
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.metadata.control_plane_interfaces import Announcement, CacheEntry

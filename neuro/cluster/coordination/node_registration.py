@@ -13,8 +13,8 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.replicated_log import LeaseLost
+from neuro.cluster.backends.callback_list import Signal
+from neuro.cluster.backends.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX
 from neuro.errors import NeuroCacheError

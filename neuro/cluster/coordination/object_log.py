@@ -6,16 +6,16 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from neuro.cluster.control_plane.command_batcher import CommandBatcher
+from neuro.cluster.coordination.command_batcher import CommandBatcher
 from neuro.cluster.metadata import Op
-from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
-    from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
-    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.cluster.coordination.node_registration import ControlPlaneSettings
     from neuro.cluster.metadata.object_table import Decision, ObjectTable
 
 

@@ -13,9 +13,9 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.command_batcher import CommandBatcher
-from neuro.cluster.control_plane.replicated_log import CommandRejected
+from neuro.cluster.backends.callback_list import Signal
+from neuro.cluster.backends.replicated_log import CommandRejected
+from neuro.cluster.coordination.command_batcher import CommandBatcher
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeProgress,
@@ -23,16 +23,16 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeUncertain,
     Replay,
 )
-from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.engine.cache.purge_rule import Purge, PurgeInvalid
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
-    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
     from neuro.cluster.metadata.node_registry import NodeRegistry
 
 _log = logging.getLogger("neuro.cluster")

@@ -5,4 +5,6 @@ signed messages, `join_server` serves them, and `cert_renewer` keeps a member's 
 
 `managed_ca` keeps the CA and the list of accepted keys in the log, `key_list_sync` distributes that
 list, and `removal_check` lets a member find out that it is no longer on it.
+
+`join_service` runs these on a node, and `revocation` locks out a removed member.
 """

@@ -18,10 +18,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.join.join_protocol import NoResponse, encode_request, send_request
 from neuro.cluster.join.join_token import JoinError, hash_ca
-from neuro.cluster.pki.ca import CertificateError, read_key
+from neuro.cluster.pki.ca import read_key
 from neuro.cluster.pki.cert_renewal import replace_certificates
-from neuro.cluster.pki.trust_store import read_certificate
-from neuro.cluster.replica_interfaces import split_member_address
+from neuro.cluster.pki.revocation_list import read_certificate
+from neuro.kvstore.mtls.certificates import CertificateError
+from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
 
     from neuro.cluster.join.join_protocol import JoinResponse
     from neuro.cluster.join.key_list_sync import KeyListSync
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.ca import TlsFiles
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.certificates import TlsFiles
 
 POLL_S: Final = 5.0
 """Seconds between checks. Short, to react to a resume or clock change; a check reads two files."""

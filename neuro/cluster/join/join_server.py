@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from cryptography import x509
 
-from neuro.cluster.api.handlers import parse_flag, parse_number
 from neuro.cluster.join.join_protocol import encode_response
 from neuro.cluster.join.join_token import REISSUE_HINT, JoinError, hash_ca
 from neuro.cluster.join.managed_ca import encode_pem
@@ -33,22 +32,24 @@ from neuro.cluster.join.token_registry import (
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import reissue
 from neuro.cluster.pki.key_list import describe_certificate
-from neuro.cluster.pki.trust_store import has_signed
-from neuro.cluster.protocol.errors import InvalidRequest
-from neuro.cluster.protocol.permissions import ClientRole
-from neuro.cluster.replica_interfaces import format_member_address, split_member_address
 from neuro.errors import NeuroCacheError, UnitError
+from neuro.kvstore.client_protocol.errors import InvalidRequest
+from neuro.kvstore.client_protocol.permissions import ClientRole
+from neuro.kvstore.mtls.certificates import CertificateError, is_witness, read_identity, read_role
+from neuro.kvstore.mtls.trust_store import has_signed
+from neuro.kvstore.replica.interfaces import format_member_address, split_member_address
+from neuro.kvstore.server.handlers import parse_flag, parse_number
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from neuro.cluster.api.handlers import Message
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.join.join_protocol import JoinRequest
     from neuro.cluster.join.managed_ca import CaState, ManagedCa
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.trust_store import TrustStore
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.trust_store import TrustStore
+    from neuro.kvstore.server.extensions import Message
     from neuro.raft import Configuration
 
 TOKENS_SECRET: Final = "join/tokens"  # noqa: S105 (a key name)
@@ -213,12 +214,12 @@ class JoinServer:
         der, old, node = self._read_member(request)
         try:
             self._trust.check(der)
-        except ca.CertificateError as error:
+        except CertificateError as error:
             raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT) from error
         if has_signed(state.certificate, old):
             return reissue(old, state.certificate, state.key, MEMBER_DAYS)
         # The key list vouches for the ID and the role. No other field of `old` is verified.
-        role = ca.read_role(der) if ca.is_witness(der) else None
+        role = read_role(der) if is_witness(der) else None
         return self._sign(state, node, request, self._driver.address_of(node), role)
 
     async def _register(self, request: JoinRequest, state: CaState) -> dict[str, Any]:
@@ -239,9 +240,9 @@ class JoinServer:
         Raises:
             JoinError: It does not name a member, or the sender does not hold its key.
         """
-        with contextlib.suppress(ValueError, x509.InvalidVersion, ca.CertificateError):
+        with contextlib.suppress(ValueError, x509.InvalidVersion, CertificateError):
             der = base64.b64decode(str(request.fields.get("certificate")))
-            certificate, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
+            certificate, node = x509.load_der_x509_certificate(der), read_identity(der).node
             if node in self._configuration.members() and certificate.public_key() == request.key:
                 return der, certificate, node
         raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)

@@ -1,7 +1,7 @@
 """Background tasks of a node with `cluster.managed_ca`: joins, renewals and the key list.
 
 A witness does not hold the CA key. It only receives the key list and renews its own certificate.
-The protocol is in `neuro.cluster.join`.
+The protocol is in `join_protocol`.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from neuro.cluster.join.join_server import POLL_S, JoinServer
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT, PUSH_OP, KeyListSync
 from neuro.cluster.join.managed_ca import CaState, ManagedCa
 from neuro.cluster.join.removal_check import RemovalCheck
-from neuro.cluster.pki.ca import CertificateError
-from neuro.cluster.replica_interfaces import ReplicaError
+from neuro.kvstore.mtls.certificates import CertificateError
+from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import RaftError
 from neuro.util.tasks import keep_running
 from neuro.util.units import unmap_ipv4
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
-    from neuro.cluster.api.server import ClientApi
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.trust_store import TrustStore
-    from neuro.cluster.transport import MemberTransport
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
     from neuro.config.sections.cluster import ClusterConfig
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.certificates import TlsFiles
+    from neuro.kvstore.mtls.trust_store import TrustStore
+    from neuro.kvstore.server.extensions import Extensions
+    from neuro.kvstore.transport import MemberTransport
 
 _log = logging.getLogger("neuro.server")
 
@@ -54,7 +54,7 @@ class JoinService:
         trust: TrustStore,
         driver: Driver[Any],
         transport: MemberTransport,
-        api: ClientApi,
+        extensions: Extensions,
         reload: Callable[[], None],
     ) -> None:
         """`reload` loads replaced certificate files into all TLS contexts."""
@@ -62,12 +62,12 @@ class JoinService:
         self._files = files
         self._trust = trust
         self._driver = driver
-        self._api = api
+        self._extensions = extensions
         self._keys = KeyListSync(files, trust, driver, transport)
         self._server: JoinServer | None = None
         self._installed: CaState | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
-        api.side_protocols[MARK] = self._serve
+        extensions.protocols[MARK] = self._serve
         renewer = CertificateRenewer(files, driver, self._keys, reload)
         self._tasks = [
             keep_running(renewer.run, "member certificate renewal"),
@@ -81,7 +81,7 @@ class JoinService:
         options = {"cluster.name": config.name, "cluster.transport": config.transport}
         ca = ManagedCa(self._driver, secrets, self._trust, self._files.ca.parent)
         server = self._server = JoinServer(self._driver, secrets, self._trust, ca, options)
-        self._api.requests.calls.update(
+        self._extensions.calls.update(
             join_token_create=server.create_token,
             join_token_revoke=server.revoke_tokens,
             client_issue=ca.issue_client,

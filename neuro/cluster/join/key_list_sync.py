@@ -20,23 +20,30 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.join.join_protocol import encode_request, exchange_line
 from neuro.cluster.join.join_token import JoinError, hash_ca
-from neuro.cluster.pki.ca import CertificateError, read_key
-from neuro.cluster.pki.key_list import KeyList, ListedKey, get_key_list_path, hash_public_key
-from neuro.cluster.pki.trust_store import read_certificate
-from neuro.cluster.protocol.permissions import ClientRole
-from neuro.cluster.replica_interfaces import split_member_address
-from neuro.cluster.transport import DialState
+from neuro.cluster.pki.ca import read_key
+from neuro.cluster.pki.key_list import (
+    KeyList,
+    ListedKey,
+    get_key_list,
+    get_key_list_path,
+    hash_public_key,
+)
+from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import UnitError
+from neuro.kvstore.client_protocol.permissions import ClientRole
+from neuro.kvstore.mtls.certificates import CertificateError
+from neuro.kvstore.replica.interfaces import split_member_address
+from neuro.kvstore.transport import DialState
 from neuro.util.tasks import finish_in_thread
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.join.join_protocol import JoinRequest
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.trust_store import TrustStore
-    from neuro.cluster.transport import MemberTransport
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.certificates import TlsFiles
+    from neuro.kvstore.mtls.trust_store import TrustStore
+    from neuro.kvstore.transport import MemberTransport
 
 PUSH_OP: Final = "keys"
 ACKNOWLEDGMENT: Final = b"ok\n"
@@ -67,7 +74,7 @@ class KeyListSync:
     @property
     def current(self) -> KeyList | None:
         """The newest list that this member has."""
-        return self._trust.key_list
+        return get_key_list(self._trust)
 
     def install(self, key_list: KeyList) -> None:
         """Enforce a list on all ports and open connections, unless it is not newer."""

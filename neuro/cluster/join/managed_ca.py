@@ -20,24 +20,31 @@ from neuro.cluster.join.join_protocol import parse_key_name
 from neuro.cluster.join.join_token import hash_ca
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import reissue
-from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
-from neuro.cluster.protocol.errors import InvalidRequest
-from neuro.cluster.protocol.permissions import ClientRole
+from neuro.cluster.pki.key_list import (
+    KeyList,
+    ListedKey,
+    get_key_list,
+    hash_public_key,
+    make_node_urn,
+)
+from neuro.kvstore.client_protocol.errors import InvalidRequest
+from neuro.kvstore.client_protocol.permissions import ClientRole
+from neuro.kvstore.mtls.certificates import Identity, IdentityKind, make_client_identity
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from neuro.cluster.api.handlers import Message
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.trust_store import TrustStore
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.trust_store import TrustStore
+    from neuro.kvstore.server.extensions import Message
 
 CA_SECRET: Final = "join/ca"  # noqa: S105 (a key name)
 CLIENT_COUNT_MAX: Final = 64
 """Listed client keys. With those of the members, the list always fits in one secret."""
-_CLIENT_PREFIX: Final = ca.Identity(ca.IdentityKind.CLIENT, "").urn
+_CLIENT_PREFIX: Final = Identity(IdentityKind.CLIENT, "").urn
 _PEM_END: Final = b"-----END CERTIFICATE-----\n"
 _log = logging.getLogger("neuro.cluster")
 
@@ -106,7 +113,7 @@ class ManagedCa:
             CertificateError, OSError: The file cannot be read or written.
         """
         file, state = self._directory / "ca.key", self.find()
-        if state is None or state.key_list is None or state.key_list != self._trust.key_list:
+        if state is None or state.key_list is None or state.key_list != get_key_list(self._trust):
             return
         if not file.exists() or ca.read_key(file).public_key() == state.key.public_key():
             return
@@ -139,7 +146,7 @@ class ManagedCa:
             keys = {u: key for u, key in old.keys.items() if u in kept or _is_client(u)}
             return replace(old, keys=joining | keys)
 
-        state, own = self.find(), self._trust.key_list
+        state, own = self.find(), get_key_list(self._trust)
         if state is None or (stored := state.key_list) is None:
             return
         # After `force-new`, this member may have received a list that its log lacks.
@@ -190,7 +197,7 @@ class ManagedCa:
             )
         except (ValueError, TypeError) as error:
             raise InvalidRequest(f"invalid `role` or `public_key`: {error}") from error
-        identity = ca.make_client_identity(str(message.get("name")))
+        identity = make_client_identity(str(message.get("name")))
 
         def add(old: KeyList) -> KeyList:
             keys = {**old.keys, identity.urn: ListedKey(hash_public_key(key), role.value)}
@@ -210,7 +217,7 @@ class ManagedCa:
     async def revoke_client(self, message: Message, _timeout_ms: int) -> Message:
         """Drop a client's key from the list."""
         name = str(message.get("name"))
-        urn = ca.make_client_identity(name).urn
+        urn = make_client_identity(name).urn
 
         def drop(old: KeyList) -> KeyList:
             if not old.is_enforced:
@@ -235,7 +242,8 @@ class ManagedCa:
             revision, state = self._secrets.find(CA_SECRET)[0], self.require()
             before = state.key_list or self._make_first_list(state.certificate)
             after = change(before)
-            serial = max(before.serial, self._trust.key_list.serial if self._trust.key_list else 0)
+            own = get_key_list(self._trust)
+            serial = max(before.serial, own.serial if own else 0)
             if after == state.key_list and serial == before.serial and not replaces_ca:
                 return after
             certificate, key = state.certificate, state.key
@@ -249,7 +257,7 @@ class ManagedCa:
 
     def _make_first_list(self, certificate: x509.Certificate) -> KeyList:
         """Return the list that `neurocache up` wrote, or an empty one after a manual setup."""
-        own = self._trust.key_list
+        own = get_key_list(self._trust)
         if own is not None and own.ca_hash == hash_ca(certificate):
             return own
         # An upgrade must not invalidate client certificates, so earlier removals rotate nothing.

@@ -13,17 +13,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.join.join_protocol import ForeignCluster, encode_request, send_request
 from neuro.cluster.join.join_token import JoinError, hash_ca
-from neuro.cluster.pki.ca import CertificateError, read_key
-from neuro.cluster.pki.trust_store import read_certificate
-from neuro.cluster.replica_interfaces import split_member_address
+from neuro.cluster.pki.ca import read_key
+from neuro.cluster.pki.key_list import get_key_list
+from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.errors import UnitError
+from neuro.kvstore.mtls.certificates import CertificateError
+from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.raft.messages import PreVoteReply
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.trust_store import TrustStore
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.certificates import TlsFiles
+    from neuro.kvstore.mtls.trust_store import TrustStore
 
 POLL_S: Final = 0.5
 TIMEOUT_S: Final = 3.0
@@ -54,7 +56,7 @@ class RemovalCheck:
             await asyncio.sleep(POLL_S)
 
     async def _check_at(self, peer: int) -> None:
-        driver, node, key_list = self._driver, self._driver.node, self._trust.key_list
+        driver, node, key_list = self._driver, self._driver.node, get_key_list(self._trust)
         endpoint = split_member_address(driver.address_of(peer))[1]
         with contextlib.suppress(JoinError, CertificateError, UnitError, TimeoutError):
             ca_hash = key_list.ca_hash if key_list else hash_ca(read_certificate(self._files.ca))

@@ -14,23 +14,23 @@ import json
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.handlers import parse_flag
 from neuro.cluster.join.managed_ca import list_clients
-from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.config.revision import Revision, find_referenced_files
 from neuro.errors import ConfigError, NeuroCacheError
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.server.handlers import parse_flag
 from neuro.raft import NotLeader
 from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.cluster.api.handlers import Message
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.trust_store import TrustStore
-    from neuro.cluster.service.join_service import Issuer
+    from neuro.cluster.join.join_service import Issuer
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.mtls.trust_store import TrustStore
+    from neuro.kvstore.server.extensions import Message
 
 POLL_S: Final = 0.5
 _log = logging.getLogger("neuro.cluster")

@@ -11,22 +11,22 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.watch_snapshot_streams import stream_chunks
-from neuro.cluster.log.snapshot_format import SnapshotReader, encode_snapshot
-from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import Op, commands, make_command
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.tables import ANY_REVISION
-from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.log.snapshot_format import SnapshotReader, encode_snapshot
+from neuro.kvstore.server.streams import stream_chunks
 from neuro.raft import Configuration, SnapshotMeta
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from neuro.cluster.api.handlers import Message
-    from neuro.cluster.member.raft_driver import Driver
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.server.extensions import Message
 
 _CONTROL: Final[dict[str, object]] = {"backup": 1}
 """Header field that distinguishes a backup from a member's snapshot."""

@@ -12,14 +12,12 @@ import ssl
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.api.server import reject_clients
-from neuro.cluster.control_plane.control_plane import ClusterControlPlane
-from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
-from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
-from neuro.cluster.etcd.replicated_log import EtcdLog
-from neuro.cluster.etcd.snapshots import EtcdMaintenance
-from neuro.cluster.pki.ca import CertificateError, make_server_context
-from neuro.cluster.service.peer_tls_contexts import (
+from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient
+from neuro.cluster.backends.etcd.replicated_log import EtcdLog
+from neuro.cluster.backends.etcd.snapshots import EtcdMaintenance
+from neuro.cluster.coordination.control_plane import ClusterControlPlane
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.pki.peer_tls_contexts import (
     CertificateWatch,
     ContentTls,
     find_tls_files,
@@ -27,13 +25,15 @@ from neuro.cluster.service.peer_tls_contexts import (
 )
 from neuro.config.secret import read_secret
 from neuro.errors import StartError
+from neuro.kvstore.mtls.certificates import CertificateError, make_server_context
+from neuro.kvstore.server.server import reject_clients
 from neuro.util.listener import describe_bind_error
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cluster.service.status import StoreStatus
+    from neuro.cluster.lifecycle.status import StoreStatus
     from neuro.config import Config
     from neuro.config.sections.cluster import EtcdConfig
     from neuro.telemetry.schemas.status import CertificateFile, ControlPlane

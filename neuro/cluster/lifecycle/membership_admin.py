@@ -1,6 +1,6 @@
 """Cluster operations of the admin API: leadership transfer, join tokens, removal and draining.
 
-Requests are forwarded to the leader, where `neuro.cluster.member.membership_changes` checks them.
+Requests are forwarded to the leader, where `neuro.kvstore.driver.membership_changes` checks them.
 """
 
 from __future__ import annotations
@@ -8,13 +8,13 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from neuro.cluster.control_plane.member_reports import MemberReport
-from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.errors import ClusterChangeRejected, NeuroCacheError
+from neuro.kvstore.client_protocol.errors import ClientError
 
 if TYPE_CHECKING:
-    from neuro.cluster.service.etcd_control_plane import EtcdControlPlane
-    from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+    from neuro.cluster.lifecycle.etcd_control_plane import EtcdControlPlane
+    from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
     from neuro.telemetry.schemas.members import Leader, MemberList, NewJoinToken, NodeList
 
     Control = RaftControlPlane | EtcdControlPlane

@@ -13,42 +13,43 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.client.client import Client
-from neuro.cluster.control_plane.control_plane import ClusterControlPlane
-from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
-from neuro.cluster.control_plane.raft_backend import RaftLog
-from neuro.cluster.feature_versions import get_supported_version
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
-from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.log.sync_delay_injection import open_disk
-from neuro.cluster.member.clock_tick_proposer import TickProposer
-from neuro.cluster.member.combined_state_machine import ReplicatedState
-from neuro.cluster.member.raft_driver import COMMIT_DELAY_MS, Driver
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.pki.ca import CertificateError, make_server_context
+from neuro.cluster.backends.raft import RaftLog
+from neuro.cluster.coordination.control_plane import ClusterControlPlane
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.join.join_service import JoinService
+from neuro.cluster.join.revocation import RemovedMemberGuard, SecretRotation
+from neuro.cluster.lifecycle.backup import stream_backup
+from neuro.cluster.lifecycle.kv_extensions import make_extensions
+from neuro.cluster.lifecycle.split_brain_guard import (
+    MembershipRecorder,
+    find_peers_to_rejoin,
+    reject_clone,
+    stop_if_cloned,
+)
+from neuro.cluster.lifecycle.status import StoreStatus
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.pki.key_list import load_key_list
-from neuro.cluster.replica_interfaces import format_member_address
-from neuro.cluster.service.backup import stream_backup
-from neuro.cluster.service.join_service import JoinService
-from neuro.cluster.service.peer_tls_contexts import (
+from neuro.cluster.pki.peer_tls_contexts import (
     MANAGED_RENEW_HINT,
     RENEW_HINT,
     ContentTls,
     find_tls_files,
     watch_certificates,
 )
-from neuro.cluster.service.revocation import RemovedMemberGuard, SecretRotation
-from neuro.cluster.service.split_brain_guard import (
-    MembershipRecorder,
-    find_peers_to_rejoin,
-    reject_clone,
-    stop_if_cloned,
-)
-from neuro.cluster.service.status import StoreStatus
-from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
+from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import NeuroCacheError, StartError
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.driver.clock_tick_proposer import TickProposer
+from neuro.kvstore.driver.raft_driver import COMMIT_DELAY_MS, Driver
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import DiskFull, RealDisk
+from neuro.kvstore.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
+from neuro.kvstore.log.storage import BootstrapOptions
+from neuro.kvstore.mtls.certificates import CertificateError, make_server_context
+from neuro.kvstore.replica.feature_versions import get_supported_version
+from neuro.kvstore.replica.interfaces import format_member_address
+from neuro.kvstore.server.server import ClientApi
+from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.raft import NO_NODE, Configuration, Options
 from neuro.util.clock import BootClock, SystemClock
 from neuro.util.listener import describe_bind_error
@@ -59,12 +60,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
     from pathlib import Path
 
-    from neuro.cluster.kv import CommandResult
-    from neuro.cluster.log.filesystem_interface import Disk
-    from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.service.peer_tls_contexts import CertificateWatch
-    from neuro.cluster.transport import MemberTransport
+    from neuro.cluster.pki.peer_tls_contexts import CertificateWatch
     from neuro.config import Config
+    from neuro.kvstore.log.filesystem_interface import Disk
+    from neuro.kvstore.mtls.certificates import TlsFiles
+    from neuro.kvstore.state_machine import CommandResult
+    from neuro.kvstore.transport import MemberTransport
     from neuro.raft import NodeId
     from neuro.telemetry.schemas.status import CertificateFile, ControlPlane
 
@@ -133,7 +134,8 @@ class RaftControlPlane:
         _keep(stack, recorder.run, "record the membership")
         _keep(stack, partial(stop_if_cloned, driver, transport), "detect a clone")
         self.raft_address, self.company = transport.address, transport.company
-        api = ClientApi(driver, self._state.keys)
+        extensions = make_extensions()
+        api = ClientApi(driver, self._state.keys, extensions)
         stack.push_async_callback(api.close)
         trust = self.content_tls.trust if self.content_tls is not None else None
         join_service = None
@@ -141,7 +143,9 @@ class RaftControlPlane:
             guard = RemovedMemberGuard(driver, trust, is_managed=config.managed_ca)
             _keep(stack, guard.run, "disconnect removed members")
             if config.managed_ca:
-                join_service = JoinService(tls, trust, driver, transport, api, self._reload_tls)
+                join_service = JoinService(
+                    tls, trust, driver, transport, extensions, self._reload_tls
+                )
                 stack.push_async_callback(join_service.close)
         try:
             host, port = await api.start(*config.client_bind, tls=context, trust=trust)
@@ -164,9 +168,9 @@ class RaftControlPlane:
             issuer = join_service.start_join_server(secrets, config) if join_service else None
             rotation = SecretRotation(driver, secrets, issuer)
             _keep(stack, rotation.run, "rotate secrets after a removal")
-            api.requests.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
+            extensions.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
             data_dir = self._config.node.data_dir
-            api.streams.handlers["backup"] = partial(stream_backup, driver, self._state, data_dir)
+            extensions.streams["backup"] = partial(stream_backup, driver, self._state, data_dir)
 
     async def _open_member(
         self, directory: Path, tls: TlsFiles | None
@@ -177,7 +181,7 @@ class RaftControlPlane:
             if tls is not None:
                 self.content_tls = ContentTls.make(tls)
             key_list = load_key_list(tls) if tls and self._config.cluster.managed_ca else None
-            disk = open_disk(directory)
+            disk = RealDisk(directory)
             self._decide_rejoin(disk)
             transport = make_transport(self._settings(disk, tls))
             if key_list is not None and self.content_tls is not None:
@@ -291,6 +295,9 @@ class RaftControlPlane:
         seeds = self._former_peers | seeds
         seeds.pop(config.node.id, None)
         has_lease = config.cluster.lease_reads
+        settings = DriverSettings(
+            version=get_supported_version(), default_client_port=CLIENT_PORT_BASE + config.node.id
+        )
         try:
             return await Driver.start(
                 disk,
@@ -298,7 +305,7 @@ class RaftControlPlane:
                 self._state,
                 transport,
                 options=Options(commit_delay_ms=COMMIT_DELAY_MS, lease_reads=has_lease),
-                settings=DriverSettings(version=get_supported_version()),
+                settings=settings,
                 seeds=seeds,
                 # The boot clock includes suspended time, during which a lease may expire.
                 clock=BootClock() if has_lease else self._clock,

@@ -15,19 +15,23 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.log.membership_record import FILE_NAME, MembershipRecord, load_membership_record
+from neuro.cluster.lifecycle.membership_record import (
+    FILE_NAME,
+    MembershipRecord,
+    load_membership_record,
+)
 from neuro.cluster.pki.key_list import get_key_list_path
-from neuro.cluster.replica_interfaces import split_member_address
-from neuro.cluster.service.peer_tls_contexts import find_tls_files
+from neuro.cluster.pki.peer_tls_contexts import find_tls_files
 from neuro.errors import StartError
+from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.transport import MemberTransport
     from neuro.config import Config
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.transport import MemberTransport
     from neuro.raft import Configuration, LogIndex, NodeId, Term
 
 RETRY_S: Final = 10.0

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from neuro.cluster.replica_interfaces import split_member_address
+from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.raft import Role
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cluster.api.server import ClientApi
-    from neuro.cluster.kv import CommandResult, KvStateMachine
-    from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.replica_interfaces import ReplicaStatus
-    from neuro.cluster.transport import MemberTransport
+    from neuro.kvstore.driver.raft_driver import Driver
+    from neuro.kvstore.replica.interfaces import ReplicaStatus
+    from neuro.kvstore.server.server import ClientApi
+    from neuro.kvstore.state_machine import CommandResult, KvStateMachine
+    from neuro.kvstore.transport import MemberTransport
     from neuro.raft import LogIndex, NodeId, Term
     from neuro.telemetry.schemas.kv_stats import Member, Store, StoreStats, TermChange
     from neuro.telemetry.schemas.member_health import MemberRole

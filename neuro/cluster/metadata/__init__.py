@@ -3,7 +3,7 @@
 `control_plane_interfaces` defines the interfaces that the cache uses. `state_machine` applies the
 `commands` to `node_registry`, `tables` and the native directory. It is
 deterministic: it uses no clock, I/O or randomness, so equal logs give byte-identical state on every
-member.
+member. On Raft, `combined_state_machine` lets it share one log with the KV store.
 """
 
 from __future__ import annotations

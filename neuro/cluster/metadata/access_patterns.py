@@ -51,7 +51,7 @@ class AccessPattern:
 class Patterns(Protocol):
     """Non-blocking interface for sharing recent access patterns among all nodes.
 
-    Use from one event loop. Contract tests: tests/cluster/control_plane/test_control_plane.py.
+    Use from one event loop. Contract tests: tests/cluster/backends/test_control_plane.py.
     """
 
     def share(self, patterns: Sequence[AccessPattern]) -> None:

@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cluster.kv import CommandResult, KvStateMachine
 from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
 from neuro.cluster.metadata.tables import PatternTable, SecretTable
+from neuro.kvstore.state_machine import CommandResult, KvStateMachine
 
 MAGIC: Final = b"NCS1"
 HEAD_VERSION: Final = 1

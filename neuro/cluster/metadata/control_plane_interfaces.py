@@ -1,6 +1,6 @@
 """Interfaces between the cache and the control plane: object directory, leases and purge log.
 
-Neither side imports the other, and any backend that passes tests/cluster/control_plane can
+Neither side imports the other, and any backend that passes tests/cluster/backends can
 implement them. The directory holds key hashes, never URLs or content, and lists only the objects
 that `object_announcement_policy.py` selects.
 

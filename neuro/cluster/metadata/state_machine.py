@@ -12,8 +12,6 @@ from typing import Any, Final
 import msgpack
 
 from neuro import native
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import CommandRejected, CommandResult
 from neuro.cluster.metadata import commands, limits
 from neuro.cluster.metadata.commands import Command, Op
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
@@ -21,6 +19,8 @@ from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRe
 from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.cluster.metadata.tables import PatternTable, PurgeTable, SecretTable
 from neuro.engine.cache.purge_rule import MESSAGE_BYTES_MAX
+from neuro.kvstore.state_machine import command_result as codes
+from neuro.kvstore.state_machine.command_result import CommandRejected, CommandResult
 
 CHAIN_START: Final = bytes(16)
 _NOTHING: Final[dict[str, Any]] = {}

@@ -10,8 +10,6 @@ from collections import deque
 from itertools import islice
 from typing import Any
 
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import CommandRejected
 from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.limits import (
     PATTERNS_AGE_S_MAX,
@@ -20,6 +18,8 @@ from neuro.cluster.metadata.limits import (
     PURGE_BYTES_MAX,
     PURGE_COUNT_MAX,
 )
+from neuro.kvstore.state_machine import command_result as codes
+from neuro.kvstore.state_machine.command_result import CommandRejected
 
 Batch = tuple[int, bytes]
 """The Unix start time of a batch's newest session, and the encoded batch."""

@@ -1,6 +1,7 @@
-"""Public key infrastructure for mutual TLS within a cluster.
+"""Public key infrastructure (PKI) for mutual TLS within a cluster.
 
 `ca` creates the certificate authority (CA) and issues certificates, `cert_renewal` extends them,
-and `trust_store` handles revocation and CA rotation. `key_list` names the keys that a
-cluster with a managed CA accepts.
+and `revocation_list` revokes them. `key_list` names the keys that a cluster with a managed CA
+accepts. On a node, `peer_tls_contexts` loads and reloads the files, and `cert_expiry` reports when
+they expire. `neuro.kvstore.mtls` verifies the certificates.
 """

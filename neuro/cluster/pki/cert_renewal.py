@@ -21,19 +21,14 @@ from neuro.cluster.pki.ca import (
     CA_DAYS,
     CERTIFICATE_DAYS,
     ISSUED_NAME,
-    CertificateError,
     add_authority_key_id,
     append_line,
     read_ca,
-    read_identity,
     start_certificate,
 )
-from neuro.cluster.pki.trust_store import (
-    REVOKED_NAME,
-    has_signed,
-    read_certificate,
-    read_revoked,
-)
+from neuro.cluster.pki.revocation_list import read_certificate
+from neuro.kvstore.mtls.certificates import CertificateError, read_identity
+from neuro.kvstore.mtls.trust_store import REVOKED_NAME, has_signed, read_revoked
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -23,7 +23,13 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
 
-from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, read_identity, read_role
+from neuro.kvstore.mtls.certificates import (
+    CertificateError,
+    Identity,
+    IdentityKind,
+    read_identity,
+    read_role,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -31,7 +37,8 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
-    from neuro.cluster.pki.ca import TlsFiles
+    from neuro.kvstore.mtls.certificates import TlsFiles
+    from neuro.kvstore.mtls.trust_store import TrustStore
 
 FILE_SUFFIX: Final = ".accepted-keys"
 CA_HASH_BYTES: Final = 16
@@ -117,6 +124,18 @@ class KeyList:
         """The hash of the current CA key."""
         return self.ca_chain[-1].ca_hash
 
+    def check(self, der: bytes) -> bool:
+        """Return whether a DER certificate's key is listed. Implements `Allowlist`.
+
+        Raises:
+            CertificateError: The key is not listed, but has to be.
+        """
+        urn, key = describe_certificate(der)
+        listed = self.keys.get(urn)
+        if listed != key and (listed is not None or self.is_enforced):
+            raise CertificateError(f"the cluster does not list this key for `{urn}`")
+        return listed is not None
+
     def find_node(self, node: int) -> ListedKey | None:
         """Return the listed key of a node ID, if any."""
         return self.keys.get(make_node_urn(node))
@@ -144,6 +163,11 @@ class KeyList:
         link = CaLink(key, _to_text(old_key.sign(_SUCCESSOR_CONTEXT + key.encode(), _ECDSA)))
         chain = (*self.ca_chain, link)[-CA_COUNT_MAX:]
         return replace(self, ca_chain=chain, rotation_count=self.rotation_count + 1)
+
+
+def get_key_list(trust: TrustStore) -> KeyList | None:
+    """Return the list that a trust store enforces, if any."""
+    return trust.allowlist if isinstance(trust.allowlist, KeyList) else None
 
 
 def descends_from(chain: Sequence[CaLink], ca_hash: bytes) -> bool:

@@ -12,15 +12,10 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.pki.ca import (
-    CertificateError,
-    TlsFiles,
-    make_client_context,
-    reload,
-)
+from neuro.cluster.pki.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.pki.cert_renewal import read_validity_periods
-from neuro.cluster.pki.trust_store import TrustStore, get_revocation_path
-from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
+from neuro.kvstore.mtls.certificates import CertificateError, TlsFiles, make_client_context, reload
+from neuro.kvstore.mtls.trust_store import TrustStore, get_revocation_path
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:

@@ -1,6 +1,7 @@
-"""Storage for TLS secrets such as ACME account keys and site certificates.
+"""Storage for secrets such as ACME account keys and site certificates.
 
-`local_store` keeps them in files, and `replicated_store` also shares them across a cluster.
+`local_store` keeps them in files, and `cluster_secrets` in the replicated log. `replicated_store`
+uses the files on a single node and the log in a cluster.
 """
 
 from typing import Final

@@ -9,16 +9,16 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.replicated_log import CommandRejected
-from neuro.cluster.kv.command_result import COMPARE_FAILED
+from neuro.cluster.backends.callback_list import Signal
+from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.tables import ANY_REVISION
+from neuro.kvstore.state_machine.command_result import COMPARE_FAILED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
 
 _LOCK: Final = "lock"
 

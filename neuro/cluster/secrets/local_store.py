@@ -12,7 +12,7 @@ import re
 import time
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cluster.control_plane.callback_list import Signal
+from neuro.cluster.backends.callback_list import Signal
 from neuro.util.invariants import check
 
 if TYPE_CHECKING:

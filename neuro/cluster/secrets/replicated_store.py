@@ -12,15 +12,15 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.replicated_log import CommandRejected
+from neuro.cluster.backends.callback_list import Signal
+from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.errors import NeuroCacheError
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
     from neuro.cluster.secrets.local_store import LocalSecretStore
 
 KEPT: Final = ("account/", "certificate/", "failure/", "tickets")

@@ -11,17 +11,17 @@ import contextlib
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.protocol.errors import InvalidKey
-from neuro.cluster.protocol.json_bytes import make_json_ready
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import InvalidKey
+from neuro.kvstore.client_protocol.json_bytes import make_json_ready
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
-    from neuro.cluster.client.connection import Message
-    from neuro.cluster.protocol.errors import ClientError
-    from neuro.telemetry.schemas.member_status import MemberStatus
+    from neuro.kvstore.client.connection import Message
+    from neuro.kvstore.client_protocol.errors import ClientError
+    from neuro.kvstore.client_protocol.member_status import MemberStatus
     from neuro.util.units import Address
 
 _CLOSE_TIMEOUT_S: Final = 1.0

@@ -15,8 +15,8 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 
-from neuro.cluster.client.connection import ClientConnection, Message
-from neuro.cluster.client.retry import (
+from neuro.kvstore.client.connection import ClientConnection, Message
+from neuro.kvstore.client.retry import (
     PAUSE_MS_MAX,
     PAUSE_MS_MIN,
     TIMEOUT_MS,
@@ -27,20 +27,20 @@ from neuro.cluster.client.retry import (
     WatchCursor,
     check_serves,
 )
-from neuro.cluster.protocol.errors import (
+from neuro.kvstore.client_protocol.errors import (
     ClientError,
     OutcomeUnknown,
     RequestTimeout,
     SessionExpired,
 )
-from neuro.cluster.protocol.request_limits import check_value
+from neuro.kvstore.client_protocol.request_limits import check_value
 from neuro.util.units import Address, parse_address
 
 if TYPE_CHECKING:
     import ssl
     from types import TracebackType
 
-    from neuro.telemetry.schemas.member_status import MemberStatus
+    from neuro.kvstore.client_protocol.member_status import MemberStatus
 
 WRITES_IN_FLIGHT_MAX: Final = 100
 """Concurrent writes per client. Below the number of results that a session retains."""
@@ -107,7 +107,7 @@ class Client:
         """Run a KV API operation without a session, retrying only when that is safe.
 
         Raises:
-            ClientError: See `neuro.cluster.protocol.errors`.
+            ClientError: See `neuro.kvstore.client_protocol.errors`.
         """
         return await self._run({"op": op, **arguments}, is_repeatable=op in READS)
 
@@ -116,7 +116,7 @@ class Client:
 
         Raises:
             OutcomeUnknown: The call timed out or the session expired after the write was sent.
-            ClientError: See `neuro.cluster.protocol.errors`.
+            ClientError: See `neuro.kvstore.client_protocol.errors`.
         """
         async with self._write_slots:
             session = self._session or await self._open_session(0)

@@ -9,11 +9,11 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.client.retry import ConnectionLost, make_rejected_error, make_unreachable
-from neuro.cluster.protocol.errors import ClientError, make_client_error
-from neuro.cluster.protocol.request_limits import check_request
 from neuro.errors import FrameError
 from neuro.framing import HEADER_BYTES, MSGPACK, FrameDecoder, FrameEncoder
+from neuro.kvstore.client.retry import ConnectionLost, make_rejected_error, make_unreachable
+from neuro.kvstore.client_protocol.errors import ClientError, make_client_error
+from neuro.kvstore.client_protocol.request_limits import check_request
 
 if TYPE_CHECKING:
     import ssl

@@ -11,18 +11,18 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.protocol.errors import (
+from neuro.errors import UnitError
+from neuro.kvstore.client_protocol.errors import (
     ClientError,
     ClusterUnreachable,
     NotLeader,
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.errors import UnitError
 from neuro.util.units import Address, parse_address
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.member_status import MemberStatus
+    from neuro.kvstore.client_protocol.member_status import MemberStatus
 
 TIMEOUT_MS: Final = 5_000
 """Default time limit for a request, including its retries."""

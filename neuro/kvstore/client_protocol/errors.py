@@ -1,6 +1,6 @@
 """Exceptions raised by the KV client, each with a stable error code.
 
-`neurocache ctl` imports this module, so it must not import server code.
+Command line tools import this module, so it must not import server code.
 
     ClientError                     client_error            remote_code, details, is_certain
     ├── KeyNotFound                 not_found

@@ -11,7 +11,7 @@ import base64
 import binascii
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.protocol.errors import InvalidRequest
+from neuro.kvstore.client_protocol.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

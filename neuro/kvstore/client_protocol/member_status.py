@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.schemas.kv_stats import Alarm
+
+class Alarm(TypedDict):
+    """An alarm raised by a member: `nospace` or `corrupt`."""
+
+    node: int
+    kind: str
 
 
 class PeerProgress(TypedDict):

@@ -1,7 +1,7 @@
 """Role-based authorization for the KV API.
 
-The role comes from the client certificate, which `pki.ca` parses. Roles limit the damage from a
-stolen or misused client. There is no per-key access control.
+The role comes from the client certificate, which `mtls.certificates` parses. Roles limit the damage
+from a stolen or misused client. There is no per-key access control.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError
 
 
 class ClientRole(StrEnum):

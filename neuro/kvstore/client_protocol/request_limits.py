@@ -1,16 +1,16 @@
 """Size limits of KV requests, shared by servers and clients.
 
-`neurocache ctl` imports this module, so it must stay cheap to import.
+Command line tools import this module, so it must stay cheap to import.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from neuro.cluster.protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError
 
 VALUE_BYTES_MAX: Final = 1 << 20
-"""Maximum value size. A value must fit in one Raft append; larger data belongs in the cache."""
+"""Maximum value size. A value must fit in one Raft append."""
 REQUEST_BYTES_MAX: Final = 8 << 20
 """Maximum request size: enough for the largest transaction in base64."""
 

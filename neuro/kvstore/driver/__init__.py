@@ -1,7 +1,7 @@
-"""A running Raft member: connects the Raft core to disk, network and state machine.
+"""The Raft driver: connects the Raft core to the disk, the network and the state machine.
 
-`raft_driver` implements the `neuro.cluster.replica_interfaces` interface. Client requests pass
-through `pending_requests` and `apply_waiters`, peer messages through `message_router` and
-`disk_loss_guard`, and committed entries through `applier` into `combined_state_machine`.
-`snapshotter` and `periodic_health_checks` do the background work.
+`raft_driver` implements `neuro.kvstore.replica.interfaces.Replica`. Client requests pass through
+`pending_requests` and `apply_waiters`, peer messages through `message_router` and
+`disk_loss_guard`, and committed entries through `applier` into the state machine. `snapshotter` and
+`periodic_health_checks` do the background work.
 """

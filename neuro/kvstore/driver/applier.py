@@ -10,9 +10,9 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Generic, TypeVar
 
-from neuro.cluster.driver_state import HASH_INTERVAL, WITHHELD, HashCheck, SystemState
-from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.replica_interfaces import CONTROL_MARK, StateMachine
+from neuro.kvstore.replica.feature_versions import VERSION
+from neuro.kvstore.replica.interfaces import CONTROL_MARK, StateMachine
+from neuro.kvstore.replica.system_state import HASH_INTERVAL, WITHHELD, HashCheck, SystemState
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
 from neuro.util.invariants import check
 

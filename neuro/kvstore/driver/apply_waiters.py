@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, Generic, TypeVar
 
-from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, Waiter
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.interfaces import Applied, OutcomeUnknown, Waiter
 from neuro.raft import (
     Busy,
     Code,

@@ -1,7 +1,7 @@
 """Advances the replicated clock by proposing TICK commands on the leader.
 
 Leases and sessions must expire through the log, not by any one member's clock.
-`neuro.cluster.kv.clock_tick_scheduler` decides when to tick and by how much.
+`neuro.kvstore.state_machine.clock_tick_scheduler` decides when to tick and by how much.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cluster.kv import Ticker
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.state_machine import Ticker
 from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
-    from neuro.cluster.kv import CommandResult
-    from neuro.cluster.replica_interfaces import Replica
+    from neuro.kvstore.replica.interfaces import Replica
+    from neuro.kvstore.state_machine import CommandResult
     from neuro.util.clock import Clock
 
 POLL_S: Final = 0.1

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.cluster.driver_state import SystemState, encode_version, encode_versions
-from neuro.cluster.feature_versions import (
+from neuro.kvstore.replica.feature_versions import (
     FIRST_VERSION,
     BuildTooOld,
     MembersTooOld,
     get_required_version,
 )
-from neuro.cluster.replica_interfaces import CONTROL_MARK, ReplicaError
+from neuro.kvstore.replica.interfaces import CONTROL_MARK, ReplicaError
+from neuro.kvstore.replica.system_state import SystemState, encode_version, encode_versions
 from neuro.raft import Busy, Role
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.cluster.member.driver_callbacks import MemberHost
+    from neuro.kvstore.driver.driver_callbacks import MemberHost
     from neuro.raft import NodeId
 
 _CONTROL_MARK = bytes([CONTROL_MARK])

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from neuro.cluster.log.member_identity_file import Identity
+from neuro.kvstore.log.member_identity_file import Identity
 from neuro.raft import Configuration, Message, Node, NodeId, Term, bootstrap_snapshot
 from neuro.raft.messages import (
     AppendReply,

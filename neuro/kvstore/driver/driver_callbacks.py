@@ -12,15 +12,15 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Iterable, Sequence
 
-    from neuro.cluster.log.storage import Storage
-    from neuro.cluster.log.wal_writer import WalWriter
-    from neuro.cluster.member.applier import Applier
-    from neuro.cluster.member.apply_waiters import Conditions, Waiters
-    from neuro.cluster.member.disk_loss_guard import VoteGate
-    from neuro.cluster.member.pending_requests import Intake
-    from neuro.cluster.member.settings import DriverSettings
-    from neuro.cluster.replica_interfaces import Alarm, LeaderHint
-    from neuro.cluster.transport_interfaces import MemberTransport, SnapshotOffer
+    from neuro.kvstore.driver.applier import Applier
+    from neuro.kvstore.driver.apply_waiters import Conditions, Waiters
+    from neuro.kvstore.driver.disk_loss_guard import VoteGate
+    from neuro.kvstore.driver.pending_requests import Intake
+    from neuro.kvstore.driver.settings import DriverSettings
+    from neuro.kvstore.log.storage import Storage
+    from neuro.kvstore.log.wal_writer import WalWriter
+    from neuro.kvstore.replica.interfaces import Alarm, LeaderHint
+    from neuro.kvstore.replica.transport_interfaces import MemberTransport, SnapshotOffer
     from neuro.raft import Message, Node, NodeId, Options, SnapshotMeta
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaTimeout
+from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import (
     Change,
     ChangeKind,
@@ -24,7 +24,7 @@ from neuro.raft.quorum import majority_count
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
-    from neuro.cluster.member.driver_callbacks import MemberHost
+    from neuro.kvstore.driver.driver_callbacks import MemberHost
     from neuro.raft import LogIndex, NodeId
 
 

@@ -5,20 +5,20 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from neuro.cluster.feature_versions import FIRST_VERSION
-from neuro.cluster.member.disk_loss_guard import clear_heartbeat_round
-from neuro.cluster.replica_interfaces import ReplicaError
+from neuro.kvstore.driver.disk_loss_guard import clear_heartbeat_round
+from neuro.kvstore.replica.feature_versions import FIRST_VERSION
+from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft.messages import InstallSnapshot, Propose
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cluster.member.driver_callbacks import MemberHost
-    from neuro.cluster.member.snapshotter import Snapshotter
-    from neuro.cluster.transport_interfaces import SnapshotOffer
+    from neuro.kvstore.driver.driver_callbacks import MemberHost
+    from neuro.kvstore.driver.snapshotter import Snapshotter
+    from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
     from neuro.raft import Message, NodeId
 
-_log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.
+_log = logging.getLogger("neuro.kvstore")  # Rate-limited by `RepetitionFilter`.
 
 
 class MessageRouter:

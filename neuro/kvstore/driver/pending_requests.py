@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from neuro.cluster.member.apply_waiters import Waiters
-from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.driver.apply_waiters import Waiters
+from neuro.kvstore.replica.interfaces import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role
 
 BATCH_BYTES_MAX: Final = 1 << 20

@@ -11,23 +11,22 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from neuro.cluster.driver_state import (
-    encode_alarm,
-    encode_client_address,
-    encode_hash,
-    encode_hash_request,
-)
-from neuro.cluster.member.membership_changes import list_caught_up_peers
-from neuro.cluster.member.status_reporter import StatusReporter
-from neuro.cluster.replica_interfaces import (
+from neuro.errors import UnitError
+from neuro.kvstore.driver.membership_changes import list_caught_up_peers
+from neuro.kvstore.driver.status_reporter import StatusReporter
+from neuro.kvstore.replica.interfaces import (
     Alarm,
     AlarmKind,
     OutcomeUnknown,
     StateCorrupt,
     split_member_address,
 )
-from neuro.config.value_types import CLIENT_PORT_BASE
-from neuro.errors import UnitError
+from neuro.kvstore.replica.system_state import (
+    encode_alarm,
+    encode_client_address,
+    encode_hash,
+    encode_hash_request,
+)
 from neuro.raft import InvalidTransfer, RaftError, Role
 from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import format_address, parse_address
@@ -35,8 +34,8 @@ from neuro.util.units import format_address, parse_address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.driver_state import HashCheck
-    from neuro.cluster.member.driver_callbacks import MemberHost
+    from neuro.kvstore.driver.driver_callbacks import MemberHost
+    from neuro.kvstore.replica.system_state import HashCheck
     from neuro.raft import NodeId
 
 RECLAIM_PAUSE_MS = 10_000
@@ -131,7 +130,7 @@ class Housekeeper:
         if not driver.client_port or not raft or node in driver.node.configuration.witnesses:
             return
         known = parse_address(client) if client else None
-        if known is None or known.port == CLIENT_PORT_BASE + node:
+        if known is None or known.port == driver.settings.default_client_port:
             host = (known or parse_address(raft)).host
             address = format_address(host, driver.client_port)
             if address != split_member_address(driver.address_of(node))[1]:

@@ -16,25 +16,25 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Generic, TypeVar
 
-from neuro.cluster.driver_state import must_reject_writes
-from neuro.cluster.log.filesystem_interface import Disk
-from neuro.cluster.log.snapshots import StoredSnapshot
-from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
-from neuro.cluster.log.wal import SEGMENT_BYTES
-from neuro.cluster.log.wal_writer import WalWriter
-from neuro.cluster.member.applier import Applier
-from neuro.cluster.member.apply_waiters import Conditions, Waiters
-from neuro.cluster.member.cluster_version import ClusterVersion
-from neuro.cluster.member.deadline_timer import DeadlineTimer
-from neuro.cluster.member.disk_loss_guard import VoteGate
-from neuro.cluster.member.membership_changes import change_members, transfer_leadership
-from neuro.cluster.member.message_router import MessageRouter
-from neuro.cluster.member.pending_requests import Intake, PendingRequests
-from neuro.cluster.member.periodic_health_checks import Housekeeper
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.snapshotter import Snapshotter
-from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
-from neuro.cluster.replica_interfaces import (
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.driver.applier import Applier
+from neuro.kvstore.driver.apply_waiters import Conditions, Waiters
+from neuro.kvstore.driver.cluster_version import ClusterVersion
+from neuro.kvstore.driver.deadline_timer import DeadlineTimer
+from neuro.kvstore.driver.disk_loss_guard import VoteGate
+from neuro.kvstore.driver.membership_changes import change_members, transfer_leadership
+from neuro.kvstore.driver.message_router import MessageRouter
+from neuro.kvstore.driver.pending_requests import Intake, PendingRequests
+from neuro.kvstore.driver.periodic_health_checks import Housekeeper
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.driver.snapshotter import Snapshotter
+from neuro.kvstore.driver.status_reporter import describe_member, describe_snapshot
+from neuro.kvstore.log.filesystem_interface import Disk
+from neuro.kvstore.log.snapshots import StoredSnapshot
+from neuro.kvstore.log.storage import BootstrapOptions, InitialState, Storage
+from neuro.kvstore.log.wal import SEGMENT_BYTES
+from neuro.kvstore.log.wal_writer import WalWriter
+from neuro.kvstore.replica.interfaces import (
     REPLICA_TIMEOUT_MS,
     Alarm,
     AlarmKind,
@@ -51,8 +51,8 @@ from neuro.cluster.replica_interfaces import (
     StateMachine,
     Waiter,
 )
-from neuro.cluster.transport_interfaces import MemberTransport, SnapshotOffer, list_peers
-from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.system_state import must_reject_writes
+from neuro.kvstore.replica.transport_interfaces import MemberTransport, SnapshotOffer, list_peers
 from neuro.raft import (
     NO_NODE,
     Change,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.cluster.feature_versions import VERSION
+from neuro.kvstore.replica.feature_versions import VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,5 +30,9 @@ class DriverSettings:
     """Interval between state hash checks under light write load. Each costs two small entries."""
     compare_idle_ms: int = 600_000
     """Interval between hash checks without any writes, since memory can fail while idle."""
+    default_client_port: int = 0
+    """Client port that the membership lists for this member if none was specified. The member
+    publishes its actual port in place of this one.
+    """
     version: int = VERSION
     """Feature version that this member reports. Tests lower it to act as an older build."""

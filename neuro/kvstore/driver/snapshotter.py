@@ -12,16 +12,16 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFull
-from neuro.cluster.log.snapshot_format import SnapshotCorrupt
-from neuro.cluster.log.snapshots import StoredSnapshot
-from neuro.cluster.member.periodic_health_checks import RECLAIM_PAUSE_MS
-from neuro.cluster.replica_interfaces import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.driver.periodic_health_checks import RECLAIM_PAUSE_MS
+from neuro.kvstore.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFull
+from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
+from neuro.kvstore.log.snapshots import StoredSnapshot
+from neuro.kvstore.replica.interfaces import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.util.invariants import check
 
 if TYPE_CHECKING:
-    from neuro.cluster.member.driver_callbacks import MemberHost
+    from neuro.kvstore.driver.driver_callbacks import MemberHost
 
 CORRUPT_DELAY_FACTOR: Final = 8
 """Factor by which a corrupt member delays snapshots, since a restart from the last good one may
@@ -30,7 +30,7 @@ repair it. Beyond that, bounding memory matters more, and the corruption is pers
 
 VERIFY_PAUSE_MS: Final = 60_000
 """Minimum interval between verifications of a snapshot that could not be sent to a peer."""
-_log = logging.getLogger("neuro.cluster")
+_log = logging.getLogger("neuro.kvstore")
 
 
 class Snapshotter:

@@ -8,15 +8,15 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.replica_interfaces import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
-from neuro.cluster.transport_interfaces import list_peers
+from neuro.kvstore.replica.interfaces import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
+from neuro.kvstore.replica.transport_interfaces import list_peers
 from neuro.raft import NO_NODE, Role
 from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
-    from neuro.cluster.log.snapshots import StoredSnapshot
-    from neuro.cluster.member.driver_callbacks import MemberHost
-    from neuro.cluster.replica_interfaces import Alarm
+    from neuro.kvstore.driver.driver_callbacks import MemberHost
+    from neuro.kvstore.log.snapshots import StoredSnapshot
+    from neuro.kvstore.replica.interfaces import Alarm
     from neuro.raft import NodeId, Term
 
 LEADERLESS_ROUND_COUNT: Final = 5
@@ -30,7 +30,7 @@ _MEANING: Final = {
     "agrees, so it rejects KV requests; see `Repair a damaged member` in "
     "docs/guides/cluster/cluster-operations.md",
 }
-_log = logging.getLogger("neuro.cluster")
+_log = logging.getLogger("neuro.kvstore")
 
 
 def describe_member(driver: MemberHost, free_bytes: int) -> ReplicaStatus:

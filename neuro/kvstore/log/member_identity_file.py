@@ -15,8 +15,8 @@ from dataclasses import asdict, dataclass, replace
 from hashlib import blake2b
 from typing import Final
 
-from neuro.cluster.log.filesystem_interface import Disk, replace_file
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.log.filesystem_interface import Disk, replace_file
 from neuro.native import crc32c
 from neuro.raft import NodeId, Term
 

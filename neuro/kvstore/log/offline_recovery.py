@@ -12,9 +12,9 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from neuro.cluster.driver_state import WITHHELD
-from neuro.cluster.log.filesystem_interface import Disk
-from neuro.cluster.log.member_identity_file import (
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.log.filesystem_interface import Disk
+from neuro.kvstore.log.member_identity_file import (
     IdentityError,
     load_identity,
     make_bootstrap_id,
@@ -22,12 +22,12 @@ from neuro.cluster.log.member_identity_file import (
     save_identity,
     verify_identity,
 )
-from neuro.cluster.log.snapshot_format import SnapshotHead, SnapshotReader
-from neuro.cluster.log.snapshots import SnapshotStore
-from neuro.cluster.log.storage import needs_reset
-from neuro.cluster.log.wal import Recovered, Wal, recover, segment_sequences, walk
-from neuro.cluster.log.wal_format import Base, Record, Reset, SegmentHead
-from neuro.errors import NeuroCacheError
+from neuro.kvstore.log.snapshot_format import SnapshotHead, SnapshotReader
+from neuro.kvstore.log.snapshots import SnapshotStore
+from neuro.kvstore.log.storage import needs_reset
+from neuro.kvstore.log.wal import Recovered, Wal, recover, segment_sequences, walk
+from neuro.kvstore.log.wal_format import Base, Record, Reset, SegmentHead
+from neuro.kvstore.replica.system_state import WITHHELD
 from neuro.raft import (
     Configuration,
     Entry,

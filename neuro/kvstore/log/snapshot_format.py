@@ -21,8 +21,8 @@ from typing import Final
 
 import zstandard
 
-from neuro.cluster.log.wal_format import decode_meta, encode_meta
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.log.wal_format import decode_meta, encode_meta
 from neuro.native import crc32c
 from neuro.raft import SnapshotMeta
 

@@ -14,16 +14,16 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from neuro.cluster.driver_state import WITHHELD, verify_snapshot_fields
-from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, DiskFile, DiskFull
-from neuro.cluster.log.snapshot_format import (
+from neuro.kvstore.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, DiskFile, DiskFull
+from neuro.kvstore.log.snapshot_format import (
     CHUNK_BYTES_MAX,
     SnapshotCorrupt,
     SnapshotHead,
     SnapshotReader,
     encode_snapshot,
 )
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.replica.system_state import WITHHELD, verify_snapshot_fields
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from neuro.cluster.log.filesystem_interface import Disk
-from neuro.cluster.log.member_identity_file import (
+from neuro.kvstore.log.filesystem_interface import Disk
+from neuro.kvstore.log.member_identity_file import (
     Identity,
     IdentityError,
     WrongMember,
@@ -18,10 +18,10 @@ from neuro.cluster.log.member_identity_file import (
     new_identity,
     save_identity,
 )
-from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
-from neuro.cluster.log.wal import SEGMENT_BYTES, Recovered, Wal, segment_sequences
-from neuro.cluster.log.wal_format import Record, Reset
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.log.snapshots import SnapshotStore, StoredSnapshot
+from neuro.kvstore.log.wal import SEGMENT_BYTES, Recovered, Wal, segment_sequences
+from neuro.kvstore.log.wal_format import Record, Reset
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,

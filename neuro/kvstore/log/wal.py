@@ -19,8 +19,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from neuro.cluster.log.filesystem_interface import Disk, DiskFile, DiskFull
-from neuro.cluster.log.wal_format import (
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.log.filesystem_interface import Disk, DiskFile, DiskFull
+from neuro.kvstore.log.wal_format import (
     HEADER_BYTES,
     Base,
     Batch,
@@ -35,7 +36,6 @@ from neuro.cluster.log.wal_format import (
     nonce_of,
     read_batch,
 )
-from neuro.errors import NeuroCacheError
 from neuro.raft import EMPTY_BASE, Entry, HardState, LogIndex, SnapshotMeta
 
 SEGMENT_BYTES: Final = 16 << 20

@@ -17,10 +17,10 @@ from threading import Thread
 from typing import Final
 
 from neuro import native
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.log.storage import Storage
-from neuro.cluster.log.wal_format import Base, Record, Reset
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.log.filesystem_interface import DiskFull
+from neuro.kvstore.log.storage import Storage
+from neuro.kvstore.log.wal_format import Base, Record, Reset
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import HardState, Message, Ready, SnapshotMeta
 from neuro.raft.messages import AppendReply
 

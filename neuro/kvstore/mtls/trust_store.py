@@ -5,8 +5,8 @@ expire. Every peer certificate is therefore checked here when it connects, and a
 change.
 
 The revocation list is the text file `revoked` next to `ca.pem`, with one hexadecimal serial number
-and identity per line. `neurocache ctl ca revoke` writes it, and it is copied to the nodes like
-`ca.pem`. With a managed CA, the key list (`key_list`) decides instead of the issuer.
+and identity per line. An application may also install an `Allowlist`, which decides instead of the
+issuer.
 
 Source: RFC 5280 sections 4.1.2.2 (a serial number is unique to its issuer), 5.3.
 """
@@ -16,28 +16,30 @@ from __future__ import annotations
 import asyncio
 import logging
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.pki.ca import (
-    ISSUED_NAME,
-    CertificateError,
-    Identity,
-    TlsFiles,
-    append_line,
-    read_identity,
-)
-from neuro.cluster.pki.key_list import KeyList, describe_certificate
+from neuro.kvstore.mtls.certificates import CertificateError, TlsFiles, read_identity
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 REVOKED_NAME: Final = "revoked"
 _SWEEP_COUNT_MIN: Final = 64
-_log = logging.getLogger("neuro.cluster")
+_log = logging.getLogger("neuro.kvstore")
+
+
+class Allowlist(Protocol):
+    """The public keys that an application accepts, whichever CA signed their certificates."""
+
+    def check(self, der: bytes) -> bool:
+        """Return True if a DER certificate's key is listed, or False to let its issuer decide.
+
+        Raises:
+            CertificateError: The certificate must be rejected.
+        """
 
 
 class TrustStore:
@@ -56,8 +58,8 @@ class TrustStore:
         self._sweep_count = _SWEEP_COUNT_MIN
         self.is_member: Callable[[int], bool] | None = None
         """If set, a node certificate is trusted only while this returns True."""
-        self.key_list: KeyList | None = None
-        """The keys that a cluster with a managed CA accepts, as plain data. See `accept_keys`."""
+        self.allowlist: Allowlist | None = None
+        """The argument of the last call of `accept_keys`."""
         self.reload()
 
     def reload(self) -> None:
@@ -76,9 +78,9 @@ class TrustStore:
         self._ca_certificates = ca_certificates
         self.recheck_connections()
 
-    def accept_keys(self, key_list: KeyList) -> None:
-        """Enforce a new key list, and close the connections that it excludes."""
-        self.key_list = key_list
+    def accept_keys(self, allowlist: Allowlist) -> None:
+        """Enforce a new allowlist, and close the connections that it excludes."""
+        self.allowlist = allowlist
         self.recheck_connections()
 
     def recheck_connections(self) -> None:
@@ -107,7 +109,8 @@ class TrustStore:
         name = certificate.subject.rfc4514_string()
         if certificate.serial_number in self._revoked:
             raise CertificateError(f"the certificate of `{name}` is revoked")
-        if not self._check_listed(der) and not any(
+        is_listed = self.allowlist is not None and self.allowlist.check(der)
+        if not is_listed and not any(
             has_signed(issuer, certificate) for issuer in self._ca_certificates
         ):
             raise CertificateError(
@@ -116,16 +119,6 @@ class TrustStore:
         is_member = self.is_member
         if is_member is not None and (node := read_identity(der).node) and not is_member(node):
             raise CertificateError(f"node {node} is not a member")
-
-    def _check_listed(self, der: bytes) -> bool:
-        """Return whether the key is listed, or raise `CertificateError` if it has to be."""
-        if self.key_list is None:
-            return False
-        urn, key = describe_certificate(der)
-        listed = self.key_list.keys.get(urn)
-        if listed != key and (listed is not None or self.key_list.is_enforced):
-            raise CertificateError(f"the cluster does not list this key for `{urn}`")
-        return listed is not None
 
     def admit(self, transport: asyncio.Transport) -> bytes:
         """Check and return a TLS connection's peer certificate, and track it for revocation.
@@ -164,66 +157,6 @@ def read_revoked(path: Path) -> frozenset[int]:
         return frozenset()
     except (OSError, ValueError) as error:
         raise CertificateError(f"cannot load `{path}`: {error}", path=str(path)) from error
-
-
-def revoke(ca_dir: Path, identity: Identity) -> list[int]:
-    """Revoke all certificates issued to a node or client, and return their serial numbers.
-
-    Raises:
-        CertificateError: No such certificate is known, or the list cannot be written.
-    """
-    stem = ca_dir / f"{identity.kind}-{identity.name}.pem"
-    serials = _read_issued(ca_dir / ISSUED_NAME, identity)
-    if stem.exists():
-        serials |= {read_certificate(stem).serial_number}
-    if not serials:
-        raise CertificateError(
-            f"no certificate for {identity.kind} {identity.name} found in `{ca_dir}`: pass the "
-            "certificate file instead"
-        )
-    return _add(ca_dir, identity, serials)
-
-
-def revoke_file(ca_dir: Path, certificate: Path) -> list[int]:
-    """Revoke the certificate in a file, and return its serial number in a list.
-
-    Raises:
-        CertificateError: It is unreadable or from another CA, or the list cannot be written.
-    """
-    found = read_certificate(certificate)
-    if not has_signed(read_certificate(ca_dir / "ca.pem"), found):
-        raise CertificateError(f"`{certificate}` was not issued by this CA", path=str(certificate))
-    identity = read_identity(found.public_bytes(Encoding.DER))
-    return _add(ca_dir, identity, {found.serial_number})
-
-
-def _add(ca_dir: Path, identity: Identity, serials: set[int]) -> list[int]:
-    path = ca_dir / REVOKED_NAME
-    for serial in sorted(serials - read_revoked(path)):
-        append_line(path, f"{serial:x} {identity.urn}")
-    return sorted(serials)
-
-
-def _read_issued(path: Path, identity: Identity) -> set[int]:
-    try:
-        rows = [line.split() for line in path.read_text(encoding="utf-8").splitlines()]
-        return {int(serial, 16) for serial, urn in rows if urn == identity.urn}
-    except FileNotFoundError:
-        return set()
-    except (OSError, ValueError) as error:
-        raise CertificateError(f"cannot load `{path}`: {error}", path=str(path)) from error
-
-
-def read_certificate(path: Path) -> x509.Certificate:
-    """Load the first certificate in a PEM file.
-
-    Raises:
-        CertificateError: The file is unreadable or contains no certificate.
-    """
-    try:
-        return x509.load_pem_x509_certificate(path.read_bytes())
-    except (OSError, ValueError) as error:
-        raise CertificateError(f"cannot read `{path}`: {error}", path=str(path)) from error
 
 
 def _certificate_of(transport: asyncio.Transport) -> bytes:

@@ -2,7 +2,7 @@
 
 A member rejects a command that it does not know, and rejections are part of the replicated state,
 so a newer member would diverge and be reported as corrupt. New features are therefore used only
-when every member supports them; `neuro.cluster.member.cluster_version` enforces this.
+when every member supports them; `neuro.kvstore.driver.cluster_version` enforces this.
 
 To add a command or a log, snapshot or message format: raise `VERSION` (once per release), list the
 command below, and write the old format until the cluster has the new version. Old formats stay
@@ -15,7 +15,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from neuro.cluster.replica_interfaces import ReplicaError
+from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import NodeId
 
 VERSION: Final = 3
@@ -24,7 +24,9 @@ FIRST_VERSION: Final = 1
 HEAD_BYTES: Final = 3
 """Length of the prefix of every command: its kind, format version and operation."""
 FIRST_VERSIONS: Final[dict[bytes, int]] = {}
-"""First feature version that supports each command prefix. All builds support unlisted ones."""
+"""First feature version that supports each command prefix, including those of an application's
+state machine. All builds support unlisted ones.
+"""
 VARIABLE: Final = "NEUROCACHE_SPOKEN_VERSION"
 
 

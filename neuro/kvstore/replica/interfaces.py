@@ -1,6 +1,6 @@
 """Interfaces of a Raft member: `Replica` for its clients, `StateMachine` for the replicated data.
 
-`driver` implements the first and `replicated_state` the second. Errors:
+`neuro.kvstore.driver` implements the first and `neuro.kvstore.state_machine` the second. Errors:
 
     RaftError                       see neuro.raft.errors: NotLeader, Busy, Transferring, ...
     NeuroCacheError
@@ -162,7 +162,7 @@ class ReplicaStatus:
     """Replication progress of the other members. Empty except on the leader."""
     version: int = 1
     versions: Mapping[NodeId, int] = field(default_factory=dict)
-    """Feature version of the cluster and of each member; see `neuro.cluster.feature_versions`."""
+    """Feature version of the cluster and of each member; see `feature_versions`."""
 
 
 class ReplicaListener(Protocol):

@@ -17,8 +17,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from neuro.cluster.feature_versions import FIRST_VERSION, VERSION, BuildTooOld
-from neuro.cluster.replica_interfaces import (
+from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VERSION, BuildTooOld
+from neuro.kvstore.replica.interfaces import (
     CONTROL_MARK,
     Alarm,
     AlarmKind,

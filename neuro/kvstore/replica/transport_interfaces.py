@@ -1,6 +1,6 @@
 """Interfaces between the Raft driver and the peer transport.
 
-`neuro.cluster.transport` implements `MemberTransport`, and `message_router` implements
+`neuro.kvstore.transport` implements `MemberTransport`, and `message_router` implements
 `MemberReceiver`. Delivery is best effort: Raft tolerates loss, duplication and reordering, so a
 transport drops messages instead of blocking.
 """
@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from neuro.cluster.feature_versions import FIRST_VERSION
+from neuro.kvstore.replica.feature_versions import FIRST_VERSION
 from neuro.raft import Configuration, Message, NodeId
 from neuro.raft.messages import InstallSnapshot
 
@@ -65,7 +65,7 @@ class MemberReceiver(Protocol):
         `InstallSnapshot` is delivered through `begin_snapshot` instead.
 
         Args:
-            version: The sender's feature version; see `neuro.cluster.feature_versions`.
+            version: The sender's feature version; see `neuro.kvstore.replica.feature_versions`.
 
         Raises:
             BuildTooOld: The version is below the cluster's. No message was processed.

@@ -20,7 +20,7 @@ client that has been behind the longest is disconnected.
 """
 ITERATION_BYTES_MAX: Final = 1 << 20
 """Response bytes built per event loop iteration, so large responses do not starve other work."""
-_log = logging.getLogger("neuro.cluster")
+_log = logging.getLogger("neuro.kvstore")
 
 
 class SlowClient(Protocol):

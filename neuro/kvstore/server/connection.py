@@ -11,28 +11,29 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
-from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
-from neuro.cluster.api.handlers import (
-    Message,
+from neuro.errors import FrameError, NeuroCacheError
+from neuro.framing import JSON, Encoding, FrameDecoder
+from neuro.kvstore.client_protocol.errors import InvalidRequest
+from neuro.kvstore.client_protocol.permissions import ClientRole, check_allowed
+from neuro.kvstore.client_protocol.request_limits import REQUEST_BYTES_MAX
+from neuro.kvstore.server.backpressure import UNSENT_BYTES_MAX
+from neuro.kvstore.server.extensions import Message
+from neuro.kvstore.server.handlers import (
     RequestHandlers,
     is_local,
     make_write_response,
     parse_number,
 )
-from neuro.cluster.api.response_writer import ResponseHost, ResponseWriter
-from neuro.cluster.protocol.errors import InvalidRequest
-from neuro.cluster.protocol.permissions import ClientRole, check_allowed
-from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
-from neuro.errors import FrameError, NeuroCacheError
-from neuro.framing import JSON, Encoding, FrameDecoder
+from neuro.kvstore.server.response_writer import ResponseHost, ResponseWriter
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from neuro.cluster.api.watch_snapshot_streams import Streams
-    from neuro.cluster.kv import CommandResult
-    from neuro.cluster.replica_interfaces import Applied, Replica
+    from neuro.kvstore.replica.interfaces import Applied, Replica
+    from neuro.kvstore.server.extensions import Extensions, StreamHandler
+    from neuro.kvstore.server.streams import Streams
+    from neuro.kvstore.state_machine import CommandResult
 
 REQUEST_COUNT_MAX: Final = 256
 """Concurrent requests per connection. Further requests stay in the socket buffer."""
@@ -47,6 +48,7 @@ ArgumentT = TypeVar("ArgumentT")
 class Host(ResponseHost, Protocol):
     """The server interface that a connection uses."""
 
+    extensions: Extensions
     requests: RequestHandlers
     replica: Replica[CommandResult]
     streams: Streams
@@ -106,7 +108,7 @@ class ApiConnection(ResponseWriter):
 
     def _read_role(self, tls: ssl.SSLObject) -> ClientRole:
         # Imported lazily, so that clients without TLS do not load `cryptography`.
-        from neuro.cluster.pki.ca import CertificateError, read_role  # noqa: PLC0415
+        from neuro.kvstore.mtls.certificates import CertificateError, read_role  # noqa: PLC0415
 
         try:
             return read_role(tls.getpeercert(binary_form=True) or b"")
@@ -227,10 +229,10 @@ class ApiConnection(ResponseWriter):
         try:
             if op == "cancel":
                 response = self._cancel(parse_number(message, "stream"))
-            elif op in host.streams.handlers:
-                await self._stream(number, message, encoding)
+            elif stream := host.streams.handlers.get(op) or host.extensions.streams.get(op):
+                await self._stream(stream, number, message, encoding)
                 return
-            elif (call := host.requests.calls.get(op)) is not None:
+            elif call := host.requests.calls.get(op) or host.extensions.calls.get(op):
                 response = await call(message, _timeout_ms(message))
             else:
                 raise InvalidRequest(f"unknown operation `{op}`")
@@ -245,7 +247,9 @@ class ApiConnection(ResponseWriter):
             task.cancel()
         return {"cancelled": task is not None}
 
-    async def _stream(self, number: int, message: Message, encoding: Encoding) -> None:
+    async def _stream(
+        self, handler: StreamHandler, number: int, message: Message, encoding: Encoding
+    ) -> None:
         task = asyncio.current_task()
         if number in self._streams or task is None:
             raise InvalidRequest(
@@ -257,7 +261,7 @@ class ApiConnection(ResponseWriter):
             )
         self._streams[number] = task
         try:
-            async for event in self._host.streams.handlers[message["op"]](message):
+            async for event in handler(message):
                 while self._is_write_paused and not self.is_over:
                     # All streams wake together, and another may have filled the buffer again.
                     await self._writable.wait()

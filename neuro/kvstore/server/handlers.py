@@ -6,26 +6,32 @@ Raft log.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.kv import CommandResult, KvStateMachine, Op, Record, find_key_error, make_payload
-from neuro.cluster.kv.limits import TXN_ITEM_COUNT_MAX
-from neuro.cluster.kv.state_machine import PAGE_COUNT_MAX
-from neuro.cluster.protocol.errors import InvalidKey, InvalidRequest, make_client_error
-from neuro.cluster.protocol.json_bytes import parse_bytes
-from neuro.cluster.replica_interfaces import Replica, ReplicaStatus, split_member_address
-from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import UnitError
+from neuro.kvstore.client_protocol.errors import InvalidKey, InvalidRequest, make_client_error
+from neuro.kvstore.client_protocol.json_bytes import parse_bytes
+from neuro.kvstore.replica.interfaces import Replica, ReplicaStatus, split_member_address
+from neuro.kvstore.server.extensions import CallHandler, Message
+from neuro.kvstore.state_machine import (
+    CommandResult,
+    KvStateMachine,
+    Op,
+    Record,
+    find_key_error,
+    make_payload,
+)
+from neuro.kvstore.state_machine.limits import TXN_ITEM_COUNT_MAX
+from neuro.kvstore.state_machine.state_machine import PAGE_COUNT_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.telemetry.schemas.member_status import MemberStatus, RaftStatus
+    from neuro.kvstore.client_protocol.member_status import MemberStatus, RaftStatus
 
-Message = dict[str, Any]
 Proposal = tuple[bytes, bool]
 """An encoded command, and whether it frees space."""
 _INTEGER_MAX: Final = (1 << 63) - 1
@@ -98,7 +104,10 @@ def _make_outcome_error(outcome: CommandResult) -> Exception:
 class RequestHandlers:
     """Dispatch tables that map KV API operation names to handlers for one replica."""
 
-    def __init__(self, replica: Replica[CommandResult], machine: KvStateMachine) -> None:
+    def __init__(
+        self, replica: Replica[CommandResult], machine: KvStateMachine, node_id_max: int
+    ) -> None:
+        self._node_id_max = node_id_max
         self._replica = replica
         self._machine = machine
         self.writes: dict[str, Callable[[Message], Proposal]] = {
@@ -122,19 +131,13 @@ class RequestHandlers:
             "members": self._members,
         }
         """Handlers that read local state, after a read barrier unless the request `is_local`."""
-        self.calls: dict[str, Callable[[Message, int], Awaitable[Message]]] = {
+        self.calls: dict[str, CallHandler] = {
             "status": self._status,
             "health": self._health,
             "member_change": self._member_change,
             "transfer": self._transfer,
             "snapshot_take": self._snapshot_take,
             "alarms": self._alarms,
-            "join_token_create": _reject_join_token_op,
-            "join_token_revoke": _reject_join_token_op,
-            "rotate": reject_on_witness,
-            "secret_names": reject_on_witness,
-            "client_issue": _reject_client_certificate_op,
-            "client_revoke": _reject_client_certificate_op,
         }
         """Asynchronous handlers for administrative operations."""
 
@@ -196,7 +199,8 @@ class RequestHandlers:
         return {"members": _describe_members(status, status.configuration)}
 
     async def _member_change(self, message: Message, timeout_ms: int) -> Message:
-        changes = [_parse_change(item) for item in _parse_list(message, "changes")]
+        items = _parse_list(message, "changes")
+        changes = [_parse_change(item, self._node_id_max) for item in items]
         after = await self._replica.change_members(changes, timeout_ms=timeout_ms)
         return {"members": _describe_members(self._replica.status(), after)}
 
@@ -217,27 +221,6 @@ class RequestHandlers:
 
     def _list_alarms(self) -> list[Message]:
         return [{"node": alarm.node, "kind": str(alarm.kind)} for alarm in self._replica.alarms()]
-
-
-async def _reject_join_token_op(_message: Message, _timeout_ms: int) -> Message:
-    """Default handler for join token operations. A member with a join server replaces it."""
-    raise InvalidRequest(
-        "this node cannot manage join tokens: use a member that stores data and was set up by "
-        "`neurocache up` or `neurocache join`, or has `cluster.managed_ca` enabled"
-    )
-
-
-async def _reject_client_certificate_op(_message: Message, _timeout_ms: int) -> Message:
-    """Default handler for client certificates. A member with the managed CA replaces it."""
-    raise InvalidRequest(
-        "this node does not hold a managed CA: use a member that stores data, or pass the "
-        "directory of your own CA"
-    )
-
-
-def reject_on_witness(*_arguments: object) -> NoReturn:
-    """Default handler for operations on the cluster's secrets. A data member replaces it."""
-    raise InvalidRequest("this node holds no secrets: use a member that stores data")
 
 
 def make_write_response(outcome: CommandResult) -> Message:
@@ -359,7 +342,7 @@ def _parse_operation(item: Message) -> list[Any]:
     )
 
 
-def _parse_change(item: Message) -> Change:
+def _parse_change(item: Message, node_id_max: int) -> Change:
     try:
         kind = ChangeKind[str(item.get("kind", "")).upper()]
     except KeyError:
@@ -372,7 +355,7 @@ def _parse_change(item: Message) -> Change:
         raise InvalidRequest(f"invalid `address`: expected a string, got {address!r:.40}")
     node = parse_number(item, "node")
     if kind not in (ChangeKind.REMOVE, ChangeKind.DEMOTE):
-        check_new_member(node, address)
+        check_new_member(node, address, node_id_max)
     return Change(kind, node, parse_flag(item, "promote"), address)
 
 
@@ -416,7 +399,7 @@ def describe_status(status: ReplicaStatus) -> RaftStatus:
 # -- Validation and formatting of cluster members in API messages.
 
 
-def check_new_member(node: int, address: str) -> None:
+def check_new_member(node: int, address: str, node_id_max: int) -> None:
     """Validate the ID and address of a member to be added.
 
     Args:
@@ -425,8 +408,8 @@ def check_new_member(node: int, address: str) -> None:
     Raises:
         InvalidRequest: The ID is out of range or the address is unusable.
     """
-    if not 1 <= node <= NODE_ID_MAX:
-        raise InvalidRequest(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
+    if not 1 <= node <= node_id_max:
+        raise InvalidRequest(f"invalid node ID {node}: expected 1 to {node_id_max}")
     if not address:
         return
     raft_address, client_address = split_member_address(address)

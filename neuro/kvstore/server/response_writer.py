@@ -11,16 +11,16 @@ from abc import abstractmethod
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from neuro.cluster.kv import CommandResult
-from neuro.cluster.protocol.json_bytes import make_json_ready
 from neuro.errors import FrameError, FrameTooLarge, NeuroCacheError
 from neuro.framing import JSON, Encoding, FrameEncoder
+from neuro.kvstore.client_protocol.json_bytes import make_json_ready
+from neuro.kvstore.state_machine import CommandResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.api.backpressure import Backpressure
-    from neuro.cluster.api.handlers import Message
+    from neuro.kvstore.server.backpressure import Backpressure
+    from neuro.kvstore.server.extensions import Message
 
 LARGE_BYTES: Final = 16 << 10
 """Responses of at least this size count against the budget of the event loop iteration."""

@@ -15,16 +15,17 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from neuro.cluster.api.backpressure import Backpressure
-from neuro.cluster.api.connection import ApiConnection
-from neuro.cluster.api.handlers import Message, RequestHandlers
-from neuro.cluster.api.watch_snapshot_streams import Streams
-from neuro.cluster.member.membership_changes import NotCaughtUp
-from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
-from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError, split_member_address
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.client_protocol.request_limits import REQUEST_BYTES_MAX
+from neuro.kvstore.driver.membership_changes import NotCaughtUp
+from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError, split_member_address
+from neuro.kvstore.server.backpressure import Backpressure
+from neuro.kvstore.server.connection import ApiConnection
+from neuro.kvstore.server.extensions import Extensions, Message
+from neuro.kvstore.server.handlers import RequestHandlers
+from neuro.kvstore.server.streams import Streams
 from neuro.raft import NotLeader
 from neuro.util.fd_limits import cap_connections
 from neuro.util.listener import Listener, bind_listener
@@ -32,15 +33,14 @@ from neuro.util.listener import Listener, bind_listener
 if TYPE_CHECKING:
     import ssl
 
-    from neuro.cluster.kv import CommandResult, KvStateMachine
-    from neuro.cluster.pki.trust_store import TrustStore
-    from neuro.cluster.replica_interfaces import Replica
-    from neuro.util.listener import PlaintextHandler
+    from neuro.kvstore.mtls.trust_store import TrustStore
+    from neuro.kvstore.replica.interfaces import Replica
+    from neuro.kvstore.state_machine import CommandResult, KvStateMachine
 
 CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024
 """TCP listen backlog, sized for many clients reconnecting after a restart."""
-_log = logging.getLogger("neuro.cluster")
+_log = logging.getLogger("neuro.kvstore")
 IDLE_S: Final = 60.0
 """Seconds after which a node without a KV store closes a client connection."""
 
@@ -48,13 +48,17 @@ IDLE_S: Final = 60.0
 class ClientApi:
     """Server that exposes one replica of the KV store to clients."""
 
-    def __init__(self, replica: Replica[CommandResult], machine: KvStateMachine) -> None:
+    def __init__(
+        self,
+        replica: Replica[CommandResult],
+        machine: KvStateMachine,
+        extensions: Extensions | None = None,
+    ) -> None:
         self.replica = replica
-        self.requests = RequestHandlers(replica, machine)
+        self.extensions = extensions or Extensions()
+        self.requests = RequestHandlers(replica, machine, self.extensions.node_id_max)
         self.streams = Streams(replica, machine)
         self.backpressure = Backpressure()
-        self.side_protocols: dict[bytes, PlaintextHandler] = {}
-        """Handlers for other protocols on the same port, keyed by their first byte."""
         self.listener: Listener | None = None
         self._connections: set[ApiConnection] = set()
         self._trust: TrustStore | None = None
@@ -87,7 +91,7 @@ class ClientApi:
             lambda: ApiConnection(self),
             backlog=LISTEN_BACKLOG,
             tls=tls,
-            plaintext_handlers=self.side_protocols,
+            plaintext_handlers=self.extensions.protocols,
         )
         acceptor.open()
         return acceptor.address
@@ -103,8 +107,8 @@ class ClientApi:
         """Whether the peer certificate of a TLS connection is trusted."""
         if self._trust is None:
             return True
-        # Imported lazily, so that a process without TLS does not load the PKI modules.
-        from neuro.cluster.pki.ca import CertificateError  # noqa: PLC0415
+        # Imported lazily, so that a process without TLS does not load `cryptography`.
+        from neuro.kvstore.mtls.certificates import CertificateError  # noqa: PLC0415
 
         try:
             self._trust.admit(transport)

@@ -10,20 +10,15 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.handlers import (
-    Message,
-    describe_record,
-    parse_flag,
-    parse_key,
-    parse_number,
-    reject_on_witness,
-)
-from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
-from neuro.cluster.protocol.errors import Compacted
+from neuro.kvstore.client_protocol.errors import Compacted
+from neuro.kvstore.server.extensions import Message
+from neuro.kvstore.server.handlers import describe_record, parse_flag, parse_key, parse_number
+from neuro.kvstore.state_machine.limits import RECORD_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
-    from neuro.cluster.kv import Change, CommandResult, KvStateMachine, Watch, WatchBatch
-    from neuro.cluster.replica_interfaces import Replica
+    from neuro.kvstore.replica.interfaces import Replica
+    from neuro.kvstore.server.extensions import StreamHandler
+    from neuro.kvstore.state_machine import Change, CommandResult, KvStateMachine, Watch, WatchBatch
 
 EVENT_CHANGE_COUNT: Final = 256
 """Approximate number of changes per watch event."""
@@ -45,10 +40,9 @@ class Streams:
         self._changed: asyncio.Event | None = None
         """Event shared by all waiting watches, created on demand."""
         self._unsubscribe: Callable[[], None] | None = None
-        self.handlers: dict[str, Callable[[Message], AsyncIterator[Message]]] = {
+        self.handlers: dict[str, StreamHandler] = {
             "watch": self._watch,
             "snapshot_save": self._save_snapshot,
-            "backup": reject_on_witness,
         }
         """The function that starts each streaming operation and returns its events."""
 

@@ -14,13 +14,13 @@ limits.
 
 from __future__ import annotations
 
-from neuro.cluster.kv.clock_tick_scheduler import Ticker
-from neuro.cluster.kv.command_result import CommandResult
-from neuro.cluster.kv.commands import Command, Op, make_payload
-from neuro.cluster.kv.limits import find_key_error
-from neuro.cluster.kv.revision_history import Change, ChangeSet, Record
-from neuro.cluster.kv.state_machine import KvStateMachine, Page
-from neuro.cluster.kv.watch import Watch, WatchBatch
+from neuro.kvstore.state_machine.clock_tick_scheduler import Ticker
+from neuro.kvstore.state_machine.command_result import CommandResult
+from neuro.kvstore.state_machine.commands import Command, Op, make_payload
+from neuro.kvstore.state_machine.limits import find_key_error
+from neuro.kvstore.state_machine.revision_history import Change, ChangeSet, Record
+from neuro.kvstore.state_machine.state_machine import KvStateMachine, Page
+from neuro.kvstore.state_machine.watch import Watch, WatchBatch
 
 __all__ = [
     "WatchBatch",

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from operator import eq, gt, lt, ne
 from typing import Any, Final
 
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import CommandRejected
-from neuro.cluster.kv.commands import Op
-from neuro.cluster.kv.limits import (
+from neuro.kvstore.state_machine import command_result as codes
+from neuro.kvstore.state_machine.command_result import CommandRejected
+from neuro.kvstore.state_machine.commands import Op
+from neuro.kvstore.state_machine.limits import (
     DELETE_COUNT_MAX,
     INTEGER_MAX,
     RECORD_OVERHEAD_BYTES,
@@ -26,8 +26,8 @@ from neuro.cluster.kv.limits import (
     VALUE_BYTES_MAX,
     find_key_error,
 )
-from neuro.cluster.kv.revision_history import Change, Record
-from neuro.cluster.kv.state import State, measure_key
+from neuro.kvstore.state_machine.revision_history import Change, Record
+from neuro.kvstore.state_machine.state import State, measure_key
 
 Details = dict[str, Any]
 RELATIONS: Final = {"=": eq, "!=": ne, "<": lt, ">": gt}

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from neuro.cluster.kv.commands import Op, make_payload
-from neuro.cluster.kv.limits import TICK_ELAPSED_MS_MAX
+from neuro.kvstore.state_machine.commands import Op, make_payload
+from neuro.kvstore.state_machine.limits import TICK_ELAPSED_MS_MAX
 
 LEASE_TICK_MS: Final = 500
 """Tick interval while leases exist, and thus how late a lease may expire in normal operation."""

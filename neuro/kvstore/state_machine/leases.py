@@ -11,9 +11,9 @@ import heapq
 from collections.abc import Iterator
 from typing import Any, Final
 
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import CommandRejected
-from neuro.cluster.kv.limits import (
+from neuro.kvstore.state_machine import command_result as codes
+from neuro.kvstore.state_machine.command_result import CommandRejected
+from neuro.kvstore.state_machine.limits import (
     LEASE_COUNT_MAX,
     LEASE_TTL_MS_MAX,
     LEASE_TTL_MS_MIN,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from neuro.cluster.protocol import request_limits
+from neuro.kvstore.client_protocol import request_limits
 
 KEY_BYTES_MAX: Final = 1_024
 """Longest key in UTF-8 bytes: enough for a URL path, while a page of scan results stays small."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
-from neuro.cluster.kv.limits import (
+from neuro.kvstore.state_machine.limits import (
     HISTORY_BYTES_MAX,
     HISTORY_CHANGE_COUNT_MAX,
     RECORD_OVERHEAD_BYTES,

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import CommandRejected, CommandResult
-from neuro.cluster.kv.limits import (
+from neuro.kvstore.state_machine import command_result as codes
+from neuro.kvstore.state_machine.command_result import CommandRejected, CommandResult
+from neuro.kvstore.state_machine.limits import (
     RECORD_OVERHEAD_BYTES,
     SESSION_COUNT_MAX,
     SESSION_RESULT_BYTES_MAX,

@@ -17,13 +17,19 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cluster.kv.command_result import CommandRejected
-from neuro.cluster.kv.leases import Leases
-from neuro.cluster.kv.limits import HISTORY_BYTES_MAX, INTEGER_MAX, RECORD_OVERHEAD_BYTES
-from neuro.cluster.kv.ordered_keys import OrderedKeys
-from neuro.cluster.kv.revision_history import Change, ChangeSet, History, Record, make_change_set
-from neuro.cluster.kv.sessions import Sessions
-from neuro.cluster.kv.state import State, measure_record
+from neuro.kvstore.state_machine.command_result import CommandRejected
+from neuro.kvstore.state_machine.leases import Leases
+from neuro.kvstore.state_machine.limits import HISTORY_BYTES_MAX, INTEGER_MAX, RECORD_OVERHEAD_BYTES
+from neuro.kvstore.state_machine.ordered_keys import OrderedKeys
+from neuro.kvstore.state_machine.revision_history import (
+    Change,
+    ChangeSet,
+    History,
+    Record,
+    make_change_set,
+)
+from neuro.kvstore.state_machine.sessions import Sessions
+from neuro.kvstore.state_machine.state import State, measure_record
 
 FORMAT_VERSION: Final = 3
 BLOCK_BYTES: Final = 256 << 10

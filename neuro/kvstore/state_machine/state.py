@@ -6,11 +6,11 @@ attachments and total size consistent. Commands are validated in `apply`, not he
 
 from __future__ import annotations
 
-from neuro.cluster.kv.leases import Leases
-from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
-from neuro.cluster.kv.ordered_keys import OrderedKeys
-from neuro.cluster.kv.revision_history import Change, History, Record, make_change_set
-from neuro.cluster.kv.sessions import Sessions
+from neuro.kvstore.state_machine.leases import Leases
+from neuro.kvstore.state_machine.limits import RECORD_OVERHEAD_BYTES
+from neuro.kvstore.state_machine.ordered_keys import OrderedKeys
+from neuro.kvstore.state_machine.revision_history import Change, History, Record, make_change_set
+from neuro.kvstore.state_machine.sessions import Sessions
 
 CHAIN_START = bytes(16)
 

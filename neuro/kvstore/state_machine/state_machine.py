@@ -13,14 +13,18 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.apply import HANDLERS, run_transaction
-from neuro.cluster.kv.command_result import CommandRejected, CommandResult
-from neuro.cluster.kv.commands import Command, Op, parse_payload
-from neuro.cluster.kv.revision_history import Change, Record
-from neuro.cluster.kv.snapshot_codec import decode_snapshot, encode_snapshot, verify_snapshot
-from neuro.cluster.kv.state import State
-from neuro.cluster.kv.watch import Watch
+from neuro.kvstore.state_machine import command_result as codes
+from neuro.kvstore.state_machine.apply import HANDLERS, run_transaction
+from neuro.kvstore.state_machine.command_result import CommandRejected, CommandResult
+from neuro.kvstore.state_machine.commands import Command, Op, parse_payload
+from neuro.kvstore.state_machine.revision_history import Change, Record
+from neuro.kvstore.state_machine.snapshot_codec import (
+    decode_snapshot,
+    encode_snapshot,
+    verify_snapshot,
+)
+from neuro.kvstore.state_machine.state import State
+from neuro.kvstore.state_machine.watch import Watch
 
 _pack = msgpack.Packer().pack
 _HANDLERS = {**HANDLERS, Op.TXN: (run_transaction, 3)}

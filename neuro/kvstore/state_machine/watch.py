@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from neuro.cluster.kv.revision_history import Change
+from neuro.kvstore.state_machine.revision_history import Change
 
 SCAN_COUNT_MAX = 1_000
 """Most revisions examined per call, so that a watch with few matches cannot stall the event loop.

@@ -12,16 +12,16 @@ same contract tests.
 
 from __future__ import annotations
 
-from neuro.cluster.transport.channel import (
+from neuro.kvstore.transport.channel import (
     InsecureTransport,
     MessageMalformed,
     PeerRejected,
     TransportError,
 )
-from neuro.cluster.transport.frames import Member
-from neuro.cluster.transport.outbound import DialState
-from neuro.cluster.transport.settings import TransportLimits, TransportProtocol, TransportSettings
-from neuro.cluster.transport.transport import MemberTransport, PeerStatus, TransportStats
+from neuro.kvstore.transport.frames import Member
+from neuro.kvstore.transport.outbound import DialState
+from neuro.kvstore.transport.settings import TransportLimits, TransportProtocol, TransportSettings
+from neuro.kvstore.transport.transport import MemberTransport, PeerStatus, TransportStats
 
 __all__ = [
     "TransportProtocol",
@@ -49,9 +49,9 @@ def make_transport(settings: TransportSettings) -> MemberTransport:
     """
     settings.check_secure()
     if settings.protocol is TransportProtocol.QUIC and settings.tls is not None:
-        from neuro.cluster.transport.quic import QuicChannelFactory  # noqa: PLC0415 (loads aioquic)
+        from neuro.kvstore.transport.quic import QuicChannelFactory  # noqa: PLC0415 (loads aioquic)
 
         return MemberTransport(settings, QuicChannelFactory(settings, settings.tls))
-    from neuro.cluster.transport.tcp import TcpChannelFactory  # noqa: PLC0415 (the other is not loaded)
+    from neuro.kvstore.transport.tcp import TcpChannelFactory  # noqa: PLC0415 (the other is not loaded)
 
     return MemberTransport(settings, TcpChannelFactory(settings))

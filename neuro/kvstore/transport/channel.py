@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from neuro.cluster.pki.key_list import KeyList
 from neuro.errors import NeuroCacheError, StartError
+from neuro.kvstore.mtls.trust_store import Allowlist
 from neuro.raft import NodeId
 from neuro.util.units import Address
 
@@ -87,8 +87,8 @@ class ChannelFactory(Protocol):
             CertificateError: A file cannot be loaded. Nothing is changed.
         """
 
-    def accept_keys(self, key_list: KeyList) -> None:
-        """Enforce a new key list, and close the connections that it excludes."""
+    def accept_keys(self, allowlist: Allowlist) -> None:
+        """Enforce a new allowlist, and close the connections that it excludes."""
 
     def forget(self, peer: NodeId) -> None:
         """Close any pooled connection to `peer`."""

@@ -15,7 +15,7 @@ from dataclasses import fields
 from operator import attrgetter
 from typing import Any, Final, NoReturn
 
-from neuro.cluster.transport.channel import MessageMalformed
+from neuro.kvstore.transport.channel import MessageMalformed
 from neuro.native import pack_entries, read_entries
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, SnapshotMeta
 from neuro.raft import messages as kinds

@@ -26,11 +26,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NoReturn
 
-from neuro.cluster.feature_versions import FIRST_VERSION, VERSION
-from neuro.cluster.transport.channel import MessageMalformed, PeerRejected
-from neuro.cluster.transport.codec import INTEGER_MAX, decode_message, encode_message
-from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.framing import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEncoder
+from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VERSION
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
+from neuro.kvstore.transport.channel import MessageMalformed, PeerRejected
+from neuro.kvstore.transport.codec import INTEGER_MAX, decode_message, encode_message
 from neuro.raft import Message, NodeId
 from neuro.raft.messages import InstallSnapshot
 
@@ -233,7 +233,7 @@ def check_sender(frame: Frame, member: Member) -> None:
 
 
 def read_version(frame: Frame) -> int:
-    """Return the sender's feature version from a frame; see `neuro.cluster.feature_versions`."""
+    """Return the sender's feature version from a frame; see `replica.feature_versions`."""
     return _integer(frame.get("v", FIRST_VERSION))
 
 

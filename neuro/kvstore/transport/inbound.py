@@ -9,8 +9,10 @@ import asyncio
 import logging
 from typing import Final, Protocol
 
-from neuro.cluster.transport.channel import Channel, MessageMalformed, PeerRejected, TransportError
-from neuro.cluster.transport.frames import (
+from neuro.errors import FrameError, NeuroCacheError
+from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotOffer
+from neuro.kvstore.transport.channel import Channel, MessageMalformed, PeerRejected, TransportError
+from neuro.kvstore.transport.frames import (
     PROTOCOL_VERSION,
     ChannelType,
     Frame,
@@ -28,13 +30,11 @@ from neuro.cluster.transport.frames import (
     explain_rejection,
     read_version,
 )
-from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotOffer
-from neuro.errors import FrameError, NeuroCacheError
 from neuro.raft import messages as m
 
 _WITNESS_MESSAGES: Final = (m.PreVote, m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply)
-"""Messages accepted from a witness. By proposing or leading, it could issue itself a join token."""
-_log = logging.getLogger("neuro.cluster.transport")
+"""Messages accepted from a witness. By proposing or leading, it could change any stored value."""
+_log = logging.getLogger("neuro.kvstore.transport")
 
 
 class Host(Protocol):

@@ -16,15 +16,15 @@ from collections import deque
 from enum import StrEnum
 from typing import Any, Final
 
-from neuro.cluster.transport.channel import TransportError
-from neuro.cluster.transport.codec import encode_message, estimate_size
-from neuro.cluster.transport.frames import MESSAGES_PER_FRAME_MAX, ChannelType
-from neuro.cluster.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.errors import FrameError, UnitError
 from neuro.framing import FRAME_BYTES_MAX, ITEM_COUNT_MAX
+from neuro.kvstore.transport.channel import TransportError
+from neuro.kvstore.transport.codec import encode_message, estimate_size
+from neuro.kvstore.transport.frames import MESSAGES_PER_FRAME_MAX, ChannelType
+from neuro.kvstore.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.raft import Message, NodeId
 
-_log = logging.getLogger("neuro.cluster.transport")
+_log = logging.getLogger("neuro.kvstore.transport")
 
 BATCH_BYTES_MAX: Final = 2 << 20
 """Target frame size, so that one frame does not occupy the receiver's event loop for long."""

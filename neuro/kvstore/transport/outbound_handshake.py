@@ -11,14 +11,15 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from neuro.cluster.transport.channel import (
+from neuro.errors import FrameError
+from neuro.kvstore.transport.channel import (
     Channel,
     ChannelFactory,
     MessageMalformed,
     PeerRejected,
     TransportError,
 )
-from neuro.cluster.transport.frames import (
+from neuro.kvstore.transport.frames import (
     PROTOCOL_VERSION,
     ChannelType,
     Frame,
@@ -31,8 +32,7 @@ from neuro.cluster.transport.frames import (
     encode_hello,
     explain_rejection,
 )
-from neuro.cluster.transport.settings import TransportLimits
-from neuro.errors import FrameError
+from neuro.kvstore.transport.settings import TransportLimits
 from neuro.raft import NodeId
 from neuro.util.units import parse_address
 

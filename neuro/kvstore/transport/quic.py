@@ -25,7 +25,7 @@ from aioquic.quic.connection import QuicConnection
 from aioquic.quic.packet import QuicErrorCode
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.pki.ca import (
+from neuro.kvstore.mtls.certificates import (
     CertificateError,
     TlsFiles,
     is_witness,
@@ -33,10 +33,9 @@ from neuro.cluster.pki.ca import (
     make_server_context,
     read_identity,
 )
-from neuro.cluster.pki.key_list import KeyList
-from neuro.cluster.pki.trust_store import TrustStore
-from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
-from neuro.cluster.transport.settings import TransportSettings
+from neuro.kvstore.mtls.trust_store import Allowlist, TrustStore
+from neuro.kvstore.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
+from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import NodeId
 from neuro.util.invariants import check
 from neuro.util.listener import bind_listener
@@ -50,7 +49,7 @@ SOCKET_BUFFER_BYTES: Final = 4 << 20
 DATAGRAM_BYTES: Final = 1_200
 """Datagram size that every path must support (RFC 9000 section 14)."""
 STREAM_ERROR_ABORTED: Final = 1
-_log = logging.getLogger("neuro.cluster.transport")
+_log = logging.getLogger("neuro.kvstore.transport")
 
 
 class QuicChannelFactory:
@@ -125,9 +124,9 @@ class QuicChannelFactory:
             self._server._configuration = self._configure(is_client=False)
         self._recheck_connections()
 
-    def accept_keys(self, key_list: KeyList) -> None:
-        """Enforce a new key list, and close the connections that it excludes."""
-        self._trust.accept_keys(key_list)
+    def accept_keys(self, allowlist: Allowlist) -> None:
+        """Enforce a new allowlist, and close the connections that it excludes."""
+        self._trust.accept_keys(allowlist)
         self._recheck_connections()
 
     def _recheck_connections(self) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.pki.ca import TlsFiles
-from neuro.cluster.transport.channel import InsecureTransport
-from neuro.cluster.transport.frames import Member
+from neuro.kvstore.mtls.certificates import TlsFiles
+from neuro.kvstore.replica.feature_versions import VERSION
+from neuro.kvstore.transport.channel import InsecureTransport
+from neuro.kvstore.transport.frames import Member
 from neuro.util.units import Address
 
 

@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable
 from typing import cast
 
-from neuro.cluster.pki.ca import (
+from neuro.kvstore.mtls.certificates import (
     CertificateError,
     is_witness,
     make_client_context,
@@ -23,10 +23,9 @@ from neuro.cluster.pki.ca import (
     read_identity,
     reload,
 )
-from neuro.cluster.pki.key_list import KeyList
-from neuro.cluster.pki.trust_store import TrustStore
-from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
-from neuro.cluster.transport.settings import TransportSettings
+from neuro.kvstore.mtls.trust_store import Allowlist, TrustStore
+from neuro.kvstore.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
+from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import NodeId
 from neuro.util.listener import Listener, bind_listener
 from neuro.util.units import Address
@@ -34,7 +33,7 @@ from neuro.util.units import Address
 LISTEN_BACKLOG = 128
 _UNKNOWN_ISSUER_CODES = (7, 19, 20)
 """OpenSSL verification results: bad signature, untrusted root, and issuer not found."""
-_log = logging.getLogger("neuro.cluster.transport")
+_log = logging.getLogger("neuro.kvstore.transport")
 
 
 class TcpChannel(asyncio.Protocol):
@@ -196,10 +195,10 @@ class TcpChannelFactory:
         if self._trust is not None:
             self._trust.reload()
 
-    def accept_keys(self, key_list: KeyList) -> None:
-        """Enforce a new key list, and close the connections that it excludes."""
+    def accept_keys(self, allowlist: Allowlist) -> None:
+        """Enforce a new allowlist, and close the connections that it excludes."""
         if self._trust is not None:
-            self._trust.accept_keys(key_list)
+            self._trust.accept_keys(allowlist)
 
     def forget(self, peer: NodeId) -> None:
         """Do nothing, since TCP connections are not pooled."""

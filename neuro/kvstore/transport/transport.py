@@ -18,9 +18,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, cast
 
-from neuro.cluster.replica_interfaces import split_member_address
-from neuro.cluster.transport.channel import Channel, ChannelFactory, PeerRejected, TransportError
-from neuro.cluster.transport.frames import (
+from neuro.errors import FrameError, UnitError
+from neuro.kvstore.replica.interfaces import split_member_address
+from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotOffer, SnapshotSource
+from neuro.kvstore.transport.channel import Channel, ChannelFactory, PeerRejected, TransportError
+from neuro.kvstore.transport.frames import (
     ChannelType,
     Frame,
     FrameWriter,
@@ -30,19 +32,17 @@ from neuro.cluster.transport.frames import (
     decode_rejection,
     explain_rejection,
 )
-from neuro.cluster.transport.inbound import Inbound
-from neuro.cluster.transport.outbound import DialState, PeerLink
-from neuro.cluster.transport.outbound_handshake import Hub, OutboundHandshake
-from neuro.cluster.transport.settings import TransportSettings
-from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotOffer, SnapshotSource
-from neuro.errors import FrameError, UnitError
+from neuro.kvstore.transport.inbound import Inbound
+from neuro.kvstore.transport.outbound import DialState, PeerLink
+from neuro.kvstore.transport.outbound_handshake import Hub, OutboundHandshake
+from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import Message, NodeId
 from neuro.util.invariants import check
 
 LISTEN_RETRY_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 1.0
 """Behind NAT, a connection to this member's own address may get no response."""
-_log = logging.getLogger("neuro.cluster.transport")
+_log = logging.getLogger("neuro.kvstore.transport")
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,7 +288,7 @@ class MemberTransport:
         """
         peer, incarnation = hello.member.node, hello.member.incarnation
         if peer in self._block_nodes:
-            text = f"the join token of node {peer} was revoked"
+            text = f"the admission of node {peer} to the cluster was revoked"
             raise PeerRejected(text, reason="certificate", peer=peer)
         self._forget_silent()
         if incarnation < self._incarnations.get(peer, 0) and self._is_present(peer):

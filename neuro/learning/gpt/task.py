@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from pathlib import Path
 
-    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
     from neuro.learning.prefetch.learned_data_erasure import Erasure

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
+    from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.secrets.local_store import SecretStore
-    from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
     from neuro.learning.prefetch.scheduler import PrefetchScheduler

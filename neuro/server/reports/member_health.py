@@ -19,7 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.control_plane.member_reports import MemberReport
+from neuro.cluster.metadata.member_reports import MemberReport
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
 
 import neuro
-from neuro.cluster.control_plane.member_reports import MemberReport
+from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
 from neuro.util.tasks import keep_running, sleep_until_tick
@@ -23,15 +23,15 @@ from neuro.util.tasks import keep_running, sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.coordination.control_plane import ClusterControlPlane
+    from neuro.cluster.lifecycle.membership_admin import Control
+    from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
+    from neuro.cluster.lifecycle.status import StoreStatus
     from neuro.cluster.metadata import NodeRecord
-    from neuro.cluster.service.membership_admin import Control
-    from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
-    from neuro.cluster.service.status import StoreStatus
     from neuro.config import Config
+    from neuro.kvstore.client_protocol.member_status import MemberStatus
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole
-    from neuro.telemetry.schemas.member_status import MemberStatus
     from neuro.util.clock import Clock
 
 POLL_S: Final = 0.5

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cluster.service.membership_admin import Control, MembershipAdmin
-    from neuro.cluster.service.status import StoreStatus
+    from neuro.cluster.lifecycle.membership_admin import Control, MembershipAdmin
+    from neuro.cluster.lifecycle.status import StoreStatus
     from neuro.purge.purger import Purger
     from neuro.rollout.revision_admin_commands import RevisionCommands
     from neuro.server.cache_sharing_service import SharedCache

@@ -28,8 +28,8 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from neuro.cluster.control_plane.secret_store import ClusterSecrets
-    from neuro.cluster.service.membership_admin import Control
+    from neuro.cluster.lifecycle.membership_admin import Control
+    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
     from neuro.config import Config
     from neuro.server.edge_service import EdgeService
     from neuro.telemetry.schemas.stats import Analytics, TrafficSite

@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
 
+from neuro.kvstore.client_protocol.member_status import Alarm
 from neuro.telemetry.stat_declarations import Counter, Gauge
 
 
@@ -46,13 +47,6 @@ class Member(TypedDict):
         int, Gauge("store_peer_queue_messages", "Raft messages queued for the peer")
     ]
     queue_bytes: Annotated[int, Gauge("store_peer_queue_bytes", "Bytes queued for the peer")]
-
-
-class Alarm(TypedDict):
-    """An alarm raised by a member: `nospace` or `corrupt`."""
-
-    node: int
-    kind: str
 
 
 class StoreSnapshot(TypedDict):

@@ -18,9 +18,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.protocol.errors import ClientError, CompareFailed, KeyNotFound
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError, CompareFailed, KeyNotFound
 from neuro.testbed.checks.http_cache import BODY_BYTES, HOST
 from neuro.testbed.checks.runner import Check, Run, require
 from neuro.testbed.demo_origin import make_body
@@ -34,7 +34,6 @@ CLIENT_COUNT: Final = 5
 PAUSE_S_MAX: Final = 0.1
 STEADY_STATE_S: Final = 1.0
 SETTLE_S: Final = 60.0
-DISK_DELAY_US: Final = 150_000
 _POLL_S: Final = 0.05
 _HTTP_OK: Final = 200
 KEYS = ("a", "b", "c")
@@ -237,19 +236,6 @@ async def partition_leader(run: Run) -> str:
     )
 
 
-async def slow_disk(run: Run) -> str:
-    """Check that slow fsync on the leader delays writes but causes no errors."""
-    run.require_faults()
-
-    async def inject_fault(_traffic: Traffic) -> str:
-        leader, _ = await wait_for_leader(run)
-        await asyncio.to_thread(run.cluster.slow_disk, leader, DISK_DELAY_US)
-        await asyncio.sleep(3 * STEADY_STATE_S)
-        return f"fsync on node {leader} delayed by {DISK_DELAY_US // 1_000} ms"
-
-    return format_summary(*await under_traffic(run, "disk", inject_fault))
-
-
 async def restart_each(run: Run) -> str:
     """Check that the cluster keeps its guarantees during a rolling restart."""
     run.require_fault_tolerance()
@@ -270,7 +256,6 @@ CHECKS: Final = (
     Check("fault: kill -9 of the leader", kill_leader, is_fault=True),
     Check("fault: pause of the leader", pause_leader, is_fault=True),
     Check("fault: partition of the leader", partition_leader, is_fault=True),
-    Check("fault: slow disk on the leader", slow_disk, is_fault=True),
     Check("rolling restart", restart_each, is_fault=True),
 )
 

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from typing import Final
 
-from neuro.cluster.protocol.errors import CompareFailed, KeyNotFound
+from neuro.kvstore.client_protocol.errors import CompareFailed, KeyNotFound
 from neuro.testbed.checks.runner import Check, Run, require
 
 LEASE_MS: Final = 1_000

@@ -15,23 +15,23 @@ from typing import Protocol
 
 import pytest
 
-from neuro.cluster.control_plane.control_plane import ClusterControlPlane
-from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
-from neuro.cluster.control_plane.raft_backend import RaftLog
-from neuro.cluster.control_plane.secret_store import ClusterSecrets
-from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
-from neuro.cluster.etcd.replicated_log import EtcdLog
-from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
-from neuro.cluster.kv import CommandResult
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.clock_tick_proposer import TickProposer
-from neuro.cluster.member.combined_state_machine import ReplicatedState
-from neuro.cluster.member.raft_driver import Driver
-from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient
+from neuro.cluster.backends.etcd.replicated_log import EtcdLog
+from neuro.cluster.backends.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
+from neuro.cluster.backends.raft import RaftLog
+from neuro.cluster.coordination.control_plane import ClusterControlPlane
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.metadata.access_patterns import AccessPattern, Patterns
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, ControlPlane, hash_key
+from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.kvstore.driver.clock_tick_proposer import TickProposer
+from neuro.kvstore.driver.raft_driver import Driver
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.log.storage import BootstrapOptions
+from neuro.kvstore.state_machine import CommandResult
 from neuro.raft import Configuration
 from neuro.util.units import parse_address
 from tests.support.etcd_server import EtcdServer

@@ -10,14 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.control_plane.raft_backend import RaftLog
-from neuro.cluster.control_plane.secret_store import ClusterSecrets
-from neuro.cluster.kv import Op as KeyOp
-from neuro.cluster.kv import make_payload
-from neuro.cluster.kv.command_result import CommandRejected
-from neuro.cluster.member.combined_state_machine import ReplicatedState
+from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.metadata import Op, commands, limits, make_command
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeRejected,
@@ -25,10 +21,14 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     hash_key,
 )
 from neuro.cluster.metadata.tables import ANY_REVISION, SecretTable
+from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+from neuro.kvstore.state_machine import Op as KeyOp
+from neuro.kvstore.state_machine import make_payload
+from neuro.kvstore.state_machine.command_result import CommandRejected
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import ChallengeResponse
-from tests.cluster.control_plane import cluster_fixtures
-from tests.cluster.control_plane.cluster_fixtures import (
+from tests.cluster.backends import cluster_fixtures
+from tests.cluster.backends.cluster_fixtures import (
     KEY,
     KINDS,
     OTHER_KEY,
@@ -40,7 +40,7 @@ from tests.cluster.control_plane.cluster_fixtures import (
     session,
     wait_for_holders,
 )
-from tests.cluster.member.memory_replica import MemoryCluster
+from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.support.https import NoEngine
 from tests.support.in_memory_cluster import FAST
 from tests.support.waiting import wait_for

@@ -11,18 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.control_plane.replicated_log import LogUnavailable
-from neuro.cluster.etcd.client import (
+from neuro.cluster.backends.etcd.client import (
     EtcdAccess,
     EtcdClient,
     EtcdCompacted,
     EtcdRejected,
 )
-from neuro.cluster.etcd.key_layout import end_of
-from neuro.cluster.etcd.replicated_log import EtcdLog
+from neuro.cluster.backends.etcd.key_layout import end_of
+from neuro.cluster.backends.etcd.replicated_log import EtcdLog
+from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
-from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.config.secret import Secret
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.units import Address, parse_address
 from tests.support.etcd_server import EtcdServer
 from tests.support.ports import reserve_port

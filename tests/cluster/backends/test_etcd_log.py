@@ -13,16 +13,16 @@ from typing import Any, cast
 
 import pytest
 
-from neuro.cluster.etcd import snapshots
-from neuro.cluster.etcd.client import EtcdAccess, EtcdClient, EtcdCompacted
-from neuro.cluster.etcd.key_layout import EtcdStateWrong, Head, KeyLayout
-from neuro.cluster.etcd.snapshots import load_state, put, store_state
-from neuro.cluster.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
+from neuro.cluster.backends.etcd import snapshots
+from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient, EtcdCompacted
+from neuro.cluster.backends.etcd.key_layout import EtcdStateWrong, Head, KeyLayout
+from neuro.cluster.backends.etcd.snapshots import load_state, put, store_state
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command, object_table
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
+from neuro.kvstore.replica.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
 from neuro.util.units import parse_address
-from tests.cluster.control_plane.cluster_fixtures import (
+from tests.cluster.backends.cluster_fixtures import (
     KEY,
     OTHER_KEY,
     EtcdCluster,

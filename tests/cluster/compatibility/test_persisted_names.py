@@ -18,12 +18,12 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from neuro.cluster.etcd.key_layout import Head
+from neuro.cluster.backends.etcd.key_layout import Head
 from neuro.cluster.join.join_protocol import encode_request
 from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
-from neuro.cluster.log.member_identity_file import Identity
 from neuro.config import load_config
+from neuro.kvstore.log.member_identity_file import Identity
 from neuro.learning.prefetch.model_sync import KnownModel
 from neuro.learning.prefetch.predictors.model_card import ModelCard, write_card
 from neuro.rollout import state_machine
@@ -69,12 +69,12 @@ CONSTANTS = {
     "server.reports.stats_sampler:FILE_NAME": "history",
     "telemetry.request_history_store:FILE_NAME": "requests.sqlite",
     "server.auth_token_loader:TOKEN_NAME": "token",
-    "cluster.service.raft_member_lifecycle:DIRECTORY_NAME": "raft",
+    "cluster.lifecycle.raft_control_plane:DIRECTORY_NAME": "raft",
     "tls.internal_ca:DIRECTORY_NAME": "https/ca",
     "cluster.secrets.local_store:DIRECTORY_NAME": "https/secrets",
-    "cluster.log.member_identity_file:NAME": "identity.json",
-    "cluster.log.member_identity_file:COPY_NAME": "identity-copy.json",
-    "cluster.log.membership_record:FILE_NAME": "members.json",
+    "kvstore.log.member_identity_file:NAME": "identity.json",
+    "kvstore.log.member_identity_file:COPY_NAME": "identity-copy.json",
+    "cluster.lifecycle.membership_record:FILE_NAME": "members.json",
     "config.revision:DIRECTORY_NAME": "config",
     "config.revision:SAVED_FILE_NAME": "revision",
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
@@ -103,7 +103,7 @@ JOIN_FIELDS = {
         *("token_id", "ttl_s", "endpoint", "ca_hash", "expires_at_s", "revoked"),
     ),
     "cluster/join/join_protocol.py": ("now_s", "error", "hint"),
-    "cluster/service/join_service.py": ("cluster.name", "cluster.transport"),
+    "cluster/join/join_service.py": ("cluster.name", "cluster.transport"),
 }
 
 

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
-from neuro.cluster.log.snapshot_format import SnapshotReader
 from neuro.dns.listener import STREAMS_MAX
 from neuro.dns.service import LEAVE_TIMEOUT_S
 from neuro.dns.zone import messages
+from neuro.kvstore.log.snapshot_format import SnapshotReader
 from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.support.certificate_files import write
 from tests.support.https import get

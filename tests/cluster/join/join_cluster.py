@@ -16,14 +16,14 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.client.client import Client
 from neuro.cluster.join.join_protocol import encode_request, send_request
 from neuro.cluster.join.join_token import JoinToken, derive_token_id, generate_secret
+from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import make_server_context
-from neuro.cluster.pki.trust_store import read_certificate
-from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.config import load_config
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context, make_server_context
 from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.telemetry.schemas.kv_stats import Store
@@ -39,7 +39,7 @@ class Host:
     def __init__(self, place: Path) -> None:
         self.place, self.node, self.peers = place, 0, ""
         self.key = ec.generate_private_key(ec.SECP256R1())
-        self.files = ca.TlsFiles(place / "ca.pem", place / "node.pem", place / "node.key")
+        self.files = TlsFiles(place / "ca.pem", place / "node.pem", place / "node.key")
         place.mkdir()
         write(self.files.key, ca.encode_key(self.key)).chmod(0o600)
         self.raft, self.join_address = (Address("127.0.0.1", port) for port in reserve_ports(2))
@@ -60,13 +60,13 @@ class Host:
 
     async def call(self, at: Host, op: str, **arguments: Any) -> dict[str, Any]:
         """Call a KV operation using this host's certificate."""
-        tls = ca.make_client_context(self.files)
+        tls = make_client_context(self.files)
         async with Client([at.join_address], tls=tls, timeout_ms=30_000) as client:
             return await client.call(op, **arguments)
 
     async def is_admitted(self, at: Host) -> bool:
         reader, writer = await asyncio.open_connection(
-            *at.join_address, ssl=ca.make_client_context(self.files)
+            *at.join_address, ssl=make_client_context(self.files)
         )
         with contextlib.closing(writer), contextlib.suppress(OSError):
             query = b'{"id": 1, "op": "status"}'
@@ -187,7 +187,7 @@ async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
     with contextlib.closing(
         await asyncio.start_server(serve, "127.0.0.1", ssl=make_server_context(tls.files))
     ) as port:
-        context = ca.make_client_context(host.files)
+        context = make_client_context(host.files)
         reader, writer = await asyncio.open_connection(*port.sockets[0].getsockname(), ssl=context)
         with contextlib.closing(writer), contextlib.suppress(ssl.SSLError, ConnectionError):
             return bool(await reader.read())

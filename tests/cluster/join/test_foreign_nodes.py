@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
 from neuro.cluster.pki import ca
 from neuro.cluster.secrets import GENERATION_SECRET
-from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
+from neuro.kvstore.mtls.certificates import make_client_context
 from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
     Cluster,
     Host,
@@ -42,7 +43,7 @@ def make_member(host: Host, peers: str, **more: str) -> RaftControlPlane:
 async def test_clone_is_rejected_and_its_original_stays(
     tmp_path: Path, transport: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.cluster.service.split_brain_guard.CLONE_CHECK_S", 0.2)
+    monkeypatch.setattr("neuro.cluster.lifecycle.split_brain_guard.CLONE_CHECK_S", 0.2)
     async with running(tmp_path, transport) as cluster:
         original, copy = await cluster.grow(), cluster.make_machine()
         await cluster.running.pop(original.node).stop()
@@ -92,7 +93,7 @@ async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path)
             cluster.running[host.node] = make_member(host, peers)
             await cluster.running[host.node].start()
         await wait_for(lambda: all(cluster.describe(host.node)["ready"] for host in hosts))
-        tls = ca.make_client_context(leaving.files)
+        tls = make_client_context(leaving.files)
         reader, writer = await asyncio.open_connection(*first.join_address, ssl=tls)
         assert await is_admitted_as_peer(cluster, leaving)
 

@@ -26,11 +26,16 @@ from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.tables import ANY_REVISION
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import make_server_context
-from neuro.cluster.pki.trust_store import read_certificate
-from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import (
+from neuro.cluster.pki.revocation_list import read_certificate
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.mtls.certificates import (
+    make_client_context,
+    make_server_context,
+    read_identity,
+    read_role,
+)
+from neuro.kvstore.transport.codec import encode_message
+from neuro.kvstore.transport.frames import (
     PROTOCOL_VERSION,
     ChannelType,
     FrameWriter,
@@ -86,7 +91,7 @@ async def test_a_machine_chooses_neither_its_id_nor_its_role(group: Cluster) -> 
     token = await group.create_token(witness=True)
     assert await machine.redeem(token, node=1, witness=False, replaces=1, role="admin") == 3
     der = read_certificate(machine.files.certificate).public_bytes(Encoding.DER)
-    assert (ca.read_identity(der).node, ca.read_role(der)) == (3, "reader")
+    assert (read_identity(der).node, read_role(der)) == (3, "reader")
     for host in ("0.0.0.0", 'a"b', "a,9=evil", "a b", "x." * 200 + "x"):
         with pytest.raises(JoinError, match="address"):
             await machine.redeem(await group.create_token(), raft=f"{host}:1", client=f"{host}:2")
@@ -174,7 +179,7 @@ async def test_a_certificate_opens_the_store_only_while_it_is_a_members(group: C
     assert [each["node"] for each in group.describe()["members"]] == [1, member.node]
     assert await member.is_admitted(first)
     reader, writer = await asyncio.open_connection(
-        *first.join_address, ssl=ca.make_client_context(member.files)
+        *first.join_address, ssl=make_client_context(member.files)
     )
     await first.call(first, "member_change", changes=[{"kind": "remove", "node": member.node}])
     with contextlib.closing(writer), contextlib.suppress(ConnectionError):
@@ -194,7 +199,7 @@ async def test_host_that_used_a_revoked_token_cannot_connect_to_members(group: C
     )
 
     async def greet() -> tuple[bytes, asyncio.StreamReader, asyncio.StreamWriter]:
-        tls = ca.make_client_context(thief.files)
+        tls = make_client_context(thief.files)
         reader, writer = await asyncio.open_connection(*group.first.raft, ssl=tls)
         writer.write(encode_hello(hello))
         return await reader.read(1_000), reader, writer
@@ -228,7 +233,7 @@ async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(group: Clus
         lambda _, end: came.put(end), "127.0.0.1", ssl=make_server_context(tls.files)
     )
     _, writer = await asyncio.open_connection(
-        *join_address.sockets[0].getsockname(), ssl=ca.make_client_context(witness.files)
+        *join_address.sockets[0].getsockname(), ssl=make_client_context(witness.files)
     )
     with contextlib.closing(join_address), contextlib.closing(await came.get()) as end:
         with pytest.raises(PeerRejected, match="witness"):
@@ -248,7 +253,7 @@ async def test_witness_cannot_create_a_join_token(group: Cluster) -> None:
     payloads = (make_command(Op.SECRET, witness.node, 0, body),)
     member = Member("neurocache", witness.node, 2**62)
     for node, machine in enumerate(group.machines[:2], 1):
-        tls = ca.make_client_context(witness.files)
+        tls = make_client_context(witness.files)
         reader, writer = await asyncio.open_connection(*machine.raft, ssl=tls)
         writer.write(
             encode_hello(Hello(PROTOCOL_VERSION, member, node, ChannelType.MESSAGES, "", ""))
@@ -269,7 +274,7 @@ async def test_redeemed_but_unused_token_expires(group: Cluster) -> None:
     assert plane is not None
     aged = TokenRegistry.from_bytes(plane.secrets.find(TOKENS_SECRET)[1])
     aged.known = {name: replace(each, expires_at_s=1) for name, each in aged.known.items()}
-    tls = ca.make_client_context(thief.files)
+    tls = make_client_context(thief.files)
     reader, writer = await asyncio.open_connection(*group.first.raft, ssl=tls)
     member = Member("neurocache", thief.node, 1)
     writer.write(encode_hello(Hello(PROTOCOL_VERSION, member, 1, ChannelType.MESSAGES, "", "")))
@@ -281,7 +286,7 @@ async def test_redeemed_but_unused_token_expires(group: Cluster) -> None:
 
 async def test_connections_end_also_with_a_removal_that_takes_long(group: Cluster) -> None:
     first, leaving, away = group.first, await group.grow(), await group.grow()
-    tls = ca.make_client_context(leaving.files)
+    tls = make_client_context(leaving.files)
     reader, writer = await asyncio.open_connection(*first.join_address, ssl=tls)
     await group.running.pop(away.node).stop()
     driver = group.running[1]._driver

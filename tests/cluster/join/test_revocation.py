@@ -19,14 +19,22 @@ from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
 from neuro.cluster.join.managed_ca import CA_SECRET
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
-from neuro.cluster.pki.trust_store import has_signed, read_certificate
-from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.protocol.permissions import ClientRole
-from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
-from neuro.cluster.transport.channel import TransportError
-from neuro.cluster.transport.frames import ChannelType
-from neuro.cluster.transport.outbound_handshake import OutboundHandshake
+from neuro.cluster.pki.key_list import (
+    KeyList,
+    ListedKey,
+    get_key_list,
+    hash_public_key,
+    make_node_urn,
+)
+from neuro.cluster.pki.revocation_list import read_certificate
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.client_protocol.permissions import ClientRole
+from neuro.kvstore.mtls.certificates import is_witness, make_client_context, make_client_identity
+from neuro.kvstore.mtls.trust_store import has_signed
+from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings, make_transport
+from neuro.kvstore.transport.channel import TransportError
+from neuro.kvstore.transport.frames import ChannelType
+from neuro.kvstore.transport.outbound_handshake import OutboundHandshake
 from neuro.util.units import Address
 from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
     Cluster,
@@ -43,17 +51,17 @@ pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
 
-def get_key_list(cluster: Cluster, node: int = 1) -> KeyList:
+def read_accepted_keys(cluster: Cluster, node: int = 1) -> KeyList:
     tls = cluster.running[node].content_tls
     assert tls is not None
-    return tls.trust.key_list or KeyList.start(cluster.authority[0])
+    return get_key_list(tls.trust) or KeyList.start(cluster.authority[0])
 
 
 async def wait_for_rotation(cluster: Cluster, count: int, *hosts: Host) -> None:
     """Wait until the hosts have only the CA of that rotation, and a certificate from it."""
 
     def has_followed(host: Host) -> bool:
-        key_list, issuer = get_key_list(cluster, host.node), read_certificate(host.files.ca)
+        key_list, issuer = read_accepted_keys(cluster, host.node), read_certificate(host.files.ca)
         is_current = key_list.rotation_count == count and key_list.ca_hash == hash_ca(issuer)
         return is_current and has_signed(issuer, read_certificate(host.files.certificate))
 
@@ -67,7 +75,7 @@ def forge(cluster: Cluster, node: int) -> Host:
     if node:
         signed = ca.sign_node(*cluster.authority, node, key, (), 90, None)
     else:
-        thief = ca.make_client_identity("thief")
+        thief = make_client_identity("thief")
         signed = ca.sign_client(*cluster.authority, thief, key, ClientRole.ADMIN)
     write(host.files.certificate, signed.public_bytes(Encoding.PEM))
     shutil.copy(cluster.first.files.ca, host.files.ca)
@@ -121,7 +129,7 @@ async def test_disk_of_a_removed_member_opens_no_port(tmp_path: Path, transport:
         client, unknown = forge(cluster, 0), forge(cluster, 99)
         assert await client.is_admitted(first)
         reader, writer = await asyncio.open_connection(
-            *first.join_address, ssl=ca.make_client_context(client.files)
+            *first.join_address, ssl=make_client_context(client.files)
         )
         channels = [await open_raft(cluster, host) for host in (leaving, unknown, staying)]
         own, forged, control = (each for each in channels if each is not None)
@@ -175,7 +183,7 @@ async def test_witness_follows_a_rotation_and_accepts_no_forged_list(group: Clus
     first, second = group.first, await group.grow()
     witness = await group.grow(is_witness=True)
     await wait_for(lambda: group.describe()["members"][2]["version"])
-    await wait_for(lambda: get_key_list(group, witness.node).find_node(witness.node))
+    await wait_for(lambda: read_accepted_keys(group, witness.node).find_node(witness.node))
     await wait_for(lambda: group.describe(witness.node)["leader"])
     thief = ec.generate_private_key(ec.SECP256R1())
 
@@ -188,15 +196,15 @@ async def test_witness_follows_a_rotation_and_accepts_no_forged_list(group: Clus
         request = encode_request({"op": "keys", "list": forged.encoded.decode()}, sender, None)
         return (await exchange_line(to.join_address, request))[0] == ACKNOWLEDGMENT
 
-    before = get_key_list(group)
+    before = read_accepted_keys(group)
     for sender in (thief, witness.key):  # The current CA key, but no data member's key.
         assert not await push(second, sender, before)
     assert not await push(witness, thief, before)
 
     await second.call(second, "rotate")
     await wait_for_rotation(group, 1, first, second, witness)
-    assert ca.is_witness(read_certificate(witness.files.certificate).public_bytes(Encoding.DER))
-    for key_list in (before, get_key_list(group)):  # A data member's key, but the old CA key.
+    assert is_witness(read_certificate(witness.files.certificate).public_bytes(Encoding.DER))
+    for key_list in (before, read_accepted_keys(group)):  # A data member's key, but the old CA key.
         assert not await push(witness, first.key, key_list)
 
     # A listed key cannot get more rights with a certificate from the old CA.
@@ -215,8 +223,8 @@ async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
 ) -> None:
     monkeypatch.setattr(key_list_sync, "ISOLATED_S", 3_600.0)
     second = await group.grow()
-    await wait_for(lambda: get_key_list(group, second.node).find_node(second.node))
-    forged = replace(get_key_list(group), serial=1_000).sign(group.authority[1])
+    await wait_for(lambda: read_accepted_keys(group, second.node).find_node(second.node))
+    forged = replace(read_accepted_keys(group), serial=1_000).sign(group.authority[1])
     await group.running.pop(group.first.node).stop()
     await wait_for(lambda: not group.describe(second.node)["leader"])
     thief = ec.generate_private_key(ec.SECP256R1())

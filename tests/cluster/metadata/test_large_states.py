@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cluster.kv import Op, limits, make_payload
-from neuro.cluster.member.combined_state_machine import ReplicatedState
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
+from neuro.kvstore.state_machine import Op, limits, make_payload
 
 VALUE = b"\1" * (limits.VALUE_BYTES_MAX - 1)
 
@@ -49,7 +49,7 @@ def test_a_session_keeps_results_up_to_a_bound_in_bytes() -> None:
 
 
 def test_all_sessions_together_keep_results_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("neuro.cluster.kv.sessions.SESSIONS_BYTES_MAX", 3 << 20)
+    monkeypatch.setattr("neuro.kvstore.state_machine.sessions.SESSIONS_BYTES_MAX", 3 << 20)
     log = Log()
     log.run(Op.PUT, "k", VALUE, 0)
     sessions = []

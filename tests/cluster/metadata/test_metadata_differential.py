@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.kv import Op as KeyOp
-from neuro.cluster.kv import make_payload
-from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.commands import Op, make_command, pack_changes
+from neuro.kvstore.state_machine import Op as KeyOp
+from neuro.kvstore.state_machine import make_payload
 from neuro.native import MetadataTable
 from tests.support.peer_cluster import directory_counter
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import Op, limits, make_command, object_table
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions, WriteOutcome
 from neuro.engine.cache.purge_rule import Purge, parse_selector
 

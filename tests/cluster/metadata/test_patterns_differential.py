@@ -6,12 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.kv import Op as KeyOp
-from neuro.cluster.kv import make_payload
-from neuro.cluster.member import combined_state_machine
-from neuro.cluster.member.combined_state_machine import ReplicatedState
-from neuro.cluster.metadata import Op, commands, make_command, tables
+from neuro.cluster.metadata import Op, combined_state_machine, commands, make_command, tables
+from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.limits import PATTERNS_BATCH_BYTES_MAX
+from neuro.kvstore.state_machine import Op as KeyOp
+from neuro.kvstore.state_machine import make_payload
 
 COUNT_MAX, BYTES_MAX, AGE_S_MAX = 5, 100, 50
 STEPS = st.lists(st.tuples(st.integers(0, 200), st.binary(min_size=1, max_size=60)), max_size=30)

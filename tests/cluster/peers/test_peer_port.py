@@ -14,9 +14,11 @@ import pytest
 
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, hash_key
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.trust_store import TrustStore, revoke_file
+from neuro.cluster.pki.revocation_list import revoke_file
 from neuro.endpoints.cluster_blob_transfer import blob_key
 from neuro.engine.cache.key import BLOB_PATH_PREFIX
+from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
+from neuro.kvstore.mtls.trust_store import TrustStore
 from neuro.peers.listener import identify_node
 from neuro.peers.topology import PeerRoute
 from tests.engine.engine_driver import listen_settings
@@ -27,7 +29,7 @@ FRESH = b"Cache-Control: max-age=600"
 CONTROL = b"GET /popular-keys HTTP/1.0\r\nNeuroCache-Peer: control 2 0 0 http 0 192.0.2.1\r\n\r\n"
 
 
-def tls_options(files: dict[int, ca.TlsFiles], trust: dict[int, TrustStore]) -> dict[str, Any]:
+def tls_options(files: dict[int, TlsFiles], trust: dict[int, TrustStore]) -> dict[str, Any]:
     return {
         "count": len(files),
         "tls": lambda node: (files[node].ca, files[node].certificate, files[node].key),
@@ -123,11 +125,11 @@ async def test_nodes_are_identified_by_their_certificates(
             await other.edge.get(target)
             assert origin.counts[target] == (2 if 3 in (owner.node, other.node) else 1)
 
-        node = ca.make_client_context(files[2])
+        node = make_client_context(files[2])
         assert (await exchange_bytes(cluster[1], CONTROL, ssl=node))[9:12] == b"200"
-        client = ca.make_client_context(ca.issue_client(tmp_path, "somebody"))
+        client = make_client_context(ca.issue_client(tmp_path, "somebody"))
         ca.init_ca(tmp_path / "other")
-        foreign = ca.make_client_context(ca.issue_node(tmp_path / "other", 2))
+        foreign = make_client_context(ca.issue_node(tmp_path / "other", 2))
         foreign.load_verify_locations(files[1].ca)
         for context in (client, foreign, None):
             assert b"HTTP" not in await exchange_bytes(cluster[1], CONTROL, ssl=context)

@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from tests.support.node_process import request, wait_until
 from tests.support.purge_client import TOKEN
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, start_tagging_origin

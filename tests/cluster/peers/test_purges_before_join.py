@@ -26,7 +26,7 @@ from tests.support.sharing_cluster import (
 PAUSING_PROGRAM = """
 import asyncio, pathlib, sys
 from neuro.cli.main import main
-from neuro.cluster.control_plane.command_batcher import CommandBatcher, LogUnavailable
+from neuro.cluster.coordination.command_batcher import CommandBatcher, LogUnavailable
 from neuro.purge.purger import Purger
 
 apply_locally, submit = Purger._apply_locally, CommandBatcher.submit

@@ -14,7 +14,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
+from neuro.kvstore.mtls.certificates import (
+    CertificateError,
+    Identity,
+    IdentityKind,
+    TlsFiles,
+    make_client_context,
+    make_server_context,
+    read_identity,
+)
 
 
 @pytest.fixture
@@ -39,7 +47,7 @@ def test_keys_are_readable_by_their_owner_only(authority: Path) -> None:
 
 def test_a_node_certificate_names_the_node_and_its_hosts(authority: Path) -> None:
     files = ca.issue_node(authority, 7, hosts=["db.example", "10.1.2.3", "localhost"])
-    assert ca.read_identity(der_of(files.certificate)) == Identity(IdentityKind.NODE, "7")
+    assert read_identity(der_of(files.certificate)) == Identity(IdentityKind.NODE, "7")
     names = load(files.certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName)
     assert names.value.get_values_for_type(x509.DNSName) == ["localhost", "db.example"]
     addresses = [str(item) for item in names.value.get_values_for_type(x509.IPAddress)]
@@ -48,7 +56,7 @@ def test_a_node_certificate_names_the_node_and_its_hosts(authority: Path) -> Non
 
 def test_a_client_certificate_is_no_node(authority: Path) -> None:
     files = ca.issue_client(authority, "backup")
-    identity = ca.read_identity(der_of(files.certificate))
+    identity = read_identity(der_of(files.certificate))
     assert identity == Identity(IdentityKind.CLIENT, "backup")
     assert identity.node == 0
     usage = load(files.certificate).extensions.get_extension_for_class(x509.ExtendedKeyUsage)
@@ -130,17 +138,17 @@ def forge(urns: list[str]) -> bytes:
 )
 def test_certificate_without_exactly_one_identity_is_rejected(urns: list[str]) -> None:
     with pytest.raises(CertificateError):
-        ca.read_identity(forge(urns))
+        read_identity(forge(urns))
 
 
 def test_rubbish_is_no_certificate() -> None:
     with pytest.raises(CertificateError):
-        ca.read_identity(b"rubbish")
+        read_identity(b"rubbish")
 
 
 def test_contexts_require_tls_1_3_and_a_certificate(authority: Path) -> None:
     files = ca.issue_node(authority, 1)
-    for context in (ca.make_server_context(files), ca.make_client_context(files)):
+    for context in (make_server_context(files), make_client_context(files)):
         assert context.minimum_version is ssl.TLSVersion.TLSv1_3
         assert context.verify_mode is ssl.CERT_REQUIRED
 
@@ -148,6 +156,6 @@ def test_contexts_require_tls_1_3_and_a_certificate(authority: Path) -> None:
 def test_a_key_that_does_not_fit_is_reported(authority: Path) -> None:
     one, two = ca.issue_node(authority, 1), ca.issue_node(authority, 2)
     with pytest.raises(CertificateError, match="cannot load"):
-        ca.make_server_context(ca.TlsFiles(one.ca, one.certificate, two.key))
+        make_server_context(TlsFiles(one.ca, one.certificate, two.key))
     with pytest.raises(CertificateError, match="cannot load"):
-        ca.make_client_context(ca.TlsFiles(one.ca / "x", one.certificate, one.key))
+        make_client_context(TlsFiles(one.ca / "x", one.certificate, one.key))

@@ -11,10 +11,16 @@ from cryptography import x509
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.pki import ca, trust_store
-from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
+from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import is_expiring_soon, read_validity_periods, renew
-from neuro.cluster.protocol.permissions import ClientRole
+from neuro.cluster.pki.revocation_list import revoke
+from neuro.kvstore.client_protocol.permissions import ClientRole
+from neuro.kvstore.mtls.certificates import (
+    CertificateError,
+    Identity,
+    IdentityKind,
+    make_server_context,
+)
 from tests.support.certificate_files import issue, write
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -43,9 +49,9 @@ def test_reissued_certificate_keeps_identity_and_key_for_another_year(
         assert {item.oid: item.value for item in new.extensions} == {
             item.oid: item.value for item in old.extensions
         }
-        ca.make_server_context(each)  # the key fits
+        make_server_context(each)  # the key fits
     # Both can be revoked by name.
-    assert len(trust_store.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))) == 2
+    assert len(revoke(tmp_path, Identity(IdentityKind.NODE, "1"))) == 2
 
 
 def test_expiring_ca_is_reissued_and_both_are_trusted(tmp_path: Path) -> None:
@@ -70,7 +76,7 @@ def test_revoked_or_foreign_certificate_is_not_reissued(tmp_path: Path) -> None:
     with pytest.raises(CertificateError, match="pass the files"):
         renew(tmp_path / "ca")
     good, bad = (ca.issue_node(tmp_path / "ca", node).certificate for node in (1, 2))
-    trust_store.revoke(tmp_path / "ca", Identity(IdentityKind.NODE, "2"))
+    revoke(tmp_path / "ca", Identity(IdentityKind.NODE, "2"))
     assert list(renew(tmp_path / "ca")) == [good]
     with pytest.raises(CertificateError, match="revoked"):
         renew(tmp_path / "ca", [bad])

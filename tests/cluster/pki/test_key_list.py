@@ -12,6 +12,7 @@ from neuro.cluster.join.token_registry import COUNT_MAX
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import CA_COUNT_MAX, KeyList, ListedKey, make_node_urn
+from neuro.kvstore.mtls.certificates import CertificateError, make_client_identity
 
 
 def test_only_a_chain_of_signatures_leads_from_an_old_ca_to_a_new_one() -> None:
@@ -31,7 +32,7 @@ def test_only_a_chain_of_signatures_leads_from_an_old_ca_to_a_new_one() -> None:
 
 @pytest.mark.parametrize("text", [b"", b"[]", b"{}", b"[" * 9_000, b'{"ca_chain":[[]]}', b"\xff"])
 def test_malformed_list_is_rejected(text: bytes) -> None:
-    with pytest.raises(ca.CertificateError, match="invalid list of accepted keys"):
+    with pytest.raises(CertificateError, match="invalid list of accepted keys"):
         KeyList.from_bytes(text)
 
 
@@ -42,7 +43,7 @@ def test_longest_list_fits_in_a_secret_and_in_a_push() -> None:
         key_list = key_list.with_next_ca(key, key.public_key())
     assert len(key_list.ca_chain) == CA_COUNT_MAX
     urns = [make_node_urn(100 + node) for node in range(2 * COUNT_MAX)]
-    urns += [ca.make_client_identity(f"{n:063}").urn for n in range(CLIENT_COUNT_MAX)]
+    urns += [make_client_identity(f"{n:063}").urn for n in range(CLIENT_COUNT_MAX)]
     key_list = replace(key_list, keys=dict.fromkeys(urns, listed), removed=tuple(range(255)))
     assert len(CaState(certificate, key, key_list).to_bytes()) < SECRET_BYTES_MAX
     fields = {"op": "keys", "list": key_list.sign(key).encoded.decode(), "from": "x" * 260}

@@ -8,13 +8,21 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
-from neuro.cluster.pki import trust_store as trust
-from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
-from neuro.cluster.protocol.errors import ClientError
-from tests.cluster.member.memory_replica import MemoryCluster
+from neuro.cluster.pki.revocation_list import revoke, revoke_file
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.mtls import trust_store as trust
+from neuro.kvstore.mtls.certificates import (
+    CertificateError,
+    Identity,
+    IdentityKind,
+    TlsFiles,
+    make_client_context,
+    make_server_context,
+)
+from neuro.kvstore.server.server import ClientApi
+from tests.kvstore.driver.memory_replica import MemoryCluster
 
 
 def der_of(files: TlsFiles) -> bytes:
@@ -26,7 +34,7 @@ def test_every_certificate_of_a_node_is_revoked_and_a_new_one_counts(tmp_path: P
     first, second = (ca.issue_node(tmp_path, 3, out=tmp_path / name) for name in ("a", "b"))
     other = ca.issue_node(tmp_path, 4)
     check = trust.TrustStore(first)
-    assert len(trust.revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 2
+    assert len(revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 2
     check.check(der_of(first))
     check.reload()
     for files in (first, second):
@@ -41,14 +49,14 @@ def test_one_certificate_is_revoked_by_its_file_once(tmp_path: Path) -> None:
     ca.init_ca(tmp_path / "two")
     kept, lost = (ca.issue_client(tmp_path / "one", "bob", out=tmp_path / name) for name in "ab")
     for _ in range(2):
-        assert len(trust.revoke_file(tmp_path / "one", lost.certificate)) == 1
+        assert len(revoke_file(tmp_path / "one", lost.certificate)) == 1
     assert len((tmp_path / "one" / "revoked").read_text().splitlines()) == 1
     check = trust.TrustStore(kept)
     check.check(der_of(kept))
     with pytest.raises(CertificateError, match="revoked"):
         check.check(der_of(lost))
     with pytest.raises(CertificateError, match="not issued by this CA"):
-        trust.revoke_file(tmp_path / "two", lost.certificate)
+        revoke_file(tmp_path / "two", lost.certificate)
 
 
 def test_a_certificate_from_before_the_record_is_found_beside_the_ca(
@@ -57,9 +65,9 @@ def test_a_certificate_from_before_the_record_is_found_beside_the_ca(
     ca.init_ca(tmp_path)
     ca.issue_node(tmp_path, 3)
     (tmp_path / "issued").unlink()
-    assert len(trust.revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 1
+    assert len(revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 1
     with pytest.raises(CertificateError, match="pass the certificate file"):
-        trust.revoke(tmp_path, Identity(IdentityKind.NODE, "5"))
+        revoke(tmp_path, Identity(IdentityKind.NODE, "5"))
 
 
 def test_a_replaced_ca_is_trusted_as_long_as_its_certificate_is_there(
@@ -109,16 +117,16 @@ async def test_revoked_client_is_disconnected_and_cannot_reconnect(
     check = trust.TrustStore(node)
     replica = MemoryCluster().replicas[0]
     api = ClientApi(replica, replica.machine)
-    host, port = await api.start("127.0.0.1", 0, tls=ca.make_server_context(node), trust=check)
+    host, port = await api.start("127.0.0.1", 0, tls=make_server_context(node), trust=check)
 
     def connect(name: str) -> Client:
-        context = ca.make_client_context(ca.issue_client(tmp_path, name))
+        context = make_client_context(ca.issue_client(tmp_path, name))
         return Client([f"{host}:{port}"], tls=context, timeout_ms=2_000)
 
     async with connect("bob") as bob, connect("eve") as eve:
         await bob.put("k", b"v")
         await eve.put("k", b"w")
-        trust.revoke(tmp_path, Identity(IdentityKind.CLIENT, "eve"))
+        revoke(tmp_path, Identity(IdentityKind.CLIENT, "eve"))
         check.reload()
         async with asyncio.timeout(30):
             while api.connection_count > 1:

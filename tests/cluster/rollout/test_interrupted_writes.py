@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from neuro.cluster.metadata import Op
-from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.config.revision import hash_bytes
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.rollout import state_machine
 from neuro.rollout.revision_store import RevisionStore
-from tests.cluster.control_plane.cluster_fixtures import running_cluster
+from tests.cluster.backends.cluster_fixtures import running_cluster
 
 PACKED = b"revision"
 ENTRY = state_machine.Entry(digest=hash_bytes(PACKED), size_bytes=len(PACKED), at_s=1, node=1)

@@ -1,4 +1,4 @@
-"""Fake of `neuro.cluster.replica_interfaces.Replica` without disk or network.
+"""Fake of `neuro.kvstore.replica.interfaces.Replica` without disk or network.
 
 Every member applies every proposal immediately. Tests inject the failures.
 """
@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TypeVar
 
-from neuro.cluster.kv import CommandResult, KvStateMachine
-from neuro.cluster.replica_interfaces import (
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.interfaces import (
     REPLICA_TIMEOUT_MS,
     Alarm,
     Applied,
@@ -21,7 +21,7 @@ from neuro.cluster.replica_interfaces import (
     SnapshotInfo,
     Waiter,
 )
-from neuro.errors import NeuroCacheError
+from neuro.kvstore.state_machine import CommandResult, KvStateMachine
 from neuro.raft import Change, Configuration, InvalidTransfer, NotLeader, PeerStatus, Role
 from neuro.raft.configuration import change_configuration
 

@@ -6,10 +6,9 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.driver_state import HASH_INTERVAL
-from neuro.cluster.kv import Op, make_payload
-from neuro.cluster.member.applier import Applier
-from neuro.cluster.member.combined_state_machine import ReplicatedState
+from neuro.kvstore.driver.applier import Applier
+from neuro.kvstore.replica.system_state import HASH_INTERVAL
+from neuro.kvstore.state_machine import KvStateMachine, Op, make_payload
 from neuro.raft import Entry, EntryKind
 
 
@@ -17,7 +16,7 @@ from neuro.raft import Entry, EntryKind
 def test_each_entry_is_reported_once_with_its_term_and_result(batch_size: int) -> None:
     payload = make_payload(Op.PUT, "k", b"v", 0)
     entries = [Entry(index, 1 + index // 4, EntryKind.COMMAND, payload) for index in range(1, 11)]
-    applier = Applier(ReplicatedState())
+    applier = Applier(KvStateMachine())
     reported: list[tuple[int, int, int]] = []
 
     def record(first: int, term: int, results: Any) -> None:
@@ -33,7 +32,7 @@ def test_hash_check_that_is_due_inside_a_batch_covers_the_state_at_its_index() -
     payload = make_payload(Op.PUT, "k", b"v", 0)
     indexes = range(HASH_INTERVAL - 2, HASH_INTERVAL + 3)
     entries = tuple(Entry(index, 1, EntryKind.COMMAND, payload) for index in indexes)
-    single, batched = Applier(ReplicatedState()), Applier(ReplicatedState())
+    single, batched = Applier(KvStateMachine()), Applier(KvStateMachine())
     single.applied_index = batched.applied_index = indexes[0] - 1
     checks = [single.apply(entry)[1] for entry in entries]
     assert [check is not None for check in checks] == [False, False, True, False, False]

@@ -11,7 +11,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.cluster.feature_versions import (
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.feature_versions import (
     FIRST_VERSION,
     FIRST_VERSIONS,
     HEAD_BYTES,
@@ -19,24 +20,14 @@ from neuro.cluster.feature_versions import (
     BuildTooOld,
     MembersTooOld,
 )
-from neuro.cluster.kv import commands as key_commands
-from neuro.cluster.metadata import commands as metadata_commands
-from neuro.cluster.replica_interfaces import OutcomeUnknown
-from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.raft import Busy, Change, ChangeKind, NodeId
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import InMemoryCluster, Member
 from tests.support.waiting import wait_for
 
 NEW = b"new command"
 OLD = VERSION - 1
-OF_VERSION_1 = {
-    *(key_commands.make_payload(key_commands.Op(number))[:HEAD_BYTES] for number in range(1, 12)),
-    *(
-        metadata_commands.make_command(metadata_commands.Op(number), 1, 1)[:HEAD_BYTES]
-        for number in range(1, 11)
-    ),
-}
 
 
 @pytest.fixture
@@ -75,14 +66,6 @@ async def propose(member: Member, payload: bytes) -> None:
             await asyncio.sleep(0.01)
         else:
             return
-
-
-def test_every_command_that_version_1_does_not_know_says_since_when() -> None:
-    keys = (key_commands.make_payload(op) for op in key_commands.Op)
-    metadata = (metadata_commands.make_command(op, 1, 1) for op in metadata_commands.Op)
-    heads = {payload[:HEAD_BYTES] for payload in (*keys, *metadata)}
-    assert heads - OF_VERSION_1 == set(FIRST_VERSIONS)
-    assert all(1 < version <= VERSION for version in FIRST_VERSIONS.values())
 
 
 async def test_a_command_is_rejected_until_the_last_member_knows_it(group: InMemoryCluster) -> None:

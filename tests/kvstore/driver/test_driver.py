@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 from random import Random
 
 import pytest
 
-from neuro.cluster.driver_state import SystemState
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica_interfaces import (
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.replica.interfaces import (
     Alarm,
     AlarmKind,
     NoSpace,
@@ -18,8 +18,9 @@ from neuro.cluster.replica_interfaces import (
     ReplicaStopped,
     StateCorrupt,
 )
+from neuro.kvstore.replica.system_state import SystemState
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import InMemoryCluster
 from tests.support.waiting import wait_for
 
@@ -407,6 +408,7 @@ async def test_members_say_where_their_clients_reach_them(make_group: MakeGroup)
     follower = next(member for member in group.members.values() if member is not leader)
     control = follower.applier.control
     for node in (4, 5):
+        group.settings = replace(group.settings, default_client_port=3_000 + node)
         joined = await group.start(node, joins=True)
         joined.client_port = 27_100 + node
     await wait_for(lambda: control.clients)

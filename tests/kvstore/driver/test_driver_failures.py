@@ -9,18 +9,21 @@ from unittest.mock import patch
 
 import pytest
 
-from neuro.cluster.log.filesystem_interface import Disk
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import Disk
+from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError
 from neuro.raft import NodeId, Options
 from neuro.util.invariants import check
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import DEADLINE_S, InMemoryCluster
 from tests.support.waiting import wait_for
 
 QUICK = Options(
-    heartbeat_ms=2, election_timeout_ms_min=10, election_timeout_ms_max=20, disk_stall_ms_max=2_000
+    heartbeat_ms=2,
+    election_timeout_ms_min=10,
+    election_timeout_ms_max=20,
+    disk_stall_ms_max=120_000,
 )
 COMMAND_COUNT = 40
 FAULT_COUNT = 6
@@ -138,7 +141,7 @@ async def test_unreadable_snapshot_only_costs_disk_space() -> None:
 
 # -- Three members under power loss and isolation, with clients that record every response. Timers
 # and threads are real, so a seed reproduces the faults but not the order of events. The simulator
-# in `tests/cluster/sim` is the deterministic counterpart.
+# in `tests/kvstore/sim` is the deterministic counterpart.
 
 
 class Clients:

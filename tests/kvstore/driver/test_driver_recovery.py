@@ -11,14 +11,14 @@ from typing import ClassVar
 
 import pytest
 
-from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES
-from neuro.cluster.log.offline_recovery import force_new
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica_interfaces import Alarm, AlarmKind, NoSpace, StateCorrupt
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.log.filesystem_interface import SYNC_CHUNK_BYTES
+from neuro.kvstore.log.offline_recovery import force_new
+from neuro.kvstore.replica.interfaces import Alarm, AlarmKind, NoSpace, StateCorrupt
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import DEADLINE_S, FAST, InMemoryCluster, ListMachine
 from tests.support.waiting import wait_for
 

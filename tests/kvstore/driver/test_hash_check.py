@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.cluster.driver_state import HashCheck, SystemState, encode_alarm, encode_hash
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica_interfaces import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.replica.interfaces import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
+from neuro.kvstore.replica.system_state import HashCheck, SystemState, encode_alarm, encode_hash
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, NodeId
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import FAST, InMemoryCluster, Member
 from tests.support.waiting import wait_for
 

@@ -8,10 +8,9 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.log.member_identity_file import new_identity
-from neuro.cluster.member.disk_loss_guard import VoteGate
-from neuro.cluster.protocol.errors import InvalidRequest
+from neuro.kvstore.client_protocol.errors import InvalidRequest
+from neuro.kvstore.driver.disk_loss_guard import VoteGate
+from neuro.kvstore.log.member_identity_file import new_identity
 from neuro.raft import (
     Change,
     ChangeKind,
@@ -32,8 +31,8 @@ from neuro.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from tests.cluster.api.api_harness import serve
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
+from tests.kvstore.server.api_harness import make_client, serve
 from tests.support.in_memory_cluster import InMemoryCluster, Member
 from tests.support.waiting import wait_for
 
@@ -166,7 +165,7 @@ async def test_a_leader_that_is_removed_says_that_it_was(make_group: MakeGroup) 
     ],
 )
 async def test_invalid_id_or_address_is_rejected(node: int, address: str) -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         for kind in ("add_learner", "add_voter", "add_witness"):
             change = {"kind": kind, "node": node, "address": address}
             with pytest.raises(InvalidRequest):

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.member.apply_waiters import Waiters
-from neuro.cluster.member.pending_requests import (
+from neuro.kvstore.driver.apply_waiters import Waiters
+from neuro.kvstore.driver.pending_requests import (
     OVERHEAD_BYTES,
     Intake,
     PendingRequests,
     fail_all,
     split_batches,
 )
-from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaTimeout
+from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 
 def future() -> asyncio.Future[int]:

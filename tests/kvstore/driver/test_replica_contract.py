@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.client.client import Client
-from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
-from neuro.cluster.member.clock_tick_proposer import TickProposer
-from neuro.cluster.protocol.errors import KeyNotFound
-from neuro.cluster.replica_interfaces import Replica
+from neuro.kvstore.client_protocol.errors import KeyNotFound
+from neuro.kvstore.driver.clock_tick_proposer import TickProposer
+from neuro.kvstore.replica.interfaces import Replica
+from neuro.kvstore.server.server import ClientApi
+from neuro.kvstore.state_machine import CommandResult, KvStateMachine, Op, make_payload
 from neuro.raft import Change, ChangeKind, InvalidTransfer, Role
-from tests.cluster.member.memory_replica import MemoryCluster
+from tests.kvstore.driver.memory_replica import MemoryCluster
+from tests.kvstore.server.api_harness import make_client
 from tests.support.in_memory_cluster import start_driver
 from tests.support.steady_loop import LoopClock
 
@@ -140,7 +140,7 @@ async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
     clock = TickProposer(replica, machine, LoopClock())
     clock.start()
     _, port = await server.start("127.0.0.1", 0)
-    async with Client([f"127.0.0.1:{port}"]) as client:
+    async with make_client([f"127.0.0.1:{port}"]) as client:
         await asyncio.gather(*(client.put(f"k{n}", b"v") for n in range(50)))
         lease = (await client.write("lease_grant", ttl_ms=3_000))["lease"]
         await client.put("k0", b"w", lease=lease)

@@ -8,14 +8,13 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.cluster.client.client import Client
-from neuro.cluster.member.clock_tick_proposer import TickProposer
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.status_reporter import StatusReporter
-from neuro.cluster.replica_interfaces import Alarm, AlarmKind
+from neuro.kvstore.driver.clock_tick_proposer import TickProposer
+from neuro.kvstore.driver.settings import DriverSettings
+from neuro.kvstore.driver.status_reporter import StatusReporter
+from neuro.kvstore.replica.interfaces import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
-from tests.cluster.api.api_harness import Cluster, serve
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
+from tests.kvstore.server.api_harness import Cluster, make_client, serve
 from tests.support.in_memory_cluster import InMemoryCluster
 from tests.support.steady_loop import LoopClock
 from tests.support.waiting import wait_for
@@ -114,7 +113,7 @@ def make_clocks(cluster: Cluster) -> list[TickProposer]:
 
 @pytest.mark.slow
 async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
-    async with serve(2) as cluster, Client(cluster.endpoints) as client:
+    async with serve(2) as cluster, make_client(cluster.endpoints) as client:
         loop = asyncio.get_running_loop()
         requested_s = loop.time()
         lease = (await client.call("lease_grant", ttl_ms=1_000))["lease"]
@@ -130,7 +129,7 @@ async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
 
 
 async def test_lease_time_stops_without_a_leader() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         (clock,) = make_clocks(cluster)
         replica = cluster.group.replicas[0]
         await client.call("lease_grant", ttl_ms=1_000)

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.member.apply_waiters import Waiters
-from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, ReplicaStopped
+from neuro.kvstore.driver.apply_waiters import Waiters
+from neuro.kvstore.replica.interfaces import Applied, OutcomeUnknown, ReplicaStopped
 from neuro.raft import Code, NotLeader, PayloadTooLarge, ProposalState, ReadState
 
 Future = asyncio.Future[Applied[str]]

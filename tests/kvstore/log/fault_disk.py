@@ -12,7 +12,7 @@ from collections import Counter
 from random import Random
 from typing import Final
 
-from neuro.cluster.log.filesystem_interface import DiskFile, DiskFull
+from neuro.kvstore.log.filesystem_interface import DiskFile, DiskFull
 
 SECTOR_BYTES: Final = 512
 

@@ -9,17 +9,14 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, RealDisk, replace_file
-from neuro.cluster.log.sync_delay_injection import VARIABLE, SlowDisk, open_disk
 from neuro.errors import StartError
-from tests.cluster.log.fault_disk import FaultDisk
+from neuro.kvstore.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, RealDisk, replace_file
+from tests.kvstore.log.fault_disk import FaultDisk
 
 
-@pytest.fixture(params=["real", "fault", "slow"])
+@pytest.fixture(params=["real", "fault"])
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
     held: Disk = FaultDisk() if request.param == "fault" else RealDisk(tmp_path / "data")
-    if request.param == "slow":
-        held = SlowDisk(held, tmp_path / "delay")
     yield held
     held.close()
 
@@ -107,35 +104,6 @@ def test_a_replaced_file_is_the_old_or_the_new_after_any_crash(seed: int) -> Non
     disk.lose_power(Random(seed))
     content = bytes(disk.content("a"))
     assert content == b"new" * 400 or (content == b"old" * 400 and not is_done)
-
-
-def test_a_slow_disk_takes_as_long_as_its_file_says(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    control = tmp_path / "delay"
-    monkeypatch.setenv(VARIABLE, str(control))
-    disk = open_disk(tmp_path / "data")
-    naps: list[float] = []
-    monkeypatch.setattr("neuro.cluster.log.sync_delay_injection.time.sleep", naps.append)
-    file = disk.create("a")
-    for text in ("", "nonsense", "0", "150000", "99999999999"):
-        if text:
-            control.write_text(text)
-        file.write(0, b"x")
-        file.sync()
-    disk.sync_directory()
-    file.close()
-    disk.close()
-    assert naps == [0.15, 10.0, 10.0]
-
-
-def test_a_disk_is_only_slow_where_the_environment_says_so(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv(VARIABLE, raising=False)
-    disk = open_disk(tmp_path / "data")
-    assert isinstance(disk, RealDisk)
-    disk.close()
 
 
 def test_preallocation_is_synced_in_chunks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from neuro import native
-from neuro.cluster.log.wal_format import encode_records
-from neuro.cluster.transport import MessageMalformed
-from neuro.cluster.transport.codec import decode_message, encode_message
+from neuro.kvstore.log.wal_format import encode_records
+from neuro.kvstore.transport import MessageMalformed
+from neuro.kvstore.transport.codec import decode_message, encode_message
 from neuro.raft import Configuration, Entry, EntryKind, HardState
 from neuro.raft.messages import Append
 

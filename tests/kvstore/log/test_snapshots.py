@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.driver_state import WITHHELD
-from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
-from neuro.cluster.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
-from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
+from neuro.kvstore.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
+from neuro.kvstore.log.snapshots import SnapshotStore, StoredSnapshot
+from neuro.kvstore.replica.system_state import WITHHELD
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import Configuration, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 
 CONTROL: dict[str, object] = {"alarms": [[2, "nospace"]]}
 

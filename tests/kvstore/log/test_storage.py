@@ -8,15 +8,15 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.driver_state import WITHHELD
-from neuro.cluster.log import offline_recovery
-from neuro.cluster.log.filesystem_interface import RealDisk, replace_file
-from neuro.cluster.log.member_identity_file import IdentityError, load_identity, save_identity
-from neuro.cluster.log.snapshot_format import SnapshotCorrupt
-from neuro.cluster.log.snapshots import SnapshotStore
-from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
-from neuro.cluster.log.wal import segment_name
-from neuro.cluster.log.wal_format import Base, Reset, WalCorrupt
+from neuro.kvstore.log import offline_recovery
+from neuro.kvstore.log.filesystem_interface import RealDisk, replace_file
+from neuro.kvstore.log.member_identity_file import IdentityError, load_identity, save_identity
+from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
+from neuro.kvstore.log.snapshots import SnapshotStore
+from neuro.kvstore.log.storage import BootstrapOptions, InitialState, Storage
+from neuro.kvstore.log.wal import segment_name
+from neuro.kvstore.log.wal_format import Base, Reset, WalCorrupt
+from neuro.kvstore.replica.system_state import WITHHELD
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,
@@ -26,7 +26,7 @@ from neuro.raft import (
     SnapshotMeta,
     bootstrap_snapshot,
 )
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 
 INITIAL_MEMBERS = Configuration(voters=(1, 2, 3), addresses=((1, "a"), (2, "b"), (3, "c")))
 SMALL_BYTES = 8192

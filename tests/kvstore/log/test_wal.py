@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.log.wal import (
+from neuro.kvstore.log.filesystem_interface import DiskFull
+from neuro.kvstore.log.wal import (
     SPARE_NAME,
     Recovered,
     Wal,
@@ -16,9 +16,9 @@ from neuro.cluster.log.wal import (
     segment_name,
     segment_sequences,
 )
-from neuro.cluster.log.wal_format import Base, Record, Reset, WalCorrupt
+from neuro.kvstore.log.wal_format import Base, Record, Reset, WalCorrupt
 from neuro.raft import Configuration, Entry, EntryKind, HardState, SnapshotMeta, bootstrap_snapshot
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 
 BASE = bootstrap_snapshot(Configuration(voters=(1, 2, 3)))
 SMALL_BYTES = 4096

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.storage import BootstrapOptions, Storage
-from neuro.cluster.log.wal import Wal, WalFailed
-from neuro.cluster.log.wal_format import Base, Record
-from neuro.cluster.log.wal_writer import DiskThread, WalWriter
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.log.storage import BootstrapOptions, Storage
+from neuro.kvstore.log.wal import Wal, WalFailed
+from neuro.kvstore.log.wal_format import Base, Record
+from neuro.kvstore.log.wal_writer import DiskThread, WalWriter
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import (
     Configuration,
     Entry,
@@ -28,7 +28,7 @@ from neuro.raft import (
     bootstrap_snapshot,
 )
 from neuro.raft.messages import AppendReply, PreVoteReply, VoteReply
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.waiting import DEADLINE_S, wait_for
 
 SEGMENT_BYTES = 8_192

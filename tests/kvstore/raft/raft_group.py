@@ -27,7 +27,7 @@ from neuro.raft import (
     SnapshotMeta,
     bootstrap_snapshot,
 )
-from tests.cluster.sim.disk import Image, ResetLog, SnapshotFile
+from tests.kvstore.sim.disk import Image, ResetLog, SnapshotFile
 
 SETTLE_ROUND_COUNT_MAX = 1_000
 

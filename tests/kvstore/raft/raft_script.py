@@ -5,7 +5,7 @@
     1>2 Append t2 prev 2/2 entries 3 commit 2
 
 Output is compared exactly. To regenerate it after an intended change, run
-`python -m tests.cluster.raft.raft_script FILE...` and review the diff.
+`python -m tests.kvstore.raft.raft_script FILE...` and review the diff.
 
 Commands: group, elect, campaign, tick, settle, deliver, copy, lose, cut, heal, propose, read,
 change, transfer, hold, write, crash, restart, compact, add, log, status.
@@ -19,7 +19,7 @@ from pathlib import Path
 
 from neuro.raft import Change, ChangeKind, EntryKind, Message, Options, RaftError
 from neuro.raft import messages as m
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 _KINDS = {
     "voter": ChangeKind.ADD_VOTER,

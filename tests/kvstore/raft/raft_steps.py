@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from neuro.raft import Entry, EntryKind
 from neuro.raft import messages as m
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 
 def sent(group: Cluster, kind: type[m.Message]) -> list[m.Message]:

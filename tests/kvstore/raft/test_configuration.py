@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from neuro.raft import Change, ChangeKind, Configuration, InvalidChange, Message
 from neuro.raft.configuration import change_configuration, leave_joint
 from neuro.raft.quorum import VoteResult, agreed_value, majority_count, quorum_value, tally_votes
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 CHANGES = st.lists(
     st.builds(Change, st.sampled_from(ChangeKind), st.integers(1, 8), st.booleans(), st.just("")),

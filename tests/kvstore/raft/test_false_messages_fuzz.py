@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.driver_state import SystemState, verify_snapshot_fields
-from neuro.cluster.replica_interfaces import CONTROL_MARK
-from neuro.cluster.transport.codec import INTEGER_MAX, KIND_NUMBERS, decode_message, encode_message
+from neuro.kvstore.replica.interfaces import CONTROL_MARK
+from neuro.kvstore.replica.system_state import SystemState, verify_snapshot_fields
+from neuro.kvstore.transport.codec import INTEGER_MAX, KIND_NUMBERS, decode_message, encode_message
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, Node, RaftError, SnapshotMeta
 from neuro.raft import messages as m
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 from tests.support.seeds import choose_seed
 
 RUN_COUNT = 60

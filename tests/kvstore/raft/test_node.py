@@ -24,7 +24,7 @@ from neuro.raft import (
 from neuro.raft import messages as m
 from neuro.raft.progress import Inflight, Progress, ProgressState
 from neuro.util.invariants import InvariantError
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 
 def test_ready_is_none_when_there_is_nothing_to_do() -> None:

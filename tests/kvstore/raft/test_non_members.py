@@ -15,7 +15,7 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft import messages as m
-from tests.cluster.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import Cluster
 
 HIGHEST = 2**63 - 1
 FORGED = Entry(2, HIGHEST, EntryKind.COMMAND, b"forged")

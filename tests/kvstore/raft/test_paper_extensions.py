@@ -20,8 +20,8 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft import messages as m
-from tests.cluster.raft.raft_group import Cluster
-from tests.cluster.raft.raft_steps import append, command, sent
+from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_steps import append, command, sent
 
 
 class TestMembership:

@@ -15,8 +15,8 @@ from neuro.raft import (
 )
 from neuro.raft import messages as m
 from neuro.util.invariants import InvariantError
-from tests.cluster.raft.raft_group import Cluster
-from tests.cluster.raft.raft_steps import append, command, sent
+from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_steps import append, command, sent
 
 
 class TestReplication:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.raft.raft_script import replay
+from tests.kvstore.raft.raft_script import replay
 
 STORIES = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 assert STORIES

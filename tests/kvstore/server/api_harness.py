@@ -5,9 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 
-from neuro.cluster.api.server import ClientApi
-from tests.cluster.member.memory_replica import MemoryCluster
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.server.server import ClientApi
+from tests.kvstore.driver.memory_replica import MemoryCluster
+
+make_client = partial(Client, timeout_ms=120_000)
+"""Creates a client that does not time out on a slow host. A test of a timeout passes its own."""
 
 
 class Cluster:

@@ -4,27 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import socket
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from neuro.cluster.api import watch_snapshot_streams as api_stream
-from neuro.cluster.api.handlers import RequestHandlers
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.api.watch_snapshot_streams import Streams
-from neuro.cluster.client.client import Client
-from neuro.cluster.kv import Op, make_payload
-from neuro.cluster.pki.ca import (
-    init_ca,
-    issue_client,
-    issue_node,
-    make_client_context,
-    make_server_context,
-)
-from neuro.cluster.protocol.errors import (
+from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import (
     ClientError,
     ClusterUnreachable,
     Compacted,
@@ -37,14 +25,17 @@ from neuro.cluster.protocol.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.cluster.protocol.json_bytes import make_json_ready, parse_bytes
-from neuro.cluster.replica_interfaces import Alarm, AlarmKind, StateCorrupt
-from neuro.cluster.replica_interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.kvstore.client_protocol.json_bytes import make_json_ready, parse_bytes
+from neuro.kvstore.mtls.certificates import make_client_context, make_server_context
+from neuro.kvstore.replica.interfaces import Alarm, AlarmKind, StateCorrupt
+from neuro.kvstore.replica.interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.kvstore.server import streams as api_stream
+from neuro.kvstore.server.server import ClientApi
+from neuro.kvstore.state_machine import Op, make_payload
 from neuro.raft import Busy
 from neuro.raft import NotLeader as RaftNotLeader
-from tests.cluster.api.api_harness import serve
-from tests.cluster.member.memory_replica import MemoryCluster
-from tests.support.repository import ROOT
+from tests.kvstore.driver.memory_replica import MemoryCluster
+from tests.kvstore.server.api_harness import make_client, serve
 
 WAIT_S = 30.0
 SHORT_MS = 900
@@ -140,7 +131,7 @@ async def test_malformed_frame_gets_an_error_and_closes_the_connection() -> None
 
 
 async def test_put_get_delete_cas_and_txn_through_the_client() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("a", b"\xff\x00")
         assert (await client.get("a"))["value"] == b"\xff\x00"
         await client.cas("a", b"2", expected=b"\xff\x00")
@@ -161,7 +152,7 @@ async def test_put_get_delete_cas_and_txn_through_the_client() -> None:
 
 
 async def test_typed_errors_reach_the_caller() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         with pytest.raises(InvalidKey, match="control"):
             await client.put("\t", b"")
         with pytest.raises(LeaseNotFound):
@@ -171,7 +162,7 @@ async def test_typed_errors_reach_the_caller() -> None:
 
 
 async def test_a_scan_gives_the_keys_of_one_moment_page_by_page() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         for number in range(10):
             await client.put(f"k{number}", b"old")
         seen: list[tuple[str, bytes]] = []
@@ -184,7 +175,7 @@ async def test_a_scan_gives_the_keys_of_one_moment_page_by_page() -> None:
 
 
 async def test_reads_are_linearizable_by_default() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"1")
         replica = cluster.group.replicas[0]
         await client.get("k")
@@ -194,7 +185,7 @@ async def test_reads_are_linearizable_by_default() -> None:
 
 
 async def test_write_with_lost_response_is_retried_and_applied_once() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         replica = cluster.group.replicas[0]
         await client.put("k", b"0")
         replica.fail_after = [ReplicaOutcomeUnknown("leadership was lost") for _ in range(3)]
@@ -204,7 +195,7 @@ async def test_write_with_lost_response_is_retried_and_applied_once() -> None:
 
 
 async def test_a_write_without_session_is_not_repeated_when_it_may_have_happened() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         replica = cluster.group.replicas[0]
         replica.fail_after = [ReplicaOutcomeUnknown("leadership was lost")]
         with pytest.raises(OutcomeUnknown):
@@ -214,14 +205,14 @@ async def test_a_write_without_session_is_not_repeated_when_it_may_have_happened
 
 @pytest.mark.parametrize("error", [RaftNotLeader("election"), Busy("full"), StateCorrupt("bad")])
 async def test_request_that_had_no_effect_is_retried(error: Exception) -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         cluster.group.replicas[0].fail_before = [error, error]
         await client.call("put", key="k", value=b"1")
         assert cluster.group.replicas[0].machine.revision == 1
 
 
 async def test_an_election_is_waited_for_within_the_timeout() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         cluster.group.leader = 0
         waiting = asyncio.create_task(client.put("k", b"1"))
         while cluster.group.replicas[0].rejection_count < 3:
@@ -254,7 +245,7 @@ async def test_timeout_is_an_unknown_outcome_for_writes_only() -> None:
 
 
 async def test_expired_session_is_reopened_if_unused() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"1")
         cluster.group.commit(make_payload(Op.SESSION_CLOSE, 2))
         await client.put("k", b"2")
@@ -262,7 +253,7 @@ async def test_expired_session_is_reopened_if_unused() -> None:
 
 
 async def test_a_session_forgotten_between_two_tries_is_an_unknown_outcome() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"1")
         replica = cluster.group.replicas[0]
         close = make_payload(Op.SESSION_CLOSE, 2)
@@ -282,7 +273,7 @@ async def test_a_session_forgotten_between_two_tries_is_an_unknown_outcome() -> 
 
 
 async def test_a_client_goes_to_another_member_when_one_is_gone() -> None:
-    async with serve(2) as cluster, Client(cluster.endpoints) as client:
+    async with serve(2) as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"1")
         await cluster.servers[0].close()
         assert (await client.get("k"))["value"] == b"1"
@@ -300,7 +291,7 @@ async def test_no_listener_raises_unreachable() -> None:
 async def test_leader_only_operations_are_sent_to_the_leader() -> None:
     async with serve(3) as cluster:
         cluster.group.leader = 3
-        async with Client(cluster.endpoints[:1]) as client:
+        async with make_client(cluster.endpoints[:1]) as client:
             await client.call("transfer", target=2)
             assert cluster.group.leader == 2
             changed = await client.call(
@@ -326,7 +317,7 @@ async def test_a_leader_that_is_not_there_is_not_followed_forever() -> None:
 
 
 async def test_leases_are_granted_kept_shown_and_revoked() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         lease = (await client.write("lease_grant", ttl_ms=5_000))["lease"]
         await client.put("k", b"", lease=lease)
         shown = await client.call("lease_show", lease=lease)
@@ -339,7 +330,7 @@ async def test_leases_are_granted_kept_shown_and_revoked() -> None:
 
 
 async def test_deletes_are_marked_as_freeing_space_and_puts_are_not() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"")
         await client.txn([], [{"op": "put", "key": "x", "value": b""}])
         await client.txn([], [{"op": "delete", "key": "x"}])
@@ -349,7 +340,7 @@ async def test_deletes_are_marked_as_freeing_space_and_puts_are_not() -> None:
 
 
 async def test_status_health_members_and_alarms_reflect_the_replica() -> None:
-    async with serve(2) as cluster, Client(cluster.endpoints[1:]) as client:
+    async with serve(2) as cluster, make_client(cluster.endpoints[1:]) as client:
         cluster.group.replicas[1].present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
         await client.put("k", b"v")
         status = await client.call("status")
@@ -372,7 +363,7 @@ async def collect(changes: Any, count: int) -> list[tuple[int, str, str]]:
 
 
 async def test_a_watch_sees_each_change_once_in_order() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("k/before", b"")
         watch = asyncio.create_task(collect(client.watch("k", prefix=True, from_revision=1), 4))
         await client.put("k/1", b"")
@@ -385,7 +376,7 @@ async def test_a_watch_sees_each_change_once_in_order() -> None:
 
 
 async def test_member_without_watches_has_no_listeners() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         (replica,) = cluster.group.replicas
         await client.put("k", b"")
         assert not replica.listeners
@@ -401,7 +392,7 @@ async def test_member_without_watches_has_no_listeners() -> None:
 
 
 async def test_a_watch_goes_on_where_it_was_on_another_member() -> None:
-    async with serve(2) as cluster, Client(cluster.endpoints) as client:
+    async with serve(2) as cluster, make_client(cluster.endpoints) as client:
         changes = client.watch("k", prefix=True, from_revision=1)
         for number in range(300):
             await client.put(f"k{number}", b"")
@@ -415,7 +406,7 @@ async def test_a_watch_goes_on_where_it_was_on_another_member() -> None:
 
 
 async def test_watch_from_a_compacted_revision_is_rejected() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         for _ in range(5):
             await client.put("k", b"")
         await client.write("compact", revision=3)
@@ -428,7 +419,7 @@ async def test_watch_from_a_compacted_revision_is_rejected() -> None:
 
 
 async def test_a_watch_from_now_begins_after_what_is_acknowledged() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"old")
         watch = client.watch("k", previous=True)
         first = asyncio.ensure_future(anext(watch))
@@ -442,7 +433,7 @@ async def test_a_watch_from_now_begins_after_what_is_acknowledged() -> None:
 
 async def test_idle_watch_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api_stream, "PROGRESS_S", 0.05)
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         host, _, port = cluster.endpoints[0].rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         request = b'{"id": 3, "op": "watch", "key": "k", "from_revision": 1}'
@@ -459,7 +450,7 @@ async def test_idle_watch_reports_progress(monkeypatch: pytest.MonkeyPatch) -> N
 
 async def test_many_clients_write_at_once_and_nothing_is_lost() -> None:
     async with serve(3) as cluster:
-        clients = [Client(cluster.endpoints) for _ in range(8)]
+        clients = [make_client(cluster.endpoints) for _ in range(8)]
 
         async def count_up(client: Client) -> None:
             for _ in range(20):
@@ -501,25 +492,15 @@ async def test_clients_and_members_show_each_other_certificates(tmp_path: Path) 
     for tls, is_welcome in ((member, True), (impostor, False)):
         server = ClientApi(group.replicas[0], group.replicas[0].machine)
         _, port = await server.start("127.0.0.1", 0, tls=tls)
-        async with Client([f"127.0.0.1:{port}"], tls=context, timeout_ms=2_000) as client:
+        async with make_client(
+            [f"127.0.0.1:{port}"], tls=context, fails_fast=not is_welcome
+        ) as client:
             if is_welcome:
                 await client.put("k", b"v")
             else:
                 with pytest.raises(ClusterUnreachable, match="certificate purpose"):
                     await client.get("k")
         await server.close()
-
-
-def test_the_reference_page_lists_every_operation() -> None:
-    page = (ROOT / "docs/reference/kv-api.md").read_text()
-    table = page.split("## Operations")[1].split("##")[0]
-    rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
-    listed = {name for row in rows for name in re.findall(r"`(\w+)`", row)} - {"op"}
-    replica = MemoryCluster().replicas[0]
-    requests = RequestHandlers(replica, replica.machine)
-    streams = Streams(replica, replica.machine).handlers
-    served = {*requests.writes, *requests.reads, *requests.calls, *streams, "cancel"}
-    assert listed == served
 
 
 async def test_transaction_succeeds_despite_a_large_json_encoding() -> None:

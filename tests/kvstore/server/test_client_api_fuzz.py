@@ -13,10 +13,10 @@ from typing import Any, cast
 
 import pytest
 
-from neuro.cluster.api.connection import REQUEST_COUNT_MAX, ApiConnection
-from neuro.cluster.api.server import ClientApi
 from neuro.framing import FrameDecoder, FrameEncoder
-from tests.cluster.member.memory_replica import MemoryCluster
+from neuro.kvstore.server.connection import REQUEST_COUNT_MAX, ApiConnection
+from neuro.kvstore.server.server import ClientApi
+from tests.kvstore.driver.memory_replica import MemoryCluster
 
 OPS = [
     "put",

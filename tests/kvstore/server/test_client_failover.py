@@ -10,20 +10,20 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.api import watch_snapshot_streams as api_stream
-from neuro.cluster.api.watch_snapshot_streams import make_events
-from neuro.cluster.client import client
-from neuro.cluster.client.client import Client
-from neuro.cluster.client.retry import Attempts, MemberSilent, WatchCursor
-from neuro.cluster.kv import KvStateMachine, Op, make_payload
-from neuro.cluster.protocol.errors import (
+from neuro.kvstore.client import client
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client.retry import Attempts, MemberSilent, WatchCursor
+from neuro.kvstore.client_protocol.errors import (
     ClusterUnreachable,
     NotLeader,
     OutcomeUnknown,
     RequestTimeout,
 )
+from neuro.kvstore.server import streams as api_stream
+from neuro.kvstore.server.streams import make_events
+from neuro.kvstore.state_machine import KvStateMachine, Op, make_payload
 from neuro.util.units import Address
-from tests.cluster.api.api_harness import serve
+from tests.kvstore.server.api_harness import make_client, serve
 
 WAIT_S = 30.0
 
@@ -103,7 +103,7 @@ async def test_a_watch_leaves_a_member_that_has_fallen_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(client, "WATCH_SILENCE_S", 0.3)
-    async with serve(2) as cluster, Client(cluster.endpoints) as writer:
+    async with serve(2) as cluster, make_client(cluster.endpoints) as writer:
         await writer.put("k", b"0")
         watch = writer.watch("k", from_revision=1)
         assert (await anext(watch))["revision"] == 1
@@ -115,13 +115,13 @@ async def test_a_watch_leaves_a_member_that_has_fallen_silent(
 
 
 async def test_unstarted_watch_fails_when_no_member_is_reachable() -> None:
-    async with Client(["127.0.0.1:1"]) as client:
+    async with make_client(["127.0.0.1:1"]) as client:
         with pytest.raises(ClusterUnreachable):
             await asyncio.wait_for(anext(client.watch("k")), WAIT_S)
 
 
 async def test_a_watch_gets_much_data_in_frames_that_fit() -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as client:
+    async with serve() as cluster, make_client(cluster.endpoints) as client:
         for number in range(13):
             await client.put(f"big/{number}", bytes(1 << 20))
         watch = client.watch("big/", prefix=True, from_revision=1, previous=True)
@@ -134,7 +134,7 @@ async def test_a_busy_store_does_not_keep_a_narrow_watch_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(api_stream, "PROGRESS_S", 0.1)
-    async with serve() as cluster, Client(cluster.endpoints) as writer:
+    async with serve() as cluster, make_client(cluster.endpoints) as writer:
         events = cluster.servers[0].streams.handlers["watch"]({"key": "k", "from_revision": 1})
 
         async def write() -> None:

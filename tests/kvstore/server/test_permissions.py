@@ -8,32 +8,27 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.api.handlers import RequestHandlers
-from neuro.cluster.api.server import ClientApi, reject_clients
-from neuro.cluster.api.watch_snapshot_streams import Streams
-from neuro.cluster.client.blocking import BlockingClient
-from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
-from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.protocol.permissions import ClientRole, Forbidden, check_allowed
+from neuro.kvstore.client.blocking import BlockingClient
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.client_protocol.permissions import ClientRole, Forbidden, check_allowed
+from neuro.kvstore.mtls.certificates import (
+    CertificateError,
+    TlsFiles,
+    make_client_context,
+    make_server_context,
+    read_role,
+    reload,
+)
+from neuro.kvstore.server.server import ClientApi, reject_clients
 from neuro.util.units import Address
-from tests.cluster.member.memory_replica import MemoryCluster
+from tests.kvstore.driver.memory_replica import MemoryCluster
+from tests.kvstore.server.api_harness import make_client
 
 READS = {"get", "scan", "watch", "cancel", "lease_show", "lease_list", "status", "health"}
 READS |= {"members", "alarms"}
-ADMINS = {
-    "member_change",
-    "transfer",
-    "snapshot_take",
-    "snapshot_save",
-    "backup",
-    "rotate",
-    "secret_names",
-    "client_issue",
-    "client_revoke",
-    "join_token_create",
-    "join_token_revoke",
-}
+ADMINS = {"member_change", "transfer", "snapshot_take", "snapshot_save"}
 
 
 def allowed(role: ClientRole, op: str) -> bool:
@@ -46,8 +41,8 @@ def allowed(role: ClientRole, op: str) -> bool:
 
 def test_every_operation_there_is_belongs_to_exactly_one_first_role() -> None:
     replica = MemoryCluster().replicas[0]
-    requests = RequestHandlers(replica, replica.machine)
-    streams = Streams(replica, replica.machine).handlers
+    api = ClientApi(replica, replica.machine)
+    requests, streams = api.requests, api.streams.handlers
     known = {*requests.writes, *requests.reads, *requests.calls, *streams, "cancel"}
     assert {op for op in known if allowed(ClientRole.READER, op)} == READS
     assert {op for op in known if not allowed(ClientRole.WRITER, op)} == ADMINS
@@ -59,8 +54,8 @@ def test_a_role_is_read_back_and_members_and_old_certificates_may_do_everything(
 ) -> None:
     ca.init_ca(tmp_path)
 
-    def role_of(files: ca.TlsFiles) -> ClientRole:
-        return ca.read_role(ssl.PEM_cert_to_DER_cert(files.certificate.read_text()))
+    def role_of(files: TlsFiles) -> ClientRole:
+        return read_role(ssl.PEM_cert_to_DER_cert(files.certificate.read_text()))
 
     for role in ClientRole:
         assert role_of(ca.issue_client(tmp_path, str(role), role=role)) is role
@@ -71,13 +66,13 @@ async def test_a_reader_reads_and_is_rejected_the_rest(tmp_path: Path) -> None:
     ca.init_ca(tmp_path)
     replica = MemoryCluster().replicas[0]
     api = ClientApi(replica, replica.machine)
-    server = ca.make_server_context(ca.issue_node(tmp_path, 1))
+    server = make_server_context(ca.issue_node(tmp_path, 1))
     host, port = await api.start("127.0.0.1", 0, tls=server)
     endpoint = f"{host}:{port}"
 
     def connect(role: ClientRole) -> Client:
         files = ca.issue_client(tmp_path, str(role), role=role)
-        return Client([endpoint], tls=ca.make_client_context(files))
+        return make_client([endpoint], tls=make_client_context(files))
 
     async with connect(ClientRole.WRITER) as writer, connect(ClientRole.READER) as reader:
         await writer.put("k", b"v")
@@ -96,9 +91,9 @@ async def test_a_reader_reads_and_is_rejected_the_rest(tmp_path: Path) -> None:
     await api.close()
     # A renewed certificate is used by new connections of the same context.
     renewed = ca.issue_node(tmp_path, 2)
-    ca.reload(server, renewed)
-    with pytest.raises(ca.CertificateError):
-        ca.reload(server, ca.TlsFiles(renewed.ca, renewed.certificate, tmp_path / "ca.key"))
+    reload(server, renewed)
+    with pytest.raises(CertificateError):
+        reload(server, TlsFiles(renewed.ca, renewed.certificate, tmp_path / "ca.key"))
 
 
 # -- A node without a KV store reports that to both clients, in both encodings.
@@ -108,13 +103,13 @@ async def test_node_without_kv_store_rejects_every_request_with_a_reason() -> No
     server = await reject_clients("127.0.0.1", 0, "there is none here")
     address = Address("127.0.0.1", server.sockets[0].getsockname()[1])
     try:
-        async with Client([address]) as client:
+        async with make_client([address]) as client:
             for call in (client.put("k", b"v"), client.get("k")):
                 with pytest.raises(ClientError, match="there is none here") as caught:
                     await call
                 assert caught.value.remote_code == "no_store"
                 assert caught.value.is_certain
-        blocking = BlockingClient([address], timeout_ms=5_000)
+        blocking = BlockingClient([address], timeout_ms=120_000)
         with pytest.raises(ClientError, match="there is none here"):
             await asyncio.to_thread(blocking.call, "put", key="k", value="v")
         reader, writer = await asyncio.open_connection(*address)

@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.api import backpressure as api_backlog
-from neuro.cluster.api import server as client_api
-from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
-from neuro.cluster.client.client import Client
 from neuro.framing import FRAME_BYTES_MAX
-from tests.cluster.api.api_harness import Cluster, serve
+from neuro.kvstore.server import backpressure as api_backlog
+from neuro.kvstore.server import server as client_api
+from neuro.kvstore.server.backpressure import UNSENT_BYTES_MAX
+from tests.kvstore.server.api_harness import Cluster, make_client, serve
 from tests.support.waiting import wait_for
 
 WAIT_S = 60.0
@@ -62,7 +61,7 @@ def unsent_bytes(cluster: Cluster) -> int:
 async def test_responses_are_generated_as_they_are_read(
     request_: dict[str, Any], count: int
 ) -> None:
-    async with serve() as cluster, Client(cluster.endpoints) as other:
+    async with serve() as cluster, make_client(cluster.endpoints) as other:
         await other.put("k", LARGE)
         reader, writer = await connect(cluster)
         writer.write(b"".join(frame({"id": at + 1, **request_}) for at in range(count)))
@@ -79,7 +78,7 @@ async def test_responses_are_generated_as_they_are_read(
 
 async def test_longest_stalled_client_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api_backlog, "ALL_BYTES_MAX", 4 << 20)
-    async with serve() as cluster, Client(cluster.endpoints) as other:
+    async with serve() as cluster, make_client(cluster.endpoints) as other:
         await other.put("k", LARGE)
         pairs = [await connect(cluster) for _ in range(5)]
         for _, writer in pairs:

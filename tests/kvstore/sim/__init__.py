@@ -1,14 +1,14 @@
 """Deterministic simulator of a Raft cluster: one seed, one event queue, one history.
 
-    python -m tests.cluster.sim --seed 1 --count 100     # runs a hundred seeds
-    python -m tests.cluster.sim --seed 7 --trace         # repeats one and prints what happened
+    python -m tests.kvstore.sim --seed 1 --count 100     # runs a hundred seeds
+    python -m tests.kvstore.sim --seed 7 --trace         # repeats one and prints what happened
 
 It runs the production Raft core (`neuro.raft`) on a simulated network, disk and clock. Start with
 `simulation` (the phases of a run), `nemesis` (the faults) and `monitor` (the invariants).
 
 Storage fault model
 -------------------
-Members write and recover with the production storage (`neuro.cluster.log.storage`) on in-memory
+Members write and recover with the production storage (`neuro.kvstore.log.storage`) on in-memory
 files (`simulated_storage`). Every recovery is compared with a simple model of what should be
 durable (`disk`). Power may fail at any operation of a commit: each unsynced sector independently
 survives or is lost, and unsynced directory changes are lost newest first. A kill loses nothing that
@@ -35,7 +35,7 @@ true time.
 
 State machine
 -------------
-Members run the production state machine (`neuro.cluster.kv`, under `neuro.cluster.member.applier`)
+Members run the production state machine (`neuro.kvstore.state_machine`, under `neuro.kvstore.driver.applier`)
 with its snapshot format, the lease expiry ticker and the disk-full alarms. One oracle gives the
 expected result of each command. Watchers and lease holders check the guarantees of watches and
 leases.

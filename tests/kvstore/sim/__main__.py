@@ -9,10 +9,10 @@ import time
 from collections import Counter
 from dataclasses import replace
 
-from tests.cluster.sim.shrink import Search, describe
-from tests.cluster.sim.simulation import Report, Simulation
-from tests.cluster.sim.swarm import EFFECTS, FAULTS, draw_swarm
-from tests.cluster.sim.world import World
+from tests.kvstore.sim.shrink import Search, describe
+from tests.kvstore.sim.simulation import Report, Simulation
+from tests.kvstore.sim.swarm import EFFECTS, FAULTS, draw_swarm
+from tests.kvstore.sim.world import World
 
 SPEED_SEED_COUNT = 20
 
@@ -39,7 +39,7 @@ def measure_speed(first_seed: int, count: int) -> int:
 
 def main() -> int:
     """Runs the seeds of the command line; 1 when one failed."""
-    parser = argparse.ArgumentParser(prog="python -m tests.cluster.sim", allow_abbrev=False)
+    parser = argparse.ArgumentParser(prog="python -m tests.kvstore.sim", allow_abbrev=False)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--count", type=int, default=1, help="how many seeds")
     parser.add_argument("--trace", action="store_true", help="print the whole history")
@@ -68,7 +68,7 @@ def main() -> int:
         if report.violation:
             failed.append(report)
             print(f"seed {seed}: {report.detail}", flush=True)
-            print(f"  repeat: python -m tests.cluster.sim --seed {seed} --trace")
+            print(f"  repeat: python -m tests.kvstore.sim --seed {seed} --trace")
             if arguments.shrink:
                 search = Search(seed)
                 search.shrink()

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.kv import CommandResult
+from neuro.kvstore.state_machine import CommandResult
 from neuro.raft import Configuration, Entry, EntryKind, SnapshotMeta
 from neuro.raft.log import RaftLog
-from tests.cluster.sim.global_state import GlobalState, Violation, require
-from tests.cluster.sim.oracle import Oracle, describe_rows
+from tests.kvstore.sim.global_state import GlobalState, Violation, require
+from tests.kvstore.sim.oracle import Oracle, describe_rows
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.shell import Shell
+    from tests.kvstore.sim.shell import Shell
 
 STATE_INTERVAL: Final = 8
 """How often the whole state is compared, and not only its hash."""

@@ -8,11 +8,11 @@ from neuro.raft import NO_NODE, Role
 from neuro.raft.log import RaftLog
 from neuro.raft.member_state import Core
 from neuro.raft.messages import Append, InstallSnapshot
-from tests.cluster.sim.check_log import check_configuration
-from tests.cluster.sim.global_state import GlobalState, MemberView, Violation, has_quorum, require
+from tests.kvstore.sim.check_log import check_configuration
+from tests.kvstore.sim.global_state import GlobalState, MemberView, Violation, has_quorum, require
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.shell import Shell
+    from tests.kvstore.sim.shell import Shell
 
 STABLE_AFTER_MS: Final = 1_500
 """A leader that has led a healed cluster this long, more than the longest election timeout, must

@@ -18,10 +18,10 @@ from neuro.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from tests.cluster.sim.global_state import GlobalState, Violation, has_quorum, require
+from tests.kvstore.sim.global_state import GlobalState, Violation, has_quorum, require
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.shell import Shell
+    from tests.kvstore.sim.shell import Shell
 
 _PROMISES: Final = frozenset(
     (

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from neuro.cluster.kv import CommandResult
+from neuro.kvstore.state_machine import CommandResult
 from neuro.raft import Code, Entry, Node, ProposalState, RaftError, ReadState, Role
-from tests.cluster.sim.machine import Command, Machine
+from tests.kvstore.sim.machine import Command, Machine
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.monitor import Monitor
-    from tests.cluster.sim.shell import Shell
+    from tests.kvstore.sim.monitor import Monitor
+    from tests.kvstore.sim.shell import Shell
 
 Reply: TypeAlias = Callable[[str, Any], None]
 """Callback with a status ("ok", "refused", "unknown") and an `CommandResult` or the value read."""

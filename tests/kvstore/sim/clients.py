@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.kv import CommandResult, Op
+from neuro.kvstore.state_machine import CommandResult, Op
 from neuro.testbed.linearizability import Operation
-from tests.cluster.sim.global_state import require
-from tests.cluster.sim.machine import Command, classify, compare_and_set, delete, put
+from tests.kvstore.sim.global_state import require
+from tests.kvstore.sim.machine import Command, classify, compare_and_set, delete, put
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.process import Process
-    from tests.cluster.sim.simulation import Simulation
+    from tests.kvstore.sim.process import Process
+    from tests.kvstore.sim.simulation import Simulation
 
 ATTEMPT_COUNT_MAX: Final = 30
 ATTEMPT_MS: Final = 900

@@ -11,16 +11,16 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from neuro.cluster.log import wal_format
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.log.storage import InitialState
-from neuro.cluster.log.wal import WalFailed
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.log import wal_format
+from neuro.kvstore.log.filesystem_interface import DiskFull
+from neuro.kvstore.log.storage import InitialState
+from neuro.kvstore.log.wal import WalFailed
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import Entry, HardState, Ready, SnapshotMeta
-from tests.cluster.log.fault_disk import SECTOR_BYTES
-from tests.cluster.sim.global_state import Violation
-from tests.cluster.sim.rng import Rng
-from tests.cluster.sim.simulated_storage import BIG_SECTOR_COUNT, PowerCut, SimulatedStorage
+from tests.kvstore.log.fault_disk import SECTOR_BYTES
+from tests.kvstore.sim.global_state import Violation
+from tests.kvstore.sim.rng import Rng
+from tests.kvstore.sim.simulated_storage import BIG_SECTOR_COUNT, PowerCut, SimulatedStorage
 
 STEP_COUNT: Final = 12
 """A commit takes two steps, with a new segment or a snapshot up to ten more."""
@@ -268,7 +268,7 @@ class Disk:
         """The next group commit; None when nothing needs a sync.
 
         A commit hint and the log's new beginning wait for the next one that does, as in
-        `neuro.cluster.log.wal_writer`. `take` gives a snapshot that came from the leader.
+        `neuro.kvstore.log.wal_writer`. `take` gives a snapshot that came from the leader.
         """
         batch = Batch()
         must_sync = False

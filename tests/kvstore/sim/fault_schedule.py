@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from tests.cluster.sim.rng import Rng
-from tests.cluster.sim.swarm import Swarm
+from tests.kvstore.sim.rng import Rng
+from tests.kvstore.sim.swarm import Swarm
 
 FIRST_MS_MAX: Final = 2_000
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from neuro.raft import Configuration, Entry, Role, SnapshotMeta
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.world import World
+    from tests.kvstore.sim.world import World
 
 
 class Violation(AssertionError):

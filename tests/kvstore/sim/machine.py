@@ -1,7 +1,7 @@
 """Adapter between a simulated member and the production state machine.
 
 Builds commands, maps their results for clients and converts state to the real snapshot format. The
-semantics come from `neuro.cluster.member.applier`.
+semantics come from `neuro.kvstore.driver.applier`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
-from neuro.cluster.member.applier import Applier
+from neuro.kvstore.driver.applier import Applier
+from neuro.kvstore.state_machine import CommandResult, KvStateMachine, Op, make_payload
 from neuro.raft import Entry
 
 FREES_SPACE = (Op.DELETE, Op.LEASE_REVOKE, Op.TICK, Op.COMPACT, Op.SESSION_CLOSE)

@@ -67,7 +67,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.cluster.kv import CommandResult
+from neuro.kvstore.state_machine import CommandResult
 from neuro.raft import Entry, Message, Ready, SnapshotMeta
 from neuro.raft.messages import (
     Append,
@@ -78,13 +78,13 @@ from neuro.raft.messages import (
     PreVote,
     RequestVote,
 )
-from tests.cluster.sim import check_log, check_member, check_messages
-from tests.cluster.sim.global_state import GlobalState, MemberView, require
-from tests.cluster.sim.oracle import Oracle
+from tests.kvstore.sim import check_log, check_member, check_messages
+from tests.kvstore.sim.global_state import GlobalState, MemberView, require
+from tests.kvstore.sim.oracle import Oracle
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.shell import Shell
-    from tests.cluster.sim.world import World
+    from tests.kvstore.sim.shell import Shell
+    from tests.kvstore.sim.world import World
 
 
 class Monitor:

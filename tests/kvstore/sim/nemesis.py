@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from neuro.raft import Change, ChangeKind
-from tests.cluster.sim.fault_schedule import ScheduledFault
-from tests.cluster.sim.network import Conditions
-from tests.cluster.sim.operators import PROCESS_COUNT_MAX, Operators
+from tests.kvstore.sim.fault_schedule import ScheduledFault
+from tests.kvstore.sim.network import Conditions
+from tests.kvstore.sim.operators import PROCESS_COUNT_MAX, Operators
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.process import Process
-    from tests.cluster.sim.simulation import Simulation
+    from tests.kvstore.sim.process import Process
+    from tests.kvstore.sim.simulation import Simulation
 
 
 LOSSES = ("wipe", "disk_flip", "disk_stale")

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from neuro.raft import Message
-from tests.cluster.sim.simulated_storage import SnapshotFileData
-from tests.cluster.sim.world import World
+from tests.kvstore.sim.simulated_storage import SnapshotFileData
+from tests.kvstore.sim.world import World
 
 
 @dataclass

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.raft import EMPTY_BASE, Change, ChangeKind, RaftError
-from tests.cluster.sim.machine import put
-from tests.cluster.sim.rng import Rng
+from tests.kvstore.sim.machine import put
+from tests.kvstore.sim.rng import Rng
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.process import Process
-    from tests.cluster.sim.simulation import Simulation
+    from tests.kvstore.sim.process import Process
+    from tests.kvstore.sim.simulation import Simulation
 
 PROCESS_COUNT_MAX: Final = 12
 UNBORN_ID: Final = 1_000

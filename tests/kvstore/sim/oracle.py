@@ -1,7 +1,7 @@
 """Reference model of the expected result of every committed command.
 
 Keeps the cluster's expected sessions, leases and revisions in plain dictionaries, with command
-semantics from `tests.cluster.kv.reference_machine`. Each entry is checked when the first member
+semantics from `tests.kvstore.state_machine.reference_machine`. Each entry is checked when the first member
 applies it. State hashes show that the other members agree.
 """
 
@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from neuro.cluster.kv import CommandResult, Op
-from neuro.cluster.kv.commands import Command, parse_payload
-from neuro.cluster.replica_interfaces import CONTROL_MARK
+from neuro.kvstore.replica.interfaces import CONTROL_MARK
+from neuro.kvstore.state_machine import CommandResult, Op
+from neuro.kvstore.state_machine.commands import Command, parse_payload
 from neuro.raft import Entry, EntryKind
-from tests.cluster.kv.reference_machine import NaiveMachine, Rows
-from tests.cluster.sim.global_state import GlobalState, require
+from tests.kvstore.sim.global_state import GlobalState, require
+from tests.kvstore.state_machine.reference_machine import NaiveMachine, Rows
 
 Result = tuple[str, int]
 OP_NAMES: Final = {int(op): op.name.lower() for op in Op}

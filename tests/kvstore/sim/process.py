@@ -11,20 +11,20 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
-from neuro.cluster.driver_state import encode_alarm
-from neuro.cluster.kv import Ticker
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.log.snapshot_format import SnapshotCorrupt
+from neuro.kvstore.log.filesystem_interface import DiskFull
+from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
+from neuro.kvstore.replica.system_state import encode_alarm
+from neuro.kvstore.state_machine import Ticker
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot
 from neuro.util.invariants import check
-from tests.cluster.sim.client_frontend import ClientFrontend, Reply
-from tests.cluster.sim.clock import Clock
-from tests.cluster.sim.disk import SnapshotFile
-from tests.cluster.sim.global_state import require
-from tests.cluster.sim.machine import Command, Machine
-from tests.cluster.sim.shell import FULL_RETRY_MS, Shell
-from tests.cluster.sim.simulated_storage import DAMAGE, SnapshotFileData
+from tests.kvstore.sim.client_frontend import ClientFrontend, Reply
+from tests.kvstore.sim.clock import Clock
+from tests.kvstore.sim.disk import SnapshotFile
+from tests.kvstore.sim.global_state import require
+from tests.kvstore.sim.machine import Command, Machine
+from tests.kvstore.sim.shell import FULL_RETRY_MS, Shell
+from tests.kvstore.sim.simulated_storage import DAMAGE, SnapshotFileData
 
 HOUSE_MS: Final = 200
 
@@ -231,7 +231,7 @@ class Process(Shell):
     # -- housekeeping
 
     def _keep_house(self, epoch: int) -> None:
-        """Do the periodic work of `neuro.cluster.member.raft_driver`: lease ticks and alarms."""
+        """Do the periodic work of `neuro.kvstore.driver.raft_driver`: lease ticks and alarms."""
         if epoch != self.epoch or self.node is None:
             return
         self.world.after(HOUSE_MS, self._keep_house, epoch)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.driver_state import must_reject_writes
-from neuro.cluster.kv import Ticker
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.replica_interfaces import Alarm, AlarmKind
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.log.filesystem_interface import DiskFull
+from neuro.kvstore.replica.interfaces import Alarm, AlarmKind
+from neuro.kvstore.replica.system_state import must_reject_writes
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
+from neuro.kvstore.state_machine import Ticker
 from neuro.raft import (
     EMPTY_BASE,
     Entry,
@@ -25,19 +25,19 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft.messages import InstallSnapshot
-from tests.cluster.sim.client_frontend import ClientFrontend
-from tests.cluster.sim.clock import Clock
-from tests.cluster.sim.disk import Batch, CompactLog, Disk, Image, SnapshotFile, TakeSnapshot
-from tests.cluster.sim.global_state import Violation
-from tests.cluster.sim.machine import Machine
-from tests.cluster.sim.rng import Rng
-from tests.cluster.sim.simulated_storage import SimulatedStorage
+from tests.kvstore.sim.client_frontend import ClientFrontend
+from tests.kvstore.sim.clock import Clock
+from tests.kvstore.sim.disk import Batch, CompactLog, Disk, Image, SnapshotFile, TakeSnapshot
+from tests.kvstore.sim.global_state import Violation
+from tests.kvstore.sim.machine import Machine
+from tests.kvstore.sim.rng import Rng
+from tests.kvstore.sim.simulated_storage import SimulatedStorage
 
 if TYPE_CHECKING:
-    from tests.cluster.sim.simulation import Simulation
+    from tests.kvstore.sim.simulation import Simulation
 
 FULL_RETRY_MS: Final = 250
-"""As `neuro.cluster.log.wal_writer` does."""
+"""As `neuro.kvstore.log.wal_writer` does."""
 READY_COUNT_MAX: Final = 2_000
 """More Readies than this after one event indicate a livelock."""
 

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from tests.cluster.sim.fault_schedule import ScheduledFault, draw_faults
-from tests.cluster.sim.simulation import FAULT_MS, Report, Simulation
-from tests.cluster.sim.swarm import Swarm, draw_swarm
-from tests.cluster.sim.world import World
+from tests.kvstore.sim.fault_schedule import ScheduledFault, draw_faults
+from tests.kvstore.sim.simulation import FAULT_MS, Report, Simulation
+from tests.kvstore.sim.swarm import Swarm, draw_swarm
+from tests.kvstore.sim.world import World
 
 RUN_COUNT_MAX: Final = 200
 CHART_LINE_COUNT: Final = 40

@@ -1,6 +1,6 @@
 """Production storage of one simulated member, on a disk with fault injection.
 
-`neuro.cluster.log.storage` writes and recovers the identity, log segments and snapshot files.
+`neuro.kvstore.log.storage` writes and recovers the identity, log segments and snapshot files.
 `disk` holds the expected contents and compares them.
 """
 
@@ -14,12 +14,12 @@ from dataclasses import dataclass, replace
 from typing import Final
 from unittest.mock import patch
 
-from neuro.cluster.log.filesystem_interface import DiskFull
-from neuro.cluster.log.member_identity_file import IdentityError
-from neuro.cluster.log.snapshot_format import SnapshotCorrupt
-from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
-from neuro.cluster.log.wal import segment_name, segment_sequences
-from neuro.cluster.log.wal_format import (
+from neuro.kvstore.log.filesystem_interface import DiskFull
+from neuro.kvstore.log.member_identity_file import IdentityError
+from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
+from neuro.kvstore.log.storage import BootstrapOptions, InitialState, Storage
+from neuro.kvstore.log.wal import segment_name, segment_sequences
+from neuro.kvstore.log.wal_format import (
     Record,
     WalCorrupt,
     encode_records,
@@ -27,12 +27,12 @@ from neuro.cluster.log.wal_format import (
     nonce_of,
     read_batch,
 )
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
-from tests.cluster.log.fault_disk import SECTOR_BYTES, FaultDisk
-from tests.cluster.sim.machine import Machine
-from tests.cluster.sim.rng import Rng
+from tests.kvstore.log.fault_disk import SECTOR_BYTES, FaultDisk
+from tests.kvstore.sim.machine import Machine
+from tests.kvstore.sim.rng import Rng
 
 CLUSTER_ID = "simulated"
 SPACE_BYTES: Final = 1 << 40

@@ -14,17 +14,17 @@ from neuro.raft import Configuration, SnapshotMeta, bootstrap_snapshot
 from neuro.raft.messages import InstallSnapshot, Message
 from neuro.testbed.linearizability import Operation, find_violation
 from neuro.util.invariants import InvariantError
-from tests.cluster.sim.clients import Client, Holder, Watcher
-from tests.cluster.sim.fault_schedule import ScheduledFault, draw_faults
-from tests.cluster.sim.global_state import Violation, require
-from tests.cluster.sim.monitor import Monitor
-from tests.cluster.sim.nemesis import Nemesis
-from tests.cluster.sim.network import Network
-from tests.cluster.sim.oracle import describe_rows
-from tests.cluster.sim.process import Process
-from tests.cluster.sim.simulated_storage import SnapshotFileData, known_secrets
-from tests.cluster.sim.swarm import Swarm, draw_swarm
-from tests.cluster.sim.world import World
+from tests.kvstore.sim.clients import Client, Holder, Watcher
+from tests.kvstore.sim.fault_schedule import ScheduledFault, draw_faults
+from tests.kvstore.sim.global_state import Violation, require
+from tests.kvstore.sim.monitor import Monitor
+from tests.kvstore.sim.nemesis import Nemesis
+from tests.kvstore.sim.network import Network
+from tests.kvstore.sim.oracle import describe_rows
+from tests.kvstore.sim.process import Process
+from tests.kvstore.sim.simulated_storage import SnapshotFileData, known_secrets
+from tests.kvstore.sim.swarm import Swarm, draw_swarm
+from tests.kvstore.sim.world import World
 
 FAULT_MS: Final = 15_000
 LOAD_AFTER_HEAL_MS: Final = 3_000

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from neuro.raft import Options
-from tests.cluster.sim.rng import Rng
+from tests.kvstore.sim.rng import Rng
 
 FAULTS = (
     "crash",

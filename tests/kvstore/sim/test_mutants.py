@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.sim.mutants.catalogue import MUTANTS, Mutant
-from tests.cluster.sim.mutants.runner import hunt, open_grounds, plant
-from tests.cluster.sim.mutants.table import read_catches
+from tests.kvstore.sim.mutants.catalogue import MUTANTS, Mutant
+from tests.kvstore.sim.mutants.runner import hunt, open_grounds, plant
+from tests.kvstore.sim.mutants.table import read_catches
 from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -47,16 +47,16 @@ def pool() -> Iterator[Pool]:
 def test_mutant_is_caught(mutant: Mutant, pool: Pool) -> None:
     kept_seed, _ = read_catches().get(mutant.name, (0, ""))
     seed, _ = pool.apply(hunt, (mutant, kept_seed, FURTHER_SEED_COUNT))
-    assert seed, f"find it a new seed: python -m tests.cluster.sim.mutants {mutant.line} --write"
+    assert seed, f"find it a new seed: python -m tests.kvstore.sim.mutants {mutant.line} --write"
 
 
 SHRINKING = """
-from tests.cluster.sim.mutants.catalogue import MUTANTS
-from tests.cluster.sim.mutants.runner import plant_here
+from tests.kvstore.sim.mutants.catalogue import MUTANTS
+from tests.kvstore.sim.mutants.runner import plant_here
 
 plant_here(next(bug for bug in MUTANTS if bug.name == "a leader serves reads without a quorum").edits)
 
-from tests.cluster.sim.shrink import Search, describe
+from tests.kvstore.sim.shrink import Search, describe
 
 searches = (Search(seed) for seed in range(1, 100))
 search = next(s for s in searches if s.report.violation and len(s.shape.strikes) >= 4)

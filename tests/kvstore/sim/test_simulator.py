@@ -16,20 +16,20 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.kv import CommandResult, Op
+from neuro.kvstore.state_machine import CommandResult, Op
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, HardState
 from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
-from tests.cluster.sim.clock import Clock
-from tests.cluster.sim.disk import Batch, Disk, Image, Record
-from tests.cluster.sim.global_state import GlobalState, Violation
-from tests.cluster.sim.machine import Command, Machine, put
-from tests.cluster.sim.oracle import Oracle
-from tests.cluster.sim.rng import Rng
-from tests.cluster.sim.shrink import chart
-from tests.cluster.sim.simulated_storage import DAMAGE, SimulatedStorage
-from tests.cluster.sim.simulation import Simulation
-from tests.cluster.sim.swarm import EFFECTS, FAULTS, draw_swarm
-from tests.cluster.sim.world import World
+from tests.kvstore.sim.clock import Clock
+from tests.kvstore.sim.disk import Batch, Disk, Image, Record
+from tests.kvstore.sim.global_state import GlobalState, Violation
+from tests.kvstore.sim.machine import Command, Machine, put
+from tests.kvstore.sim.oracle import Oracle
+from tests.kvstore.sim.rng import Rng
+from tests.kvstore.sim.shrink import chart
+from tests.kvstore.sim.simulated_storage import DAMAGE, SimulatedStorage
+from tests.kvstore.sim.simulation import Simulation
+from tests.kvstore.sim.swarm import EFFECTS, FAULTS, draw_swarm
+from tests.kvstore.sim.world import World
 
 SEED_COUNT = 10
 ALL_FAULTS_SEED_COUNT = 16
@@ -39,7 +39,7 @@ RARE = {"disk_stale_sector"}
 
 def run_seed(seed: int) -> Counter[str]:
     report = Simulation(seed).run()
-    repeat = f"repeat: python -m tests.cluster.sim --seed {seed} --trace"
+    repeat = f"repeat: python -m tests.kvstore.sim --seed {seed} --trace"
     assert not report.violation, f"{report.detail}\n{repeat}"
     return report.counters
 
@@ -86,7 +86,7 @@ def test_a_seed_replays_to_the_byte_whatever_the_hash_seed() -> None:
     endings = []
     for hash_seed in ("0", "4711"):
         process = subprocess.run(
-            [sys.executable, "-m", "tests.cluster.sim", "--seed", "9", "--trace"],
+            [sys.executable, "-m", "tests.kvstore.sim", "--seed", "9", "--trace"],
             env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(Path.cwd())},
             capture_output=True,
             text=True,

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from zlib import crc32
 
-from tests.cluster.sim.rng import Rng
+from tests.kvstore.sim.rng import Rng
 
 MASK: Final = (1 << 32) - 1
 DIGEST_PRIME: Final = 16_777_619

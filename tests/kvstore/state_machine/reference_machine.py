@@ -1,4 +1,4 @@
-"""Slow reference implementation of `neuro.cluster.kv`, used as a test oracle.
+"""Slow reference implementation of `neuro.kvstore.state_machine`, used as a test oracle.
 
 It copies all keys for each revision and uses linear search instead of indexes.
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cluster.kv import CommandResult, find_key_error
+from neuro.kvstore.state_machine import CommandResult, find_key_error
 
 
 @pytest.mark.parametrize(

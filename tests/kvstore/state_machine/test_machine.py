@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.kv import (
+from neuro.kvstore.state_machine import (
     CommandResult,
     KvStateMachine,
     Op,
@@ -15,7 +15,7 @@ from neuro.cluster.kv import (
     limits,
     make_payload,
 )
-from neuro.cluster.kv import revision_history as history_module
+from neuro.kvstore.state_machine import revision_history as history_module
 
 
 class Log:
@@ -101,7 +101,7 @@ def test_sessions_expire_by_the_log_when_unused(log: Log) -> None:
 def test_too_many_sessions_push_out_the_least_recently_used(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.cluster.kv.sessions.SESSION_COUNT_MAX", 2)
+    monkeypatch.setattr("neuro.kvstore.state_machine.sessions.SESSION_COUNT_MAX", 2)
     first, second = (log.run(Op.SESSION_OPEN).details["session"] for _ in range(2))
     log.run(Op.PUT, "k", b"", 0, session=first, sequence=1)
     log.run(Op.SESSION_OPEN)
@@ -238,7 +238,7 @@ def test_a_transaction_that_moves_too_many_bytes_is_rejected_before_it_begins(lo
 
 
 def test_the_state_has_a_bound_in_bytes(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("neuro.cluster.kv.apply.STATE_BYTES_MAX", 1_000)
+    monkeypatch.setattr("neuro.kvstore.state_machine.apply.STATE_BYTES_MAX", 1_000)
     codes = [log.run(Op.PUT, f"key{n}", bytes(300), 0).code for n in range(3)]
     assert codes == ["ok", "ok", "limit_reached"]
     log.run(Op.DELETE, "key0", False)
@@ -246,7 +246,7 @@ def test_the_state_has_a_bound_in_bytes(log: Log, monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_prefix_is_deleted_in_bounded_steps(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("neuro.cluster.kv.apply.DELETE_COUNT_MAX", 3)
+    monkeypatch.setattr("neuro.kvstore.state_machine.apply.DELETE_COUNT_MAX", 3)
     for n in range(7):
         log.run(Op.PUT, f"k{n}", b"", 0)
     done = [log.run(Op.DELETE, "k", True).details for _ in range(3)]

@@ -15,15 +15,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
-from neuro.cluster.kv.ordered_keys import OrderedKeys
-from tests.cluster.kv.command_strategies import (
+from neuro.kvstore.state_machine import CommandResult, KvStateMachine, Op, make_payload
+from neuro.kvstore.state_machine.ordered_keys import OrderedKeys
+from tests.kvstore.state_machine.command_strategies import (
     COMMANDS,
     KEYS,
     VALUES,
     fill_in,
 )
-from tests.cluster.kv.reference_machine import NaiveMachine
+from tests.kvstore.state_machine.reference_machine import NaiveMachine
 
 
 def rows_of(machine: KvStateMachine, revision: int = 0) -> dict[str, tuple[Any, ...]]:
@@ -185,7 +185,7 @@ def test_ordered_keys_divide_and_vanish_run_by_run() -> None:
 HISTORY_PROGRAM = """
 import random
 from hashlib import sha256
-from neuro.cluster.kv import KvStateMachine, Op, make_payload
+from neuro.kvstore.state_machine import KvStateMachine, Op, make_payload
 random = random.Random(7)
 machine = KvStateMachine()
 for index in range(2, 3_000):

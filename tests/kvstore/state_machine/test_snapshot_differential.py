@@ -12,11 +12,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.kv import KvStateMachine, Op, make_payload, snapshot_codec
-from neuro.cluster.kv.ordered_keys import OrderedKeys
-from neuro.cluster.kv.revision_history import Change, Record
-from neuro.cluster.kv.state import State
-from tests.cluster.kv.command_strategies import COMMANDS, fill_in
+from neuro.kvstore.state_machine import KvStateMachine, Op, make_payload, snapshot_codec
+from neuro.kvstore.state_machine.ordered_keys import OrderedKeys
+from neuro.kvstore.state_machine.revision_history import Change, Record
+from neuro.kvstore.state_machine.state import State
+from tests.kvstore.state_machine.command_strategies import COMMANDS, fill_in
 
 
 def list_rows(state: State) -> Iterator[list[Any]]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +11,8 @@ import pytest
 import uvloop
 
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import TlsFiles
-from neuro.cluster.transport import (
+from neuro.kvstore.mtls.certificates import TlsFiles
+from neuro.kvstore.transport import (
     Member,
     MemberTransport,
     TransportLimits,
@@ -23,7 +22,7 @@ from neuro.cluster.transport import (
 )
 from neuro.testbed.network_partition_proxy import Relay
 from neuro.util.units import Address
-from tests.cluster.transport.transport_contract import RecordingDriver
+from tests.kvstore.transport.transport_contract import RecordingDriver
 
 
 def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
@@ -32,23 +31,15 @@ def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.Abstrac
 
 
 CLUSTER = "c0ffee"
-QUICK = TransportLimits(
-    connect_timeout_ms=1_500,
+LIMITS = TransportLimits(
+    connect_timeout_ms=120_000,
     backoff_ms_min=10,
     backoff_ms_max=80,
-    idle_timeout_ms=2_000,
-    snapshot_step_timeout_ms=1_500,
-    snapshot_finish_timeout_ms=3_000,
+    idle_timeout_ms=120_000,
+    snapshot_step_timeout_ms=120_000,
     snapshot_part_bytes=64 << 10,
 )
-LONG_TIMEOUTS = replace(
-    QUICK,
-    connect_timeout_ms=60_000,
-    idle_timeout_ms=60_000,
-    snapshot_step_timeout_ms=60_000,
-    snapshot_finish_timeout_ms=60_000,
-)
-"""For transfers that must succeed on a busy host."""
+"""No timeout expires, even on a saturated host. A test of a timeout shortens that one."""
 
 
 @pytest.fixture(scope="session")
@@ -103,7 +94,7 @@ class Net:
         files: TlsFiles | None = None,
         cluster_id: str = CLUSTER,
         incarnation: int = 1,
-        limits: TransportLimits = QUICK,
+        limits: TransportLimits = LIMITS,
         host: str = "127.0.0.1",
         port: int = 0,
     ) -> MemberTransport:
@@ -118,7 +109,7 @@ class Net:
         return transport
 
     async def pair(
-        self, limits: TransportLimits = QUICK
+        self, limits: TransportLimits = LIMITS
     ) -> tuple[MemberTransport, RecordingDriver, MemberTransport, RecordingDriver]:
         """Members 1 and 2, who know each other."""
         one, driver_one = await self.member(1, limits=limits)

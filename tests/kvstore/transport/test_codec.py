@@ -11,8 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.transport.channel import MessageMalformed
-from neuro.cluster.transport.codec import (
+from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.kvstore.transport.channel import MessageMalformed
+from neuro.kvstore.transport.codec import (
     CONFIGURATION_BYTES_MAX,
     INTEGER_MAX,
     KIND_NUMBERS,
@@ -20,7 +21,6 @@ from neuro.cluster.transport.codec import (
     encode_message,
     estimate_size,
 )
-from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, SnapshotMeta
 from neuro.raft import messages as kinds
 from neuro.util.invariants import InvariantError

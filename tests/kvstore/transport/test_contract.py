@@ -9,14 +9,16 @@ import socket
 import pytest
 import uvloop
 
-from neuro.cluster.replica_interfaces import format_member_address
-from neuro.cluster.transport import DialState
+from neuro.kvstore.replica.interfaces import format_member_address
+from neuro.kvstore.transport import DialState
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
-from tests.cluster.transport.transport_contract import MemorySource, keep_sending
+from tests.kvstore.transport.transport_contract import MemorySource, keep_sending
 from tests.support.waiting import wait_for
 
-from .conftest import LONG_TIMEOUTS, QUICK, Net
+from .conftest import LIMITS, Net
+
+SHORT_IDLE_TIMEOUT = dataclasses.replace(LIMITS, idle_timeout_ms=2_000)
 
 
 def heartbeat(sender: int, to: int, number: int) -> Message:
@@ -65,7 +67,7 @@ async def test_an_append_of_the_largest_entry_arrives(net: Net) -> None:
     one, _, _, driver = await net.pair()
     big = append(1, 2, 7, 8 << 20)
     one.send([big, heartbeat(1, 2, 8)])
-    await wait_for(lambda: len(driver.messages) == 2, deadline_s=30)
+    await wait_for(lambda: len(driver.messages) == 2)
     assert driver.messages == [big, heartbeat(1, 2, 8)]
 
 
@@ -87,7 +89,7 @@ async def test_many_small_entries_are_split_over_frames(net: Net) -> None:
         entries = tuple(Entry(start + i + 1, 3, EntryKind.COMMAND, b"") for i in range(60_000))
         sent.append(kinds.Append(1, 2, 3, start, 3, entries, 0, number))
     one.send(sent)
-    await wait_for(lambda: len(driver.messages) == 4, deadline_s=30)
+    await wait_for(lambda: len(driver.messages) == 4)
     assert driver.messages == sent
 
 
@@ -151,14 +153,14 @@ async def test_attempts_back_off(net: Net) -> None:
             one.send([heartbeat(1, 2, sent)])
             sent += 1
             await asyncio.sleep(0.001)
-    assert 4 <= opened <= 10 + passed_s / (0.5 * QUICK.backoff_ms_max / 1_000)
+    assert 4 <= opened <= 10 + passed_s / (0.5 * LIMITS.backoff_ms_max / 1_000)
     assert driver.unreachable
 
 
 @pytest.mark.slow
 async def test_a_cut_link_fills_a_bounded_queue_and_recovers(net: Net) -> None:
     """When the peer stops reading, memory stays bounded, drops are reported and the link recovers."""
-    limits = dataclasses.replace(QUICK, queue_count_max=16, queue_bytes_max=4 << 20)
+    limits = dataclasses.replace(LIMITS, queue_count_max=16, queue_bytes_max=4 << 20)
     one, driver_one = await net.member(1, limits=limits)
     two, driver_two = await net.member(2)
     relay = await net.relay(two)
@@ -185,12 +187,12 @@ async def test_a_cut_link_fills_a_bounded_queue_and_recovers(net: Net) -> None:
         one.send([heartbeat(1, 2, 777_777)])
         return heartbeat(1, 2, 777_777) in driver_two.messages
 
-    await wait_for(arrived, deadline_s=20)
+    await wait_for(arrived)
 
 
 @pytest.mark.slow
 async def test_a_cut_link_is_noticed_when_nothing_is_acknowledged(net: Net) -> None:
-    one, driver_one = await net.member(1)
+    one, driver_one = await net.member(1, limits=SHORT_IDLE_TIMEOUT)
     two, driver_two = await net.member(2)
     relay = await net.relay(two)
     one.set_peers({2: relay.address})
@@ -205,10 +207,10 @@ async def test_a_cut_link_is_noticed_when_nothing_is_acknowledged(net: Net) -> N
 
 @pytest.mark.slow
 async def test_a_link_that_is_silent_for_long_stays_open(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(SHORT_IDLE_TIMEOUT)
     one.send([heartbeat(1, 2, 1)])
     await wait_for(lambda: driver_two.messages)
-    await asyncio.sleep(1.3 * QUICK.idle_timeout_ms / 1_000)
+    await asyncio.sleep(1.3 * SHORT_IDLE_TIMEOUT.idle_timeout_ms / 1_000)
     assert one.peers()[0].state is DialState.OPEN
     assert driver_one.unreachable == []
 
@@ -264,7 +266,7 @@ async def test_a_later_incarnation_replaces_the_earlier_one(net: Net) -> None:
 
 async def test_an_earlier_incarnation_is_heard_once_the_later_one_is_long_gone(net: Net) -> None:
     """The later incarnation may have come from a wall clock that was ahead."""
-    limits = dataclasses.replace(QUICK, incarnation_memory_ms=100)
+    limits = dataclasses.replace(LIMITS, incarnation_memory_ms=100)
     two, driver_two = await net.member(2, limits=limits)
     for incarnation in (2**62, 3):
         driver_two.messages.clear()
@@ -275,7 +277,7 @@ async def test_an_earlier_incarnation_is_heard_once_the_later_one_is_long_gone(n
 
 
 async def test_a_member_is_accepted_again_after_a_process_with_its_id_has_left(net: Net) -> None:
-    two, driver_two = await net.member(2, limits=dataclasses.replace(QUICK, incarnation_hold_ms=0))
+    two, driver_two = await net.member(2, limits=dataclasses.replace(LIMITS, incarnation_hold_ms=0))
     member, driver = await net.member(1, incarnation=3)
     stranger, _ = await net.member(1, incarnation=2**62)
     for sender in (member, stranger):
@@ -338,7 +340,7 @@ async def test_closing_twice_is_harmless_and_leaves_nothing(net: Net) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [0, 1, (64 << 10) - 1, 64 << 10, (3 << 20) + 17])
 async def test_a_snapshot_arrives_whole(net: Net, size_bytes: int) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     data = bytes(number % 251 for number in range(1 << 12)) * (size_bytes // (1 << 12) + 1)
     source = MemorySource(1, 2, data[:size_bytes])
     one.send_snapshot(source)
@@ -352,7 +354,7 @@ async def test_a_snapshot_arrives_whole(net: Net, size_bytes: int) -> None:
 
 @pytest.mark.slow
 async def test_messages_overtake_a_snapshot(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     one.send([heartbeat(1, 2, 0)])
     await wait_for(lambda: driver_two.messages)
     seen: list[int] = []
@@ -367,7 +369,8 @@ async def test_messages_overtake_a_snapshot(net: Net) -> None:
 
 @pytest.mark.slow
 async def test_a_broken_transfer_goes_on_where_it_stopped(net: Net) -> None:
-    one, driver_one = await net.member(1)
+    # Over QUIC, only this timeout reveals the cut.
+    one, driver_one = await net.member(1, limits=SHORT_IDLE_TIMEOUT if net.is_udp else LIMITS)
     two, driver_two = await net.member(2)
     relay = await net.relay(two)
     one.set_peers({2: relay.address})
@@ -395,7 +398,7 @@ async def test_a_broken_transfer_goes_on_where_it_stopped(net: Net) -> None:
 
 
 async def test_a_snapshot_that_is_not_wanted_is_reported_failed(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     driver_two.wants_snapshots = False
     source = MemorySource(1, 2, bytes(1 << 20))
     one.send_snapshot(source)
@@ -405,7 +408,7 @@ async def test_a_snapshot_that_is_not_wanted_is_reported_failed(net: Net) -> Non
 
 
 async def test_a_snapshot_that_is_corrupt_is_reported_failed(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     driver_two.accepts_snapshots = False
     one.send_snapshot(MemorySource(1, 2, bytes(1 << 20)))
     await wait_for(lambda: driver_one.reports)
@@ -414,7 +417,7 @@ async def test_a_snapshot_that_is_corrupt_is_reported_failed(net: Net) -> None:
 
 
 async def test_a_file_that_ends_early_is_reported_failed(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     one.send_snapshot(MemorySource(1, 2, bytes(1_000), says_size=2_000))
     await wait_for(lambda: driver_one.reports)
     assert driver_one.reports == [(2, False)]
@@ -431,7 +434,7 @@ async def test_a_snapshot_for_a_dead_peer_is_reported_failed(net: Net) -> None:
 
 
 async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     first, second = (MemorySource(1, 2, bytes(1 << 20)) for _ in range(2))
     one.send_snapshot(first)
     one.send_snapshot(second)
@@ -444,7 +447,7 @@ async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
 @pytest.mark.slow
 async def test_a_snapshot_of_a_later_term_goes_on_where_the_other_was(net: Net) -> None:
     """The leader was reelected, and the receiver would reject an offer from the older term."""
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     data = bytes(4 << 20)
 
     def elect_again(held: int) -> None:
@@ -461,7 +464,7 @@ async def test_a_snapshot_of_a_later_term_goes_on_where_the_other_was(net: Net) 
 
 
 async def test_a_newer_snapshot_takes_the_place_of_an_older(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
+    one, driver_one, _, driver_two = await net.pair()
     first, second = MemorySource(1, 2, bytes(4 << 20)), MemorySource(1, 2, b"newer")
     one.send_snapshot(first)
     one.send_snapshot(second)

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.pki import ca
-from neuro.cluster.pki import trust_store as trust
-from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
-from neuro.cluster.protocol.permissions import ClientRole
-from neuro.cluster.transport import (
+from neuro.cluster.pki.revocation_list import revoke
+from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.kvstore.client_protocol.permissions import ClientRole
+from neuro.kvstore.mtls.certificates import CertificateError, Identity, IdentityKind, TlsFiles
+from neuro.kvstore.replica.feature_versions import VERSION
+from neuro.kvstore.transport import (
     InsecureTransport,
     Member,
     MemberTransport,
@@ -24,15 +26,14 @@ from neuro.cluster.transport import (
     TransportSettings,
     make_transport,
 )
-from neuro.cluster.transport.frames import PROTOCOL_VERSION
-from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.kvstore.transport.frames import PROTOCOL_VERSION
 from neuro.raft import messages as kinds
 from neuro.util.units import Address
-from tests.cluster.transport.transport_contract import MemorySource, keep_sending
+from tests.kvstore.transport.transport_contract import MemorySource, keep_sending
 from tests.support.certificate_files import write
 from tests.support.waiting import wait_for
 
-from .conftest import CLUSTER, Net, files_of
+from .conftest import CLUSTER, LIMITS, Net, files_of
 
 HEARTBEAT = kinds.Heartbeat(1, 2, 3, 4, 5)
 
@@ -87,7 +88,7 @@ async def test_a_witness_is_heard_as_a_voter_and_as_nothing_else(
         kinds.Append(1, 2, 3, 1, 1, (), 1, 1),
         kinds.RequestVote(1, 2, 3, 9, 9, True),
         kinds.TimeoutNow(1, 2, 3),
-        kinds.Propose(1, 2, 3, 7, (b"a join token of its own!",)),
+        kinds.Propose(1, 2, 3, 7, (b"a command of its own",)),
     ]
     votes = [kinds.PreVote(1, 2, 3, 1, 1), kinds.VoteReply(1, 2, 3, True)]
     one.send([*bold, *votes])
@@ -347,7 +348,7 @@ async def test_a_frame_split_at_every_byte_is_read(plain: Net) -> None:
 
 
 async def test_silent_peer_is_disconnected(plain: Net) -> None:
-    two, _ = await plain.member(2)
+    two, _ = await plain.member(2, limits=replace(LIMITS, connect_timeout_ms=100))
     reader, writer = await asyncio.open_connection(two.address.host, two.address.port)
     async with asyncio.timeout(30):
         with contextlib.suppress(ConnectionResetError):
@@ -369,7 +370,7 @@ async def test_a_member_whose_certificate_is_revoked_is_cut_off_without_a_restar
     await keep_sending(one, HEARTBEAT, lambda: driver_two.messages)
     response = kinds.Heartbeat(2, 1, 3, 4, 5)
     await keep_sending(two, response, lambda: driver_one.messages)
-    trust.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))
+    revoke(tmp_path, Identity(IdentityKind.NODE, "1"))
     two.channel_factory.reload()
     await wait_for(lambda: not [each for each in two._inbound if each.hello is not None])
     driver_one.unreachable.clear()

@@ -7,7 +7,7 @@ import pytest
 
 from neuro.config.value_types import has_ipv6
 from neuro.raft.messages import Heartbeat
-from tests.cluster.transport.transport_contract import keep_sending
+from tests.kvstore.transport.transport_contract import keep_sending
 from tests.support.ipv6_only import run_with_bindv6only
 
 from .conftest import Net

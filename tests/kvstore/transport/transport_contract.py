@@ -10,15 +10,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from neuro.cluster.feature_versions import BuildTooOld
-from neuro.cluster.replica_interfaces import ReplicaError
-from neuro.cluster.transport import MemberTransport
-from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.kvstore.replica.feature_versions import BuildTooOld
+from neuro.kvstore.replica.interfaces import ReplicaError
+from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
+from neuro.kvstore.transport import MemberTransport
 from neuro.raft import Configuration, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import InstallSnapshot
 from tests.support.waiting import wait_for
-
-DEADLINE_S = 30.0
 
 
 async def keep_sending(

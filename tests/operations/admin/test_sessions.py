@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
-from neuro.cluster.service.membership_admin import MembershipAdmin
+from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import ClusterChangeRejected
 from neuro.learning.ppo.agent import encode_weights

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.main import main
-from tests.cluster.api.api_harness import Cluster
+from tests.kvstore.server.api_harness import Cluster
 from tests.support.waiting import DEADLINE_S
 
 

@@ -15,7 +15,7 @@ from socket import create_connection
 import pytest
 
 from neuro.cli.main import main
-from neuro.cluster.service.backup import read_backup
+from neuro.cluster.lifecycle.backup import read_backup
 from tests.operations.cli.hosts import HOST, Host, find_tokens, new_host  # noqa: F401  (a fixture)
 from tests.support.certificate_files import write
 from tests.support.https import resumes

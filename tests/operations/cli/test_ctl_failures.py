@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.kv import Op, make_payload
-from neuro.cluster.pki.ca import init_ca, issue_client, issue_node, make_server_context
+from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
+from neuro.kvstore.mtls.certificates import make_server_context
+from neuro.kvstore.server.server import ClientApi
+from neuro.kvstore.state_machine import Op, make_payload
 from tests.operations.cli.store_terminal import RunningCluster, Terminal
 from tests.support.waiting import DEADLINE_S
 

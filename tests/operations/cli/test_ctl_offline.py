@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.kv import Op, make_payload
+from neuro.kvstore.state_machine import Op, make_payload
 from tests.support.in_memory_cluster import start_driver
 
 

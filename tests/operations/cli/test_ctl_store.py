@@ -10,14 +10,15 @@ from pathlib import Path
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cluster.api.server import ClientApi
-from neuro.cluster.kv import KvStateMachine, Op, make_payload
-from neuro.cluster.pki.ca import issue_node, make_server_context
-from neuro.cluster.replica_interfaces import Alarm, AlarmKind
-from neuro.cluster.replica_interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.cluster.pki.ca import issue_node
+from neuro.kvstore.mtls.certificates import make_server_context
+from neuro.kvstore.replica.interfaces import Alarm, AlarmKind
+from neuro.kvstore.replica.interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.kvstore.server.server import ClientApi
+from neuro.kvstore.state_machine import KvStateMachine, Op, make_payload
 from neuro.raft import PeerStatus, ProgressState
 from neuro.raft.configuration import leave_joint
-from tests.cluster.member.memory_replica import MemoryCluster
+from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.operations.cli.store_terminal import RunningCluster, Terminal
 from tests.support.waiting import DEADLINE_S
 

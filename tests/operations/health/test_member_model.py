@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.control_plane.member_reports import MemberReport
+from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.server.reports import origin_health
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
 from neuro.server.reports.origin_health import FAILURES_MIN, WINDOW_SAMPLES, OriginHealth

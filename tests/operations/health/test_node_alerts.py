@@ -23,13 +23,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from neuro.cli.main import main
-from neuro.cluster.log import sync_delay_injection
 from neuro.cluster.pki import ca
 from tests.engine.disk.cgroup import limit_reads
 from tests.engine.disk.file_system import frozen, mounted
 from tests.engine.disk.mixed_site import body_at, check, respond
 from tests.engine.slab.arena_file import change_in_memory
 from tests.operations.health.alert_rules import RULES, Observation, assert_fires, observe, scrape
+from tests.soak import slow_sync
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import ServedNode, served, wait_until
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
@@ -167,8 +167,11 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.mark.slow
 def test_the_disk_of_the_raft_log_becomes_slow_and_full(small_disk: Path) -> None:
-    delay = small_disk / "delay"
-    node = ServedNode(small_disk, launcher=("env", f"{sync_delay_injection.VARIABLE}={delay}"))
+    library, control = slow_sync.build_library(small_disk), small_disk / "sync-control"
+    assert library is not None
+    slow_sync.set_faults(control, 0)
+    variables = slow_sync.make_environment(library, control)
+    node = ServedNode(small_disk, launcher=("env", *map("=".join, variables.items())))
     try:
         node.wait_until_ready()
         ready = node.find("ready")
@@ -181,7 +184,7 @@ def test_the_disk_of_the_raft_log_becomes_slow_and_full(small_disk: Path) -> Non
         with observe(node) as healthy:
             write_to_log()
         with observe(node) as faulty:
-            delay.write_text("300000")
+            slow_sync.set_faults(control, 300_000)
             write_to_log()
             subprocess.run(["mount", "-o", "remount,size=96M", str(small_disk)], check=True)
             wait_until(lambda: has_metric(node, "neurocache_store_alarm", 1), "the alarm")

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from neuro.cluster.pki.ca import CertificateError
-from neuro.cluster.service import cert_expiry
-from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
-from neuro.cluster.service.peer_tls_contexts import CertificateWatch
+from neuro.cluster.pki import cert_expiry
+from neuro.cluster.pki.cert_expiry import ExpiryWarner, describe_expiry
+from neuro.cluster.pki.peer_tls_contexts import CertificateWatch
+from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.telemetry.schemas.status import CertificateFile
 from tests.support.certificate_files import issue, write
 

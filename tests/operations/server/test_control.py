@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.member_identity_file import make_bootstrap_id
-from neuro.cluster.log.membership_record import MembershipRecord
-from neuro.cluster.log.offline_recovery import force_new
-from neuro.cluster.replica_interfaces import ReplicaTimeout
-from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+from neuro.cluster.lifecycle.membership_record import MembershipRecord
+from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
+from neuro.kvstore.log.filesystem_interface import RealDisk
+from neuro.kvstore.log.member_identity_file import make_bootstrap_id
+from neuro.kvstore.log.offline_recovery import force_new
+from neuro.kvstore.replica.interfaces import ReplicaTimeout
 from neuro.util.clock import BootClock
-from tests.cluster.log.fault_disk import FaultDisk
+from tests.kvstore.log.fault_disk import FaultDisk
 from tests.operations.config.flags import make_flags
 from tests.support.in_memory_cluster import InMemoryCluster
 from tests.support.ports import reserve_port

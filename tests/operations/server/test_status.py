@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.service.peer_tls_contexts import RENEW_HINT
+from neuro.cluster.pki.peer_tls_contexts import RENEW_HINT
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage import ObjectHead, ObjectStore
 from neuro.engine.storage.object_head import SECONDS_MAX

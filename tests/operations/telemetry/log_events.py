@@ -30,22 +30,19 @@ COMPONENTS = {
         "neuro/server/reports/capacity_monitor.py",
     ),
     "Origins and overload protection": ("neuro/origins/", "neuro/overload/"),
-    "Purging": ("neuro/purge/", "neuro/cluster/control_plane/purge_log.py"),
+    "Purging": ("neuro/purge/", "neuro/cluster/coordination/purge_log.py"),
     "HTTPS and certificates": (
         "neuro/tls/",
         "neuro/cluster/secrets/",
-        "neuro/cluster/service/cert_expiry.py",
+        "neuro/cluster/pki/cert_expiry.py",
     ),
     "Cluster membership and peer cache": (
-        "neuro/cluster/service/",
-        "neuro/cluster/control_plane/",
-        "neuro/cluster/etcd/",
-        "neuro/cluster/join/",
-        "neuro/cluster/pki/",
+        "neuro/cluster/",
+        "neuro/kvstore/mtls/",
         "neuro/peers/",
         "neuro/server/cache_sharing_service.py",
     ),
-    "Raft and the KV store": ("neuro/cluster/",),
+    "Raft and the KV store": ("neuro/kvstore/",),
     "GeoDNS": ("neuro/dns/",),
     "Prefetch and policy": ("neuro/learning/",),
     "Admin API and telemetry": ("neuro/admin/", "neuro/telemetry/", "neuro/server/reports/"),
@@ -79,7 +76,7 @@ and `json` otherwise. This is the same record in both formats:
 
 ```text
 14:03:07.412 INFO    raft leader elected leader=2 term=7
-{{"ts":"2026-03-02T14:03:07.412Z","level":"info","event":"raft leader elected","logger":"neuro.cluster","node":1,"leader":2,"term":7}}
+{{"ts":"2026-03-02T14:03:07.412Z","level":"info","event":"raft leader elected","logger":"neuro.kvstore","node":1,"leader":2,"term":7}}
 ```
 
 Every JSON record has `ts` (UTC), `level`, `event`, `logger` and `node` (the node ID). A record does

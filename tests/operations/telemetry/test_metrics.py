@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from neuro.cluster.replica_interfaces import AlarmKind
-from neuro.cluster.service.cert_expiry import describe_expiry
+from neuro.cluster.pki.cert_expiry import describe_expiry
+from neuro.kvstore.replica.interfaces import AlarmKind
 from neuro.raft import Role
 from neuro.telemetry.cluster_metrics import ALARMS, ROLES, peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import LoopLag

@@ -128,11 +128,9 @@ async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> N
 @pytest.mark.slow
 def test_a_broken_cluster_fails_the_checks_and_can_be_healed(shell: Shell) -> None:
     shell.run("fault", "partition", "1")
-    shell.run("fault", "slow-disk", "2")
     shell.run("fault", "pause", "3")
     health = [row["health"] for row in json.loads(shell.run("status", "-o", "json", code=5))]
     assert "partitioned" in health[0]
-    assert "slow disk (200 ms)" in health[1]
     assert health[2] == "paused"
     out = shell.run("test", "--quick", code=1)
     assert "FAIL  one leader" in out

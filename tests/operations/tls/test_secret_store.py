@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.control_plane.replicated_log import CommandRejected
+from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.metadata import limits
 from neuro.cluster.secrets import replicated_store
 from neuro.cluster.secrets.local_store import LocalSecretStore
@@ -20,7 +20,7 @@ from neuro.tls.acme_client import AcmeFailed
 from neuro.tls.acme_issuer import AcmeIssuer
 from neuro.tls.pem import ServerCertificate
 from neuro.tls.service import is_cluster_traffic_private
-from tests.cluster.control_plane.cluster_fixtures import (
+from tests.cluster.backends.cluster_fixtures import (
     KINDS,
     PlaneCluster,
     RaftCluster,

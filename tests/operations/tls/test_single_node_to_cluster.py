@@ -14,10 +14,10 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.client.client import Client
-from neuro.cluster.log.snapshot_format import SnapshotReader
-from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.secrets.local_store import DIRECTORY_NAME
+from neuro.kvstore.client.client import Client
+from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.log.snapshot_format import SnapshotReader
 from tests.support.certificate_files import write
 from tests.support.https import read_requested, resumes, wait_for_certificate, write_config
 from tests.support.node_process import DEADLINE_S, ServedNode, wait_until

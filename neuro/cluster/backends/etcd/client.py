@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import h11
 
-from neuro.cluster.control_plane.replicated_log import LogUnavailable
-from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError
+from neuro.cluster.backends.replicated_log import LogUnavailable
+from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError
 
 if TYPE_CHECKING:
     import ssl

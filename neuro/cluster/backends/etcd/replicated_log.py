@@ -16,28 +16,32 @@ import secrets
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.control_plane.callback_list import Signal
-from neuro.cluster.control_plane.member_reports import MemberReports
-from neuro.cluster.control_plane.replicated_log import (
+from neuro.cluster.backends.callback_list import Signal
+from neuro.cluster.backends.etcd.client import DENIED, EtcdCompacted, EtcdRejected, Item
+from neuro.cluster.backends.etcd.key_layout import Head, KeyLayout, end_of
+from neuro.cluster.backends.etcd.snapshots import has_lease, is_unchanged, load_state, put
+from neuro.cluster.backends.replicated_log import (
     NO_IDENTITY,
     LeaseLost,
     LogUnavailable,
     unwrap_result,
 )
-from neuro.cluster.etcd.client import DENIED, EtcdCompacted, EtcdRejected, Item
-from neuro.cluster.etcd.key_layout import Head, KeyLayout, end_of
-from neuro.cluster.etcd.snapshots import has_lease, is_unchanged, load_state, put
-from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, get_required_version
 from neuro.cluster.metadata import MetadataStateMachine, Op, commands, make_command
-from neuro.cluster.replica_interfaces import OutcomeUnknown
+from neuro.cluster.metadata.member_reports import MemberReports
 from neuro.errors import NeuroCacheError
+from neuro.kvstore.replica.feature_versions import (
+    FIRST_VERSION,
+    MembersTooOld,
+    get_required_version,
+)
+from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
-    from neuro.cluster.etcd.client import EtcdClient
-    from neuro.cluster.kv import CommandResult
+    from neuro.cluster.backends.etcd.client import EtcdClient
+    from neuro.kvstore.state_machine import CommandResult
 
 _log = logging.getLogger("neuro.cluster")
 

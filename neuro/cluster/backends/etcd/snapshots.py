@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgpack
 
-from neuro.cluster.etcd.client import encode_base64
-from neuro.cluster.etcd.key_layout import EtcdStateWrong, end_of
+from neuro.cluster.backends.etcd.client import encode_base64
+from neuro.cluster.backends.etcd.key_layout import EtcdStateWrong, end_of
 from neuro.cluster.metadata import MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
@@ -28,8 +28,8 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from neuro.cluster.etcd.client import EtcdClient
-    from neuro.cluster.etcd.key_layout import Head, KeyLayout
+    from neuro.cluster.backends.etcd.client import EtcdClient
+    from neuro.cluster.backends.etcd.key_layout import Head, KeyLayout
 
 CHUNK_BYTES: Final = 256 << 10
 """Chunk size, about 25 ms of work for etcd. Even with one extra shard, a chunk is far below etcd's

@@ -1,4 +1,4 @@
-"""Command that finds a seed that catches each mutant: `python -m tests.cluster.sim.mutants`.
+"""Command that finds a seed that catches each mutant: `python -m tests.kvstore.sim.mutants`.
 
 It tries the recorded seed first, and then seeds from 1 on in case source changes have shifted the
 random draws. `--write` saves each result immediately, so a search may be interrupted.
@@ -9,9 +9,9 @@ from __future__ import annotations
 import argparse
 import sys
 
-from tests.cluster.sim.mutants.catalogue import MUTANTS
-from tests.cluster.sim.mutants.runner import hunt_task, open_grounds
-from tests.cluster.sim.mutants.table import format_row, read_catches, write_catches
+from tests.kvstore.sim.mutants.catalogue import MUTANTS
+from tests.kvstore.sim.mutants.runner import hunt_task, open_grounds
+from tests.kvstore.sim.mutants.table import format_row, read_catches, write_catches
 
 PROCESS_COUNT = 2
 
@@ -19,7 +19,7 @@ PROCESS_COUNT = 2
 def main() -> int:
     """Prints the rows as they come; 1 when a bug survived."""
     parser = argparse.ArgumentParser(
-        prog="python -m tests.cluster.sim.mutants", description=__doc__
+        prog="python -m tests.kvstore.sim.mutants", description=__doc__
     )
     parser.add_argument("lines", nargs="*", type=int, help="lines of the list; all by default")
     parser.add_argument("--seeds", type=int, default=300, help="seeds before giving up")

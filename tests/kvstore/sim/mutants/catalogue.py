@@ -6,12 +6,12 @@ store.
 
 from __future__ import annotations
 
-from tests.cluster.sim.mutants.elections import ELECTIONS
-from tests.cluster.sim.mutants.files import FILES
-from tests.cluster.sim.mutants.members import MEMBERS
-from tests.cluster.sim.mutants.mutant import Edit, Mutant
-from tests.cluster.sim.mutants.semantics import SEMANTICS
-from tests.cluster.sim.mutants.storage import STORAGE
+from tests.kvstore.sim.mutants.elections import ELECTIONS
+from tests.kvstore.sim.mutants.files import FILES
+from tests.kvstore.sim.mutants.members import MEMBERS
+from tests.kvstore.sim.mutants.mutant import Edit, Mutant
+from tests.kvstore.sim.mutants.semantics import SEMANTICS
+from tests.kvstore.sim.mutants.storage import STORAGE
 
 __all__ = ["MUTANTS", "Edit", "Mutant"]
 

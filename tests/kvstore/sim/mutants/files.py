@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.sim.mutants.mutant import Edit, Mutant, plant_store
+from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_store
 
 FILES = (
     plant_store(
@@ -80,12 +80,12 @@ FILES = (
         "a snapshot is read without its checksums",
         (
             Edit(
-                "neuro.cluster.log.snapshot_format",
+                "neuro.kvstore.log.snapshot_format",
                 "            if self._crc != crc:\n                raise self._make_error()\n            try:",
                 "            try:",
             ),
             Edit(
-                "neuro.cluster.log.snapshot_format",
+                "neuro.kvstore.log.snapshot_format",
                 "        is_complete = crc32c(end, self._crc) == crc and",
                 "        is_complete = crc >= 0 and",
             ),
@@ -115,7 +115,7 @@ FILES = (
     plant_store(
         68,
         "an alarm is never cleared",
-        "driver_state",
+        "replica.system_state",
         "                self.alarms.discard(alarm)",
         "                self.alarms.add(alarm)",
     ),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
+from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
 
 MEMBERS = (
     plant_core(

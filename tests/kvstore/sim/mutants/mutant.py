@@ -30,9 +30,9 @@ def plant_core(line: int, name: str, module: str, old: str, new: str) -> Mutant:
 
 def plant_store(line: int, name: str, module: str, old: str, new: str) -> Mutant:
     """A bug in the storage or the state machine that serve."""
-    return Mutant(line, name, (Edit(f"neuro.cluster.{module}", old, new),))
+    return Mutant(line, name, (Edit(f"neuro.kvstore.{module}", old, new),))
 
 
 def plant_shell(line: int, name: str, module: str, old: str, new: str) -> Mutant:
     """A bug in the simulated shell, client side or state machine."""
-    return Mutant(line, name, (Edit(f"tests.cluster.sim.{module}", old, new),))
+    return Mutant(line, name, (Edit(f"tests.kvstore.sim.{module}", old, new),))

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from multiprocessing.pool import Pool
 from pathlib import Path
 
-from tests.cluster.sim.mutants.catalogue import Edit, Mutant
+from tests.kvstore.sim.mutants.catalogue import Edit, Mutant
 
-PLANTED = ("neuro.raft", "neuro.cluster", "tests.cluster.sim.", "tests.cluster")
+PLANTED = ("neuro.raft", "neuro.kvstore", "tests.kvstore")
 """Modules that are imported again so that they use the mutated module."""
 SURROUNDINGS = (
-    "tests.cluster.sim.mutants.runner",
+    "tests.kvstore.sim.mutants.runner",
     "unittest.mock",
     "neuro.testbed.linearizability",
 )
@@ -77,7 +77,7 @@ def hunt(mutant: Mutant, kept_seed: int, seeds_max: int) -> tuple[int, str]:
         The seed that caught it (0: none did) and the invariant that it broke.
     """
     plant_here(mutant.edits)
-    from tests.cluster.sim.simulation import Simulation
+    from tests.kvstore.sim.simulation import Simulation
 
     further = (seed for seed in range(1, seeds_max + 1) if seed != kept_seed)
     for seed in (kept_seed, *further) if kept_seed else further:

@@ -2,48 +2,48 @@
 
 from __future__ import annotations
 
-from tests.cluster.sim.mutants.mutant import plant_store
+from tests.kvstore.sim.mutants.mutant import plant_store
 
 SEMANTICS = (
     plant_store(
         72,
         "a retry is executed again",
-        "kv.sessions",
+        "state_machine.sessions",
         "        stored = found.results.get(sequence)",
         "        stored = found.results.get(-sequence)",
     ),
     plant_store(
         73,
         "sessions are not in the snapshot",
-        "kv.snapshot_codec",
+        "state_machine.snapshot_codec",
         '        (["session", *row] for row in state.sessions.to_rows()),\n',
         "",
     ),
     plant_store(
         73,
         "a session's floor is not in the snapshot",
-        "kv.sessions",
+        "state_machine.sessions",
         "        added.floor = floor\n",
         "",
     ),
     plant_store(
         77,
         "compare-and-set is not decided at apply",
-        "kv.apply",
+        "state_machine.apply",
         "    if not holds:",
         "    if not holds and state.revision % 5:",
     ),
     plant_store(
         77,
         "a transaction always takes its success branch",
-        "kv.apply",
+        "state_machine.apply",
         "    chosen = branches[0] if succeeded else branches[1]",
         "    chosen = branches[0]",
     ),
     plant_store(
         78,
         "followers do not apply",
-        "member.applier",
+        "driver.applier",
         "                result = self.machine.apply(entry.index, entry.term, entry.data)",
         "                if entry.index % 7 or id(self) % 3:\n"
         "                    result = self.machine.apply(entry.index, entry.term, entry.data)",
@@ -51,7 +51,7 @@ SEMANTICS = (
     plant_store(
         79,
         "a watch on a member that lags starts over",
-        "kv.watch",
+        "state_machine.watch",
         "        last = self._state_machine.revision\n",
         "        last = self._state_machine.revision\n"
         "        self.next_revision = min(self.next_revision, last + 1)\n",
@@ -59,7 +59,7 @@ SEMANTICS = (
     plant_store(
         79,
         "a restored member sends its last change again",
-        "kv.watch",
+        "state_machine.watch",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n"
         "        if self.next_revision == last + 1 and last > self._state_machine.compacted_revision:\n"
@@ -68,14 +68,14 @@ SEMANTICS = (
     plant_store(
         80,
         "a watch omits deletes",
-        "kv.watch",
+        "state_machine.watch",
         "                if self.matches(change.key)",
         "                if self.matches(change.key) and change.record",
     ),
     plant_store(
         80,
         "progress is reported ahead of the changes",
-        "kv.watch",
+        "state_machine.watch",
         "        return WatchBatch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
         "        self.next_revision = stop + 1\n"
         "        return WatchBatch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
@@ -83,28 +83,28 @@ SEMANTICS = (
     plant_store(
         80,
         "a watch does not notice compaction",
-        "kv.watch",
+        "state_machine.watch",
         "        return compacted if self.next_revision <= compacted else None",
         "        self.next_revision = max(self.next_revision, compacted + 1)\n        return None",
     ),
     plant_store(
         82,
         "time is counted again after a change of leader",
-        "kv.clock_tick_scheduler",
+        "state_machine.clock_tick_scheduler",
         "self._time_ms, self._measured_from_ms, self._proposed_at_ms = time_ms, now_ms, None",
         "self._time_ms, self._proposed_at_ms = time_ms, None",
     ),
     plant_store(
         82,
         "a lease runs from before it was granted",
-        "kv.leases",
+        "state_machine.leases",
         "            found.deadline_ms = time_ms + found.ttl_ms\n",
         "            found.deadline_ms = time_ms + found.ttl_ms - 600\n",
     ),
     plant_store(
         82,
         "a keepalive does not renew",
-        "kv.leases",
+        "state_machine.leases",
         "        found.deadline_ms = None\n"
         "        self._pending[int(lease)] = None  # type: ignore[call-overload]\n",
         "",
@@ -112,14 +112,14 @@ SEMANTICS = (
     plant_store(
         82,
         "an expired lease leaves keys behind",
-        "kv.apply",
+        "state_machine.apply",
         "    state.commit([state.delete(key) for key in keys])\n",
         "    state.commit([state.delete(key) for key in keys[:1]])\n",
     ),
     plant_store(
         82,
         "deadlines are not in the snapshot",
-        "kv.leases",
+        "state_machine.leases",
         "        if deadline_ms is None:\n            self._pending[lease] = None",
         "        if deadline_ms is not None:\n            self._pending[lease] = None",
     ),

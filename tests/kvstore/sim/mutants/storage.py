@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
+from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
 
 STORAGE = (
     plant_shell(
@@ -44,7 +44,7 @@ STORAGE = (
                 "        if snapshot is not None and store.last_index < 0:",
             ),
             Edit(
-                "neuro.cluster.log.storage",
+                "neuro.kvstore.log.storage",
                 "    if _term_at(recovered, latest.meta.index) == latest.meta.term:",
                 "    if latest.meta.index >= 0:",
             ),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import statistics
 
-from tests.cluster.sim.mutants.catalogue import MUTANTS, Mutant
+from tests.kvstore.sim.mutants.catalogue import MUTANTS, Mutant
 from tests.support.repository import ROOT
 
 DOCUMENT = ROOT / "docs/development/internals/raft.md"
