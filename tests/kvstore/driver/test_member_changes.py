@@ -156,7 +156,7 @@ async def test_a_leader_that_is_removed_says_that_it_was(make_group: MakeGroup) 
 @pytest.mark.parametrize(
     ("node", "address"),
     [
-        (99_999_999_999, "h:1 h:2"),
+        (1 << 63, "h:1 h:2"),
         (0, "h:1"),
         (4, "rubbish"),
         (4, "h:1 rubbish"),
