@@ -32,7 +32,7 @@ from neuro.testbed.detached_processes import (
 from neuro.testbed.errors import LocalClusterError, NotReady
 from neuro.testbed.http_client import fetch_json, has_discovered_all
 from neuro.testbed.network_partition_proxy import isolate, read_partition, set_partition
-from neuro.testbed.port_reservation import reserve_port
+from neuro.testbed.port_reservation import reserve_port, share_reservations
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -183,6 +183,7 @@ class LocalCluster:
             directory=self.location.directory,
             log=self.location.log_path(f"node-{node_id}"),
             environment=program_environment(),
+            inherited_fds=self._share_reservations(),
         )
         node.is_paused = False
         self.save()
@@ -398,7 +399,12 @@ class LocalCluster:
             directory=self.location.directory,
             log=self.location.log_path(role),
             environment=program_environment(),
+            inherited_fds=self._share_reservations(),
         )
+
+    def _share_reservations(self) -> list[int]:
+        """Every process holds the reservations of all nodes, so a stopped node keeps its ports."""
+        return share_reservations(port for node in self.state.nodes for port in node.ports)
 
     def _tail(self, node_id: int) -> str:
         with suppress(OSError):

@@ -47,6 +47,12 @@ class NodeState:
     is_paused: bool = False
 
     @property
+    def ports(self) -> list[int]:
+        """The ports that are assigned to the node."""
+        ports = (self.edge, self.client, self.raft, self.admin, self.relay, self.content)
+        return [port for port in ports if port]
+
+    @property
     def endpoint(self) -> str:
         """The `host:port` address that KV store clients connect to."""
         return f"127.0.0.1:{self.client}"

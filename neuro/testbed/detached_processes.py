@@ -99,7 +99,12 @@ def awaiting_children(pid: int) -> Iterator[None]:
 
 
 def spawn(
-    args: Sequence[str], *, directory: Path, log: Path, environment: Mapping[str, str]
+    args: Sequence[str],
+    *,
+    directory: Path,
+    log: Path,
+    environment: Mapping[str, str],
+    inherited_fds: Sequence[int] = (),
 ) -> ProcessId:
     """Start a process in a new session, and append its stdout and stderr to `log`.
 
@@ -118,6 +123,7 @@ def spawn(
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
+                pass_fds=inherited_fds,
                 start_new_session=True,
             )
         except OSError as error:

@@ -6,8 +6,8 @@ cluster then waits for it forever.
 
 Ports are therefore chosen outside the kernel's ephemeral range. Each is locked by binding an
 abstract Unix socket named after it, so concurrent processes never choose the same one. Such names
-share the network namespace with ports and are released when the process exits. This module does not
-keep the port itself open.
+share the network namespace with ports and are released when the last process that holds them exits.
+This module does not keep the port itself open.
 """
 
 from __future__ import annotations
@@ -16,9 +16,12 @@ import os
 import random
 import socket
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.errors import LocalClusterError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 PORT_MIN: Final = 10_000
 """Lowest port to reserve. Lower ones include commonly used ports such as 3000, 5432, 8080 and 9090.
@@ -73,10 +76,18 @@ def reserve_ports(count: int) -> list[int]:
     return [reserve_port() for _ in range(count)]
 
 
+def share_reservations(ports: Iterable[int]) -> list[int]:
+    """Return descriptors that keep `ports` reserved for as long as a child process has them open.
+
+    A port that another process has reserved is left out.
+    """
+    return [_held[port] for port in ports if port in _held or _try_lock(port)]
+
+
 def _try_reserve(port: int) -> bool:
-    mark = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    if not _try_lock(port):
+        return False
     try:
-        mark.bind(f"\0neurocache-port-{port}")
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             # Connections in TIME_WAIT do not prevent a server from listening, so ignore them here
             # too.
@@ -85,9 +96,18 @@ def _try_reserve(port: int) -> bool:
                 probe.bind(("127.0.0.1", port))
             tcp.listen()
     except OSError:
-        mark.close()
+        os.close(_held.pop(port))
         return False
-    _held[port] = mark.detach()
+    return True
+
+
+def _try_lock(port: int) -> bool:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as lock:
+        try:
+            lock.bind(f"\0neurocache-port-{port}")
+        except OSError:
+            return False
+        _held[port] = lock.detach()
     return True
 
 

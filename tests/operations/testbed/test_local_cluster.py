@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.main import main
+from neuro.testbed.port_reservation import share_reservations
 from tests.operations.web.browser import (
     PAGES,
     VIEWS,
@@ -90,6 +91,12 @@ def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
     assert [row["id"] for row in rows] == [1, 2, 3]
     assert sorted(row["role"] for row in rows) == ["follower", "follower", "leader"]
     assert {row["health"] for row in rows} == {"ok"}
+
+
+def test_ports_stay_reserved_after_the_start_command_has_exited(shell: Shell) -> None:
+    nodes = shell.state()["nodes"]
+    ports = [node[name] for node in nodes for name in ("edge", "client", "raft", "admin", "content")]
+    assert share_reservations(ports) == []
 
 
 @pytest.mark.slow
