@@ -18,6 +18,7 @@ import numpy as np
 from neuro.learning.gpt.model import GptConfig
 from neuro.learning.gpt.onnx_export import write_model
 from neuro.learning.gpt.training_loop import fit
+from neuro.learning.prefetch import predictor_thread
 from neuro.learning.prefetch.predictors.model_card import ModelCard
 from neuro.learning.prefetch.predictors.model_store import ModelStore
 from tests.support.prefetch import GENEROUS, TTL_S, request_many
@@ -37,12 +38,13 @@ def make_model() -> bytes:
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_active_model_is_queried(
-    origin: Any, start_edge: Any, tmp_path: Path, is_damaged: bool
+    origin: Any, start_edge: Any, tmp_path: Path, is_damaged: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(predictor_thread, "REPORT_S", 0.0)
     folder = ModelStore(tmp_path / "models")
     name = folder.add(make_model())
-    folder.activate(name)
     if is_damaged:
+        folder.activate(name)
         (folder.directory / f"{name}.onnx").write_bytes(b"nonsense")
     for path in (b"/start", b"/other"):
         origin.gives(path, b"page", b"Cache-Control: max-age=600", b"Content-Type: text/html")
@@ -57,7 +59,12 @@ async def test_active_model_is_queried(
         for client in (1, 2):
             await request_many(edge, f"127.0.2.{client}", [b"/next"], 1)
         async with asyncio.timeout(60):
-            while not (state := prediction.describe()["next"]).get("model"):
+            while prediction.describe()["next"]["urls"] < 3:
+                await asyncio.sleep(0.05)
+            if not is_damaged:
+                # A model that was active during these visits would have lost its weight by now.
+                folder.activate(name)
+            while not (state := prediction.describe()["next"])["model"]["name"]:
                 await asyncio.sleep(0.05)
             assert name.startswith(state["model"]["name"])
             assert bool(state["model"]["error"]) == is_damaged
