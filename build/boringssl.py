@@ -9,9 +9,6 @@ See docs/development/decisions/0262-boringssl.md.
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
-import hashlib
 import os
 import platform
 import re
@@ -19,14 +16,16 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+import build_cache
 
 GRPC_VERSION = "1.86.1"
 SHA256 = "46458eb6eb1e12552f14fd6ef2d69cab1829828072553d41feb0ba4ec0128ce8"
 DISTRIBUTION = f"grpcio-{GRPC_VERSION}.tar.gz"
 
+_ARCHIVE = "libboringssl.a"
 _SUBDIRECTORY = "third_party/boringssl-with-bazel/"
 _GRPC_SOURCE_LIST = "src/python/grpcio/grpc_core_dependencies.py"
 _UNUSED = re.compile(r"-(apple|win)\.S|test_support|/(cms|hrss|trust_token)/")
@@ -48,47 +47,36 @@ _COMMON_HEADERS = {
 """The headers that are precompiled for each directory. Parsing them takes most of the time."""
 
 
-def fetch(parent: Path) -> Path:
-    """Return the source directory under `parent`, and download it if it is missing.
+def fetch() -> Path:
+    """Return the source directory in the build cache, and download it if it is missing.
 
     Raises:
         SystemExit: The download failed, or the file has the wrong checksum.
     """
-    directory = parent.resolve() / f"boringssl-{GRPC_VERSION}"
-    with _lock(parent):
-        if not directory.exists():
-            with tempfile.TemporaryDirectory(dir=parent) as scratch:
-                _unpack(_download(Path(scratch)), Path(scratch, "source"))
-                Path(scratch, "source").rename(directory)
-    return directory
+
+    def fill(directory: Path) -> None:
+        with tempfile.TemporaryDirectory(dir=directory) as scratch:
+            _unpack(_download(Path(scratch)), directory)
+
+    return build_cache.get_entry("boringssl-source", [Path(__file__).read_bytes()], fill)
 
 
-def build(parent: Path, zig: str) -> Path:
-    """Return the static library, and compile it with the program `zig` if it is out of date.
+def build(zig: str) -> Path:
+    """Return the static library, and compile it with the program `zig` unless it is cached.
 
     Raises:
         SystemExit: The source is unavailable.
         subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
     """
-    directory = fetch(parent)
-    recipe = hashlib.sha256(Path(__file__).read_bytes() + _RUNTIME.read_bytes())
-    archive = directory / f"libboringssl-{recipe.hexdigest()[:12]}.a"
-    with _lock(directory):
-        if not archive.exists():
-            print("  compiling BoringSSL, which takes 1 to 2 minutes", file=sys.stderr, flush=True)
-            with tempfile.TemporaryDirectory(dir=directory) as scratch:
-                _compile(directory, Path(scratch), zig).rename(archive)
-    return archive
 
+    def fill(directory: Path) -> None:
+        print("  compiling BoringSSL, which takes 1 to 2 minutes", file=sys.stderr, flush=True)
+        with tempfile.TemporaryDirectory(dir=directory) as scratch:
+            _compile(fetch(), Path(scratch), zig).rename(directory / _ARCHIVE)
 
-@contextlib.contextmanager
-def _lock(directory: Path) -> Iterator[None]:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
+    compiler = subprocess.check_output([zig, "version"]) + platform.machine().encode()
+    inputs = [Path(__file__).read_bytes(), _RUNTIME.read_bytes(), compiler]
+    return build_cache.get_entry("boringssl", inputs, fill) / _ARCHIVE
 
 
 def _download(work: Path) -> Path:

@@ -1,7 +1,7 @@
 """Fetches and locates the TLS, HTTP/2, HTTP/3 and compression libraries that the engine links.
 
 Debian 13's static libnghttp2, libngtcp2, libnghttp3, zlib, libbrotli and libzstd are unpacked
-into build/out/libraries, and boringssl.py compiles BoringSSL there. libgnutls comes from the host;
+into build/out/libraries, and boringssl.py compiles BoringSSL. libgnutls comes from the host;
 only its headers are unpacked. The engine may call only what GnuTLS 3.7 (Debian 12) provides.
 
 The same packages are used on Debian 12. libngtcp2 and libnghttp3 come from Debian 13's backports,
@@ -112,13 +112,13 @@ def _describe_own_folder() -> str:
 def include_directories() -> list[Path]:
     """Return the directories with the libraries' headers, in search order."""
     folder = library_folder().resolve()
-    return [boringssl.fetch(folder) / "include", folder / "include"]
+    return [boringssl.fetch() / "include", folder / "include"]
 
 
 def link_inputs(zig: str) -> list[str]:
     """Return the paths of the libraries to link. The program `zig` compiles BoringSSL if needed."""
     folder = library_folder()
-    archives = [*(folder / "lib" / name for name in ARCHIVES), boringssl.build(folder, zig)]
+    archives = [*(folder / "lib" / name for name in ARCHIVES), boringssl.build(zig)]
     return [*map(str, archives), *map(_shared_library, SHARED)]
 
 

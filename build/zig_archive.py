@@ -10,16 +10,18 @@ Usage: `python build/zig_archive.py archive|bindings`. Any other arguments, such
 from __future__ import annotations
 
 import fcntl
-import hashlib
+import functools
 import importlib.util
 import os
 import platform
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
+import build_cache
 import protocol_libraries
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -90,7 +92,9 @@ def archive_path(mode: str) -> Path:
 
 
 def build_archive(mode: str | None = None) -> Path:
-    """Compile the archive unless sources, flags and compiler are unchanged, and return its path.
+    """Return the path of the archive, and compile it unless the build cache has it.
+
+    The file's modification time changes only with its content.
 
     Raises:
         subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
@@ -100,20 +104,18 @@ def build_archive(mode: str | None = None) -> Path:
     archive.parent.mkdir(parents=True, exist_ok=True)
     with archive.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # A concurrent build waits here, then finds it up to date.
-        _compile_if_outdated(archive, mode)
+        fill = functools.partial(_compile, mode)
+        cached = build_cache.get_entry(f"engine-{mode}", _list_inputs(), fill) / ARCHIVE_NAME
+        if not (archive.exists() and archive.read_bytes() == cached.read_bytes()):
+            shutil.copyfile(cached, archive)
     return archive
 
 
-def _compile_if_outdated(archive: Path, mode: str) -> None:
-    stamp = archive.with_suffix(".stamp")
-    state = _inputs_digest(mode)
-    if archive.exists() and stamp.exists() and stamp.read_text() == state:
-        return
-    stamp.unlink(missing_ok=True)
+def _compile(mode: str, output: Path) -> None:
     print("  compiling the engine, which takes 1 to 3 minutes", file=sys.stderr, flush=True)
-    object_file = archive.with_name("neurocache_native.o")
-    unstripped = archive.with_name("unstripped.o").relative_to(ROOT)
-    *engine, bindings = translate_modules(SOURCES / "root.zig", archive.parent)
+    work = archive_path(mode).parent
+    object_file, unstripped = work / "neurocache_native.o", work.relative_to(ROOT) / "unstripped.o"
+    *engine, bindings = translate_modules(SOURCES / "root.zig", work)
     run_zig(
         "build-obj",
         *OBJECT_FLAGS,
@@ -123,11 +125,9 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
         f"-femit-bin={unstripped}",
         *(*engine, *BINDINGS_FLAGS, bindings),
     )
-    (script := archive.with_name("strip.ld")).write_text(STRIP_SCRIPT)
+    (script := work / "strip.ld").write_text(STRIP_SCRIPT)
     run_zig("ld.lld", "--relocatable", f"--script={script}", str(unstripped), f"-o{object_file}")
-    archive.unlink(missing_ok=True)
-    run_zig("ar", "rcsD", str(archive.relative_to(ROOT)), str(object_file.relative_to(ROOT)))
-    stamp.write_text(state)
+    run_zig("ar", "rcsD", str(output / ARCHIVE_NAME), str(object_file.relative_to(ROOT)))
 
 
 def build_libraries() -> list[str]:
@@ -136,13 +136,14 @@ def build_libraries() -> list[str]:
 
 
 def run_zig(*arguments: str, output: BinaryIO | None = None) -> None:
-    """Run Zig in the repository root, with its caches under build/out.
+    """Run Zig in the repository root, with its caches in the build cache.
 
     Raises:
         subprocess.CalledProcessError: Zig exited with an error.
     """
     command = [*zig_command(), *arguments]
-    subprocess.run(command, cwd=ROOT, env=zig_environment(), stdout=output, check=True)
+    with build_cache.using_zig_caches():
+        subprocess.run(command, cwd=ROOT, env=zig_environment(), stdout=output, check=True)
 
 
 def translate_modules(root: Path, directory: Path) -> list[str]:
@@ -161,8 +162,8 @@ def translate_modules(root: Path, directory: Path) -> list[str]:
 
 
 def zig_environment() -> dict[str, str]:
-    """Return the environment for Zig, with its caches under build/out unless already set."""
-    cache = OUT / "zig-cache"
+    """Return the environment for Zig, with its caches in the build cache unless already set."""
+    cache = build_cache.find_directory() / "zig"
     return {
         "ZIG_GLOBAL_CACHE_DIR": str(cache / "global"),
         "ZIG_LOCAL_CACHE_DIR": str(cache / "local"),
@@ -171,20 +172,13 @@ def zig_environment() -> dict[str, str]:
     } | os.environ
 
 
-def _inputs_digest(mode: str) -> str:
-    digest = hashlib.sha256()
-    for part in _inputs(mode):
-        digest.update(len(part).to_bytes(8, "big"))
-        digest.update(part)
-    return digest.hexdigest()
-
-
-def _inputs(mode: str) -> Iterator[bytes]:
+def _list_inputs() -> Iterator[bytes]:
     version = subprocess.run(
         [*zig_command(), "version"], check=True, capture_output=True, env=zig_environment()
     )
     yield version.stdout
-    yield " ".join([mode, zig_target(), *OBJECT_FLAGS, *BINDINGS_FLAGS, STRIP_SCRIPT]).encode()
+    yield Path(__file__).read_bytes()  # The flags.
+    yield zig_target().encode()
     for source in zig_sources():
         yield str(source.relative_to(ROOT)).encode()
         yield source.read_bytes()

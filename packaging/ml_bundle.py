@@ -7,7 +7,7 @@ because the frozen program contains only the modules that it uses itself.
 
 from __future__ import annotations
 
-import hashlib
+import platform
 import shutil
 import subprocess
 import sys
@@ -16,10 +16,14 @@ from importlib.metadata import distribution, version
 from pathlib import Path
 from typing import Final
 
-import notices
-
 ROOT = Path(__file__).resolve().parent.parent
-FOLDER = ROOT / "build" / "out" / "learning"
+sys.path.insert(0, str(ROOT / "build"))
+
+import notices  # noqa: E402
+
+import build_cache  # noqa: E402  (build/ is not a package)
+
+FOLDER = ROOT / "build" / "out" / "ml-bundle" / "learning"
 PACKAGES: Final = (
     *("torch", "typing_extensions", "sympy", "mpmath"),
     *("onnxruntime", "numpy", "protobuf", "flatbuffers"),
@@ -44,33 +48,26 @@ STRIPPED: Final = ("torch/lib/*.so*", "onnxruntime/capi/*.so")
 """numpy is excluded, because `strip` breaks its linear algebra (pyinstaller/pyinstaller#9463)."""
 
 
-def identify() -> str:
-    """Return a fingerprint that changes whenever the output of `collect` would."""
-    state = hashlib.sha256(Path(__file__).read_bytes() + sys.version.encode())
-    state.update(Path(notices.__file__).read_bytes())
-    for name in PACKAGES:
-        state.update(f"{name} {version(name)}\n".encode())
-    return state.hexdigest()
-
-
 def collect() -> Path:
-    """Return the directory with the trimmed packages, and fill it first unless it is up to date.
+    """Return the directory with the trimmed packages in the build cache, and link `FOLDER` to it.
 
     Raises:
         importlib.metadata.PackageNotFoundError: A package is not installed.
         notices.LicenseError: A package has no acceptable license.
     """
-    stamp, state = FOLDER.with_suffix(".stamp"), identify()
-    if not (FOLDER.is_dir() and stamp.exists() and stamp.read_text() == state):
-        print("bundle: collecting torch, onnxruntime and numpy", flush=True)
-        stamp.unlink(missing_ok=True)
-        _copy_packages(FOLDER)
-        stamp.write_text(state)
-    return FOLDER
+    recipe = (Path(__file__), Path(notices.__file__), *sorted(ROOT.glob("packaging/licenses/*")))
+    versions = (sys.version, platform.machine(), *(version(name) for name in PACKAGES))
+    inputs = [*map(Path.read_bytes, recipe), *map(str.encode, versions)]
+    folder = build_cache.get_entry("ml-bundle", inputs, _copy_packages) / FOLDER.name
+    FOLDER.parent.mkdir(parents=True, exist_ok=True)
+    FOLDER.unlink(missing_ok=True)
+    FOLDER.symlink_to(folder)
+    return folder
 
 
-def _copy_packages(folder: Path) -> None:
-    shutil.rmtree(folder, ignore_errors=True)
+def _copy_packages(entry: Path) -> None:
+    print("bundle: collecting torch, onnxruntime and numpy", flush=True)
+    folder = entry / FOLDER.name
     packages = folder / "packages"
     for name in PACKAGES:
         for file in distribution(name).files or ():

@@ -24,7 +24,8 @@ sys.path.insert(0, str(ROOT / "build"))
 import ml_bundle  # noqa: E402
 import notices  # noqa: E402
 
-import zig_archive  # noqa: E402  (build/ is not a package)
+import build_cache  # noqa: E402  (build/ is not a package)
+import zig_archive  # noqa: E402
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -91,8 +92,8 @@ def pack(folder: Path, file: Path, launcher: Path, learning: Path | None = None)
     """Write the launcher and the archive of `folder` to `file`, reproducibly.
 
     Args:
-        learning: A directory named `learning` that `pack_ml_bundle` has packed. Its archive is
-            placed between the two. Its licenses also go into the program's archive.
+        learning: A directory named `learning`. Its archive is placed between the two. Its licenses
+            also go into the program's archive.
     """
     file.parent.mkdir(parents=True, exist_ok=True)
     partial = file.with_name(f"{file.name}.part")
@@ -100,7 +101,7 @@ def pack(folder: Path, file: Path, launcher: Path, learning: Path | None = None)
         out.write(launcher.read_bytes())
         licenses = []
         if learning is not None:
-            with learning.with_suffix(".part").open("rb") as part:
+            with pack_ml_bundle(learning).open("rb") as part:
                 shutil.copyfileobj(part, out, 1 << 20)
             licenses = [learning, learning / notices.FILE_NAME]
         write_part(folder, out, PROGRAM, licenses)
@@ -130,15 +131,16 @@ def write_part(folder: Path, out: BinaryIO, kind: bytes, extra: Sequence[Path] =
     out.write(TRAILER.pack(size, digest[:32].encode(), kind))
 
 
-def pack_ml_bundle(folder: Path, state: str) -> None:
-    """Compress `folder` into a `.part` file next to it, unless that was done for `state` before."""
-    part, stamp = folder.with_suffix(".part"), folder.with_suffix(".part-stamp")
-    if not (part.exists() and stamp.exists() and stamp.read_text() == state):
+def pack_ml_bundle(folder: Path) -> Path:
+    """Return the archive of `folder` from the build cache. The folder's content must not change."""
+
+    def fill(entry: Path) -> None:
         print("single binary: compressing torch, onnxruntime and numpy", flush=True)
-        stamp.unlink(missing_ok=True)
-        with part.open("w+b") as out:
+        with (entry / "archive").open("w+b") as out:
             write_part(folder, out, LEARNING)
-        stamp.write_text(state)
+
+    inputs = [bytes(folder), Path(__file__).read_bytes(), version("zstandard").encode()]
+    return build_cache.get_entry("ml-archive", inputs, fill) / "archive"
 
 
 def _walk(folder: Path) -> Iterator[Path]:
@@ -166,7 +168,6 @@ def main(arguments: list[str]) -> int:
     file, learning = SLIM_FILE, None
     if arguments != ["--slim"]:
         file, learning = FILE, ml_bundle.collect()
-        pack_ml_bundle(learning, ml_bundle.identify())
     print("single binary: compiling the launcher", flush=True)
     launcher = build_launcher()
     print("single binary: compressing", flush=True)

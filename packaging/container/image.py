@@ -23,7 +23,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 BASE = ROOT / "build" / "out" / "image" / "base.tar"
-LEARNING = ROOT / "build" / "out" / "learning"
+LEARNING = (ROOT / "build" / "out" / "ml-bundle" / "learning").resolve()
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 USER = 65532
 """A user ID that Debian does not assign, and that non-root images conventionally use."""

@@ -17,7 +17,7 @@ UNIT = HERE.parents[1] / "neuro/cli/setup/neurocache.service"
 """The unit is part of the program, so that `neurocache up` can install it without a package."""
 ROOT = HERE.parent.parent
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
-LEARNING = ROOT / "build" / "out" / "learning"
+LEARNING = (ROOT / "build" / "out" / "ml-bundle" / "learning").resolve()
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 SCRIPTS = ("postinst", "prerm", "postrm")
 CONFIGURATION = "etc/neurocache/config.toml"

@@ -13,6 +13,7 @@ def test_modified_source_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyP
     (tmp_path / boringssl.DISTRIBUTION).write_bytes(b"modified")
     monkeypatch.setenv("PIP_NO_INDEX", "1")
     monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     with pytest.raises(SystemExit, match=f"Expected sha256 {boringssl.SHA256}"):
-        boringssl.fetch(tmp_path)
-    assert [file.name for file in tmp_path.iterdir()] == [boringssl.DISTRIBUTION]
+        boringssl.fetch()
+    assert not [path for path in (tmp_path / "cache").rglob("*") if path.is_file()]

@@ -11,10 +11,13 @@ from pathlib import Path
 
 import pytest
 
+import build_cache
 import protocol_libraries
 from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
+
+USER_CACHE = str(build_cache.find_directory().parent)
 
 
 @pytest.fixture
@@ -24,10 +27,16 @@ def source_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     shutil.copytree(ROOT / "zig", copy / "zig")
     (copy / "build").mkdir()
     scripts = ("boringssl.py", "debian_packages.py", "protocol_libraries.py", "zig_archive.py")
-    for name in (*scripts, "boringssl_runtime.cc"):
+    for name in (*scripts, "build_cache.py", "boringssl_runtime.cc"):
         shutil.copy(ROOT / "build" / name, copy / "build")
     monkeypatch.setenv("NEUROCACHE_LIBRARIES", str(protocol_libraries.library_folder()))
-    monkeypatch.setenv("ZIG_GLOBAL_CACHE_DIR", str(ROOT / "build/out/zig-cache/global"))
+    # The copy gets its own build cache, which shares only what is not built from the engine.
+    shared, own = build_cache.find_directory(), tmp_path / "cache" / "neurocache-build"
+    own.mkdir(parents=True)
+    for kind in ("boringssl", "boringssl-source"):
+        (own / kind).symlink_to(shared / kind)
+    monkeypatch.setenv("ZIG_GLOBAL_CACHE_DIR", str(shared / "zig" / "global"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(own.parent))
     return copy
 
 
@@ -44,8 +53,9 @@ def build(directory: Path, **environment: str) -> Path:
     return directory / result.stdout.strip()
 
 
+@pytest.mark.release
 def test_equal_sources_give_equal_bytes_in_another_directory(source_copy: Path) -> None:
-    assert build(source_copy).read_bytes() == build(ROOT).read_bytes()
+    assert build(source_copy).read_bytes() == build(ROOT, XDG_CACHE_HOME=USER_CACHE).read_bytes()
 
 
 def test_archive_is_rebuilt_when_a_source_changes_and_only_then(source_copy: Path) -> None:

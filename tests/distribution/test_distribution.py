@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -16,10 +15,7 @@ from pathlib import Path
 import pytest
 
 import protocol_libraries
-import zig_archive
 from tests.support.repository import ROOT, name_of, tracked_files
-
-pytestmark = pytest.mark.slow
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 BUILD_INPUTS = ("neuro", "_core", "zig", "build", "packaging", "tests", "bench", "docs")
@@ -48,6 +44,7 @@ def source_archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return archive
 
 
+@pytest.mark.release
 def test_source_archive_has_every_source(source_archive: Path) -> None:
     with tarfile.open(source_archive) as archive:
         present = {name.partition("/")[2] for name in archive.getnames()}
@@ -58,6 +55,7 @@ def test_source_archive_has_every_source(source_archive: Path) -> None:
     assert not [name for name in present if name.endswith((".so", ".o", ".a", ".pyc"))]
 
 
+@pytest.mark.release
 def test_wheel_builds_from_the_source_archive_without_a_c_compiler(
     source_archive: Path, tmp_path: Path
 ) -> None:
@@ -68,17 +66,11 @@ def test_wheel_builds_from_the_source_archive_without_a_c_compiler(
     assert '"-O2"' in text
     # This builds much faster, and speed is not measured here.
     flags.write_text(text.replace('"-O2"', '"-O0"'))
-    # The stamp matches only if every Zig file is identical. Otherwise the library is rebuilt.
-    compiled = zig_archive.archive_path(zig_archive.optimize_mode()).parent
-    shutil.copytree(compiled, source / compiled.relative_to(ROOT))
-    cache = zig_archive.OUT / "zig-cache"
     run(
         *(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(tmp_path)),
         cwd=source,
         NEUROCACHE_CC="zig",
         NEUROCACHE_LIBRARIES=str(protocol_libraries.library_folder()),
-        ZIG_GLOBAL_CACHE_DIR=str(cache / "global"),
-        ZIG_LOCAL_CACHE_DIR=str(cache / "local"),
     )
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:

@@ -306,15 +306,15 @@ def test_user_private_gid_may_have_write_access(program: Path, tmp_path: Path) -
 
 
 def test_training_packages_are_unpacked_on_demand(
-    program: Path, folder: Path, tmp_path: Path
+    program: Path, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packages = tmp_path / "learning"
     (packages / "packages").mkdir(parents=True)
     (packages / "packages" / "torch.py").write_text("result = 42")
     (packages / "THIRD_PARTY_NOTICES.txt").touch()
-    single_binary.pack_ml_bundle(packages, "")
-    full = tmp_path / "neurocache"
-    single_binary.pack(folder, full, single_binary.build_launcher(), packages)
+    full, launcher = tmp_path / "neurocache", single_binary.build_launcher()
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "build-cache"))
+    single_binary.pack(folder, full, launcher, packages)
     cache = tmp_path / "cache"
     assert run(full, cache)[0] == 7
     assert not (cache / "learning").exists()
