@@ -22,6 +22,7 @@ from hypothesis import settings
 from neuro.util import config_paths
 from tests.support import seeds
 from tests.support.closable_loop import ClosableLoop
+from tests.support.node_process import NodeProcess
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
 
@@ -33,6 +34,7 @@ pytest_plugins = (
     "tests.support.edge",
     "tests.support.attack_target",
     "tests.support.child_processes",
+    "tests.support.cpu_time",
     "tests.support.teardown",
 )
 STARTS_PROCESSES = (
@@ -97,6 +99,14 @@ def _log_level() -> Iterator[None]:
     level = log.level
     yield
     log.setLevel(level)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Fork the test's nodes, unless it tests or measures how the program itself starts."""
+    is_benchmark = item.nodeid.startswith(("bench/", "tests/bench/"))
+    NodeProcess.may_fork = not (is_benchmark or item.get_closest_marker("executes_nodes"))
+    return (yield)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import inspect
 import json
 import os
 import re
@@ -15,21 +16,24 @@ import subprocess
 import sys
 import time
 from http import HTTPStatus
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.testbed.detached_processes import awaiting_children
 from neuro.util.linux_process import find_worker_pid, signal_with_children
 from neuro.util.units import Address, parse_address
+from tests.support.cpu_time import count_orphans
+from tests.support.fork_server import can_fork, fork_node
 from tests.support.program import SOURCES
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
 
 DEADLINE_S = 60.0
 """An interpreter starts within seconds, or within 30 s on a busy host."""
 _POLL_S = 0.02
+_POPEN_PIPES = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
 _LAST_PATH = "/the-last-line-of-the-log"
 
 
@@ -44,6 +48,29 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
 class NodeProcess(subprocess.Popen[bytes]):
     """A `neurocache serve` process. `pid` is its supervisor, which does none of the work."""
 
+    may_fork = False
+    """Whether to start nodes through `fork_server`. tests/conftest.py sets it for each test."""
+
+    def _execute_child(self, *args: Any) -> None:
+        """Replace the step of `Popen` that starts the process, which has no public hook."""
+        base: Any = super()
+        given = inspect.signature(base._execute_child).bind(*args).arguments
+        environment = os.environ if given["env"] is None else given["env"]
+        is_source_tree = list(given["args"][: len(SOURCES)]) == list(SOURCES)
+        is_plain = not any(given[name] for name in ("preexec_fn", "pass_fds", "start_new_session"))
+        if not (self.may_fork and is_source_tree and is_plain and can_fork(environment)):
+            base._execute_child(*args)
+            return
+        pipes = [given[name] for name in _POPEN_PIPES]
+        streams = [
+            number if descriptor == -1 else descriptor
+            for number, descriptor in enumerate((pipes[0], pipes[3], pipes[5]))
+        ]
+        directory = str(Path.cwd() / (given["cwd"] or ""))
+        self.pid = fork_node([*map(str, given["args"])], directory, environment, streams)
+        self._child_created = True
+        base._close_pipe_fds(*pipes)
+
     @property
     def worker_pid(self) -> int:
         """The process to measure, limit or crash."""
@@ -56,6 +83,7 @@ class NodeProcess(subprocess.Popen[bytes]):
         if sig in (signal.SIGSTOP, signal.SIGCONT):
             signal_with_children(self.pid, sig)
         elif sig == signal.SIGKILL:
+            count_orphans(self.pid)
             with awaiting_children(self.pid):
                 super().send_signal(sig)
         else:

@@ -18,6 +18,8 @@ from tests.support.node_process import request, running_origin, served
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.executes_nodes
+
 PUBLIC = ["--site", "example.org=127.0.0.1:9000", "--edge", ":443", "--tls", "acme"]
 
 

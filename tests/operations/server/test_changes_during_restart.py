@@ -21,7 +21,7 @@ from tests.support.node_process import (
     wait_until,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.executes_nodes, pytest.mark.slow]
 
 PROGRAM = """
 import asyncio, pathlib, sys

@@ -21,6 +21,8 @@ from tests.support.node_process import (
 )
 from tests.support.programs import environment_program
 
+pytestmark = pytest.mark.executes_nodes
+
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_stopping_node_finishes_the_request_in_flight(

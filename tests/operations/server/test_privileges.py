@@ -15,7 +15,7 @@ from tests.engine.images.samples import PHOTO, SITE, ImageSite, decode
 from tests.support.node_process import ServedNode, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
 
-pytestmark = [pytest.mark.root, pytest.mark.slow]
+pytestmark = [pytest.mark.executes_nodes, pytest.mark.root, pytest.mark.slow]
 
 NOBODY = pwd.getpwnam("nobody")
 USER = 'node.user = "nobody"\n'

@@ -27,7 +27,7 @@ from neuro.util.linux_process import call_libc, find_worker_pid, list_children
 from tests.support.node_process import DEADLINE_S, ServedNode, running_origin, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
 
-pytestmark = pytest.mark.usefixtures("crashes_expected")
+pytestmark = [pytest.mark.executes_nodes, pytest.mark.usefixtures("crashes_expected")]
 
 PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_ALL = 0x4206, 0x4207, 0x40000000
 SHORT_LIMITS = """

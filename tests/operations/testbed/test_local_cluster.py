@@ -95,7 +95,9 @@ def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
 
 def test_ports_stay_reserved_after_the_start_command_has_exited(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
-    ports = [node[name] for node in nodes for name in ("edge", "client", "raft", "admin", "content")]
+    ports = [
+        node[name] for node in nodes for name in ("edge", "client", "raft", "admin", "content")
+    ]
     assert share_reservations(ports) == []
 
 
