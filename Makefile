@@ -1,6 +1,6 @@
 # The project's task runner. `make` builds the program, and `make help` lists the targets. .ci/run uses the same targets.
-# All output goes to .venv and build/out. Only the targets that depend on test-programs, such as
-# `make test-all`, install system packages, and only when they run as root on Debian.
+# All output goes to .venv, build/out and the build cache (build/build_cache.py). Only the targets that depend on
+# test-programs, such as `make test-all`, install system packages, and only when they run as root on Debian.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -25,18 +25,19 @@ BOTOCORE := build/out/programs/botocore-1.45.8
 
 # Test files to run in parallel. Tests often wait for elections, expiry and server startup, so it takes
 # four jobs to keep two cores busy. The extended tests start more processes each.
-TEST_PROCESSES ?= $(if $(filter %-extended,$@),3,4)
+TEST_PROCESSES ?= $(if $(filter test-python,$@),4,3)
 # build/run_tests.py sets TEST_REPORT and reads that file for its summary.
 PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py
 
 # Only the command line selects a benchmark or soak test. WSL, for example, exports NAME.
 NAME :=
+SINCE :=
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch deb image release help setup build native extensions bindings archive libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended check check-pythons bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch deb image release help setup build native extensions bindings archive libraries dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -132,11 +133,19 @@ serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node 
 test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME
 	@$(RUN_TESTS) default
 
-test-extended: ## run only the tests that test-all adds: other servers and clients, thread sanitizer, packaging, browser, mutants, benchmark smoke tests, long failure scenarios
+test-extended: ## run only the tests that test-all adds: other servers and clients, thread sanitizer, packaging, browser, long failure scenarios
 	@$(RUN_TESTS) extended
 
 test-all: ## run test and test-extended with one summary
 	@$(RUN_TESTS) all
+
+test-changed: tools ## run all tests, extended ones included, of the areas that differ from SINCE (default: the upstream branch)
+	@$(PYTHON) build/changed_tests.py $(SINCE) >build/out/changed-tests
+	@if grep -qx zig build/out/changed-tests; then $(MAKE) --no-print-directory test-zig; fi
+	@$(PYTEST) -m "not release" $$(grep -vx zig build/out/changed-tests) $(PYTEST_ARGS)
+
+test-release: ## run the tests that only a release needs: reproducibility, source distribution, Raft mutants, benchmark smoke tests
+	@$(RUN_TESTS) release
 
 test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 1.2 GB into build/out; needs micromamba
 	@packaging/test_programs.sh applications
@@ -181,20 +190,35 @@ test-zig-release: $(COMPILERS_STAMP) libraries
 test-race: $(COMPILERS_STAMP) libraries
 	@$(PYTHON) build/zig_archive.py race --summary line
 
-test-python: tools
+# Otherwise every pytest worker would compile the same files at the same time.
+bytecode: $(TOOLS_STAMP) $(PROJECT_STAMP)
+	@$(PYTHON) -m compileall -q neuro bench
+
+test-python: tools bytecode
 	@$(PYTEST) -m "not extended" $(PYTEST_ARGS)
 
-test-python-extended: tools
-	@$(PYTEST) -m extended $(PYTEST_ARGS)
+test-python-extended: tools bytecode
+	@$(PYTEST) -m "extended and not release" $(PYTEST_ARGS)
 
-check: tools ## run linters, formatters, type checks, import layer checks, the C ABI check and dashboard unit tests
+test-python-release: tools bytecode
+	@$(PYTEST) -m release $(PYTEST_ARGS)
+
+check: check-python check-zig check-dashboard ## run linters, formatters, type checks, import layer checks, the C ABI check and dashboard unit tests
+	@echo "check: all green"
+
+# The checks compile neither the engine nor the extensions, so that they fail early.
+check-python: $(TOOLS_STAMP) $(PROJECT_STAMP) test-torch
 	@$(BIN)/ruff check --quiet
 	@$(BIN)/ruff format --check --quiet
-	@$(BIN)/mypy
 	@$(BIN)/lint-imports --no-cache
+	@cd build && ../$(PYTHON) -c 'import extensions; extensions.stage_declarations()'
+	@$(BIN)/mypy
+
+check-zig: libraries
 	@$(PYTHON) build/zig_archive.py check
-	@$(PYTHON) build/dashboard.py check
-	@echo "check: all green"
+
+check-dashboard: $(NODE_STAMP)
+	@flock web $(PYTHON) build/dashboard.py check
 
 check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other Python versions that Debian ships
 	@packaging/other_python.sh
@@ -222,6 +246,6 @@ freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (o
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error
 	@$(PYTHON) build/docs_site.py
 
-clean: ## remove all build output except .venv
+clean: ## remove all build output except .venv and the build cache
 	rm -rf build/out dist neurocache.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find _core -name '*.so' -delete

@@ -1,4 +1,4 @@
-"""Marks the benchmarks as extended: `make test-all` runs each once as a smoke test."""
+"""Marks the benchmarks for `make test-release`, which runs each once as a smoke test."""
 
 from __future__ import annotations
 
@@ -8,3 +8,4 @@ import pytest
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark every item below this directory."""
     item.add_marker("extended")
+    item.add_marker("release")

@@ -1,4 +1,4 @@
-"""Test runner behind `make test`, `make test-extended` and `make test-all`.
+"""Test runner behind `make test`, `make test-extended`, `make test-all` and `make test-release`.
 
 Each suite is a list of steps, and each step is one call of make. A failed step does not stop the
 run. The run ends with one summary: the result and duration of every step, the skipped tests grouped
@@ -39,7 +39,7 @@ class Step:
 
 
 DEFAULT = (
-    Step("Build and Zig tests", ("tools", "test-torch", "test-zig", "test-etcd")),
+    Step("Build and Zig tests", ("tools", "test-torch", "test-zig", "test-etcd", "bytecode")),
     Step("Python tests", ("test-python",)),
 )
 EXTENDED = (
@@ -49,7 +49,16 @@ EXTENDED = (
     ),
     Step("Extended Python tests", ("test-python-extended",)),
 )
-SUITES = {"default": DEFAULT, "extended": EXTENDED, "all": (*DEFAULT, *EXTENDED)}
+RELEASE = (
+    Step("Test programs, binary", ("test-programs", "test-etcd", "program")),
+    Step("Release tests", ("test-python-release",)),
+)
+SUITES = {
+    "default": DEFAULT,
+    "extended": EXTENDED,
+    "all": (*DEFAULT, *EXTENDED),
+    "release": RELEASE,
+}
 
 
 @dataclass

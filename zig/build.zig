@@ -115,8 +115,19 @@ const Project = struct {
 
 fn addChecks(project: Project, step: *Build.Step) void {
     const b = project.b;
-    const engine = project.createWithBindings("src/root.zig", .{ .optimize = .debug });
-    step.dependOn(&b.addObject(.{ .name = "engine", .root_module = engine }).step);
+    // Nothing uses the output of these steps, so Zig only analyzes the code.
+    const debug: Variant = .{ .optimize = .debug };
+    inline for (.{ "src/root.zig", "fuzz.zig", "sim.zig" }) |root| {
+        const module = project.createWithBindings(root, debug);
+        const name = std.fs.path.stem(root);
+        step.dependOn(&b.addObject(.{ .name = name, .root_module = module }).step);
+    }
+    inline for (.{ "src/root.zig", "test/tests.zig", "test/races.zig" }) |root| {
+        const is_engine = comptime std.mem.startsWith(u8, root, "src/");
+        const module =
+            if (is_engine) project.createEngine(debug) else project.createProgram(root, debug);
+        step.dependOn(&b.addTest(.{ .root_module = module }).step);
+    }
 
     const paths = b.pathList(&.{"."});
     step.dependOn(&b.addFmt(.{ .paths = paths, .check = true }).step);

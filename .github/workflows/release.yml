@@ -7,6 +7,9 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/release-tests.yml
+
   build:
     strategy:
       matrix:
@@ -35,7 +38,7 @@ jobs:
           path: dist/release
 
   publish:
-    needs: build
+    needs: [build, tests]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -63,7 +63,7 @@ class NginxWithoutLogins(Nginx):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.needs("cc", "taskset", "nginx", "varnishd", "hitch", "traffic_server")
 def test_all_servers_respond_correctly_and_a_faulty_one_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -85,7 +85,7 @@ def test_every_recipe_has_a_row() -> None:
     assert set(RECIPES) <= set(ROWS)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.needs("wrk", "taskset", "nginx")
 def test_benchmark_measures_a_node_and_nginx(tmp_path: Path) -> None:
     file = tmp_path / "results.json"

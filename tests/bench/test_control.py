@@ -17,7 +17,7 @@ from bench.kv_store.stores import VALUE, Etcd, make_call, make_frame
 from neuro.framing import FrameDecoder
 from tests.support.repository import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def make_run(store: str, op: str, rate: float, *, connections: int = 64, errors: int = 0) -> Run:

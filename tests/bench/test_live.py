@@ -12,7 +12,7 @@ from bench.live.run import measure
 from bench.live.site import PAGE_TTL_S, Replay, Resource, Site, Visit
 from tests.support.program import SOURCES
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("nginx")]
+pytestmark = [pytest.mark.release, pytest.mark.needs("nginx")]
 AGENT = "Mozilla/5.0"
 
 

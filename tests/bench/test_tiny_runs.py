@@ -8,7 +8,7 @@ from bench import many_sites
 from bench.prediction import log_formats, refresh_policy, run
 from neuro.learning.train.policy.prediction_annotated_trace import Access
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def test_prediction_pays_within_its_budget() -> None:

@@ -53,7 +53,7 @@ def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(
 
 
 def test_gate_runs_every_step_of_test_all_and_no_test_twice() -> None:
-    targets = re.findall(r"^run_make (test\S*)$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    targets = re.findall(r"^run_make (test\S*) ", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     suite_of = dict(
         re.findall(
             r"^(\S+):.*\n\t@\$\(RUN_TESTS\) (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE

@@ -16,8 +16,6 @@ from tests.kvstore.sim.mutants.runner import hunt, open_grounds, plant
 from tests.kvstore.sim.mutants.table import read_catches
 from tests.support.repository import ROOT
 
-pytestmark = pytest.mark.slow
-
 FURTHER_SEED_COUNT = 80
 """Seeds to try if a source change has shifted the random draws. Most mutants need one or two."""
 every_bug = pytest.mark.parametrize(
@@ -25,6 +23,7 @@ every_bug = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @every_bug
 def test_mutant_applies_to_the_source(mutant: Mutant) -> None:
     for edit in mutant.edits:
@@ -43,6 +42,7 @@ def pool() -> Iterator[Pool]:
         pool.join()
 
 
+@pytest.mark.release
 @every_bug
 def test_mutant_is_caught(mutant: Mutant, pool: Pool) -> None:
     kept_seed, _ = read_catches().get(mutant.name, (0, ""))
@@ -70,6 +70,7 @@ assert all(strike.fault in describe(search) for strike in search.shape.strikes)
 """
 
 
+@pytest.mark.release
 def test_shrinking_keeps_what_breaks_and_drops_the_rest() -> None:
     """Runs in a subprocess, because a mutant cannot be undone."""
     command = [sys.executable, "-c", SHRINKING]

@@ -1,0 +1,27 @@
+# Runs `make test-release`, the tests that the gate leaves out, every night and before each release.
+name: release-tests
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_call:
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: debian:12
+      options: --privileged --init
+    env:
+      NEUROCACHE_REQUIRE_ALL: "1"
+    steps:
+      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.2.0
+      - run: make test-release

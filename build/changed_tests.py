@@ -1,0 +1,123 @@
+"""Selects the tests for `make test-changed`: those of every area that differs from a revision.
+
+Usage: `python build/changed_tests.py [REVISION]`. It prints one path for pytest per line, and `zig`
+if the Zig tests must run too. The default revision is the upstream branch, or else `HEAD`.
+Uncommitted and untracked files count as changes.
+
+The selection is an estimate that saves time during development. Only the gate runs everything.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+ZIG_TESTS = "zig"
+ALWAYS = "tests/lint"
+
+AREAS = {
+    "_core": "engine kvstore/framing kvstore/log",
+    "bench": "bench",
+    "build": "distribution",
+    "neuro": "operations/server",
+    "neuro/admin": "operations/admin operations/web",
+    "neuro/cli": "operations/cli operations/testbed",
+    "neuro/cluster": "cluster",
+    "neuro/config": "operations/config operations/cli",
+    "neuro/dns": "cluster/dns",
+    "neuro/endpoints": "engine/objects engine/purge engine/access",
+    "neuro/engine": "engine",
+    "neuro/explain": "operations/explain",
+    "neuro/images": "engine/images",
+    "neuro/kvstore": "kvstore cluster/backends cluster/compatibility",
+    "neuro/learning": "learning",
+    "neuro/origins": "engine/origins",
+    "neuro/overload": "engine/overload",
+    "neuro/peers": "cluster/peers",
+    "neuro/purge": "engine/purge cluster/peers",
+    "neuro/raft": "kvstore/raft kvstore/sim",
+    "neuro/rollout": "cluster/rollout",
+    "neuro/server": "operations/server operations/health",
+    "neuro/sites": "engine/rules engine/access applications",
+    "neuro/telemetry": "operations/telemetry operations/admin",
+    "neuro/testbed": "operations/testbed",
+    "neuro/tls": "operations/tls",
+    "neuro/util": "operations/util operations/server",
+    "packaging": "distribution",
+    "web": "operations/web",
+    "zig": "engine cluster/peers",
+    "zig/launcher": "distribution",
+    "zig/src/tls": "engine/protocols engine/origins operations/tls",
+}
+"""The directories below tests/ that cover each source directory. The longest match applies."""
+
+
+def list_changes(revision: str | None) -> list[str]:
+    """Return the files that differ from the last common commit with `revision`.
+
+    Raises:
+        subprocess.CalledProcessError: git does not know the revision, and has printed the reason.
+    """
+
+    def git(*arguments: str) -> list[str]:
+        return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).splitlines()
+
+    if revision is None:
+        branch = git("rev-parse", "--symbolic-full-name", "HEAD")
+        revision = "".join(git("for-each-ref", "--format=%(upstream)", *branch)) or "HEAD"
+    changed = git("diff", "--name-only", "--no-renames", "--merge-base", revision, "--")
+    return changed + git("ls-files", "--others", "--exclude-standard")
+
+
+def select_tests(changes: Iterable[str]) -> list[str]:
+    """Return the tests of the changed files' areas, and the tests that import a changed module."""
+    files = [Path(name) for name in changes]
+    selected = {Path(ALWAYS)}
+    for file in files:
+        area = next((each for each in map(str, file.parents) if each in AREAS), "")
+        selected.update(Path("tests", name) for name in AREAS.get(area, "").split())
+        if file.parts[0] == "zig":
+            selected.add(Path(ZIG_TESTS))
+        elif file.parts[0] == "tests" and file.suffix not in (".py", ".md"):
+            selected.add(file.parent)
+    for file in _add_importers(files):
+        if file.parts[0] == "tests" and file.name == "conftest.py":
+            selected.add(file.parent)
+        elif file.parts[0] == "tests" and file.match("test_*.py"):
+            selected.add(file)
+    existing = {path for path in selected if (ROOT / path).exists()}
+    return sorted(str(path) for path in existing if existing.isdisjoint(path.parents))
+
+
+def _add_importers(files: list[Path]) -> set[Path]:
+    """Add the modules in tests/ that import one of `files`, or a test helper that is affected."""
+    imports = {file.relative_to(ROOT): _read_imports(file) for file in ROOT.glob("tests/**/*.py")}
+    found, pending = set(files), list(files)
+    while pending:
+        file = pending.pop()
+        module = ".".join(file.with_suffix("").parts)
+        importers = {each for each, modules in imports.items() if module in modules} - found
+        if file.parts[0] == "tests":
+            pending += importers
+        else:  # A shared fixture imports much of the product, and would select every test.
+            importers = {each for each in importers if each.match("test_*.py")}
+        found |= importers
+    return found
+
+
+def _read_imports(file: Path) -> set[str]:
+    modules = set()
+    for package, names in re.findall(r"from (\S+) import (\([^)]*\)|.*)", file.read_text()):
+        modules |= {package, *(f"{package}.{name}" for name in re.findall(r"\w+", names))}
+    return modules
+
+
+if __name__ == "__main__":
+    try:
+        print(*select_tests(list_changes(next(iter(sys.argv[1:]), None))), sep="\n")
+    except subprocess.CalledProcessError as error:
+        sys.exit(error.returncode)
