@@ -19,20 +19,20 @@ from bench.prediction import traces
 from bench.results import write_section
 from neuro.learning.ppo.actor import Actor
 from neuro.learning.train.confidence_interval import find_bounds
-from neuro.learning.train.policy.prediction_annotated_trace import annotate
-from neuro.learning.train.policy.scenario_simulation import (
+from neuro.learning.train.refresh import job
+from neuro.learning.train.refresh.evaluation import Prices
+from neuro.learning.train.simulation.prediction_annotated_trace import annotate
+from neuro.learning.train.simulation.scenario_simulation import (
     WINDOW,
     Conditions,
     Scenario,
     Simulation,
 )
-from neuro.learning.train.refresh import job
-from neuro.learning.train.refresh.evaluation import Prices
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from neuro.learning.train.policy.prediction_annotated_trace import Access
+    from neuro.learning.train.simulation.prediction_annotated_trace import Access
 
 LOGS: Final = (*traces.SITES, "cran", "youtube", "worldcup98", "bms")
 LIFETIME_S: Final = 300

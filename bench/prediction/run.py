@@ -23,8 +23,18 @@ from neuro.learning.prefetch.predictors import calibration, online_predictor
 from neuro.learning.prefetch.predictors.access_log_parser import AccessRecord
 from neuro.learning.prefetch.predictors.onnx_inference import OnnxModel
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.policy.prediction_annotated_trace import Access, Traffic, annotate_with
-from neuro.learning.train.policy.scenario_simulation import ALL, OFF, WINDOW, Conditions, Scenario
+from neuro.learning.train.simulation.prediction_annotated_trace import (
+    Access,
+    Traffic,
+    annotate_with,
+)
+from neuro.learning.train.simulation.scenario_simulation import (
+    ALL,
+    OFF,
+    WINDOW,
+    Conditions,
+    Scenario,
+)
 
 TTL_S = 300
 ASSET_TTLS_S = {"short": TTL_S, "long": 30 * 86_400}

@@ -15,9 +15,9 @@ from pathlib import Path
 from random import Random
 
 from bench.prediction import log_formats
-from neuro.learning.train.policy.change_inference import infer_changes
-from neuro.learning.train.policy.prediction_annotated_trace import Access
-from neuro.learning.train.policy.scenario_simulation import WINDOW
+from neuro.learning.train.simulation.change_inference import infer_changes
+from neuro.learning.train.simulation.prediction_annotated_trace import Access
+from neuro.learning.train.simulation.scenario_simulation import WINDOW
 from tests.learning.train.scenario_sampler import sample_times
 
 COUNTS = {

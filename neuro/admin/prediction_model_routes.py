@@ -1,4 +1,4 @@
-"""Admin endpoints to list, upload, activate and roll back trained prediction models."""
+"""Admin endpoints to list, upload and activate trained prediction models."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,7 +12,7 @@ from neuro.errors import NeuroCacheError
 from neuro.learning.prefetch.model_sync import ModelSync
 from neuro.learning.prefetch.predictors.model_card import MODEL_BYTES_MAX, ModelInvalid
 from neuro.server.reports.services import NodeServices
-from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel, ModelList, ShownModel
+from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel, ModelList
 
 _OFF: Final = {409: "Prediction is disabled"}
 _ERRORS: Final = {**_OFF, 500: "Disk error", 503: "No quorum"}
@@ -21,12 +21,9 @@ router = Router("model_invalid")
 
 
 class ModelRequest(RequestModel):
-    """The model to act on."""
+    """The model to activate."""
 
-    model: str = Field(
-        description="Prefix of the model ID. If empty, `show` returns the active model and "
-        "`activate` deactivates it"
-    )
+    model: str = Field(description="Prefix of the model ID. If empty, no model is active")
 
 
 @router.route("GET", "/api/v1/models", Access.PUBLIC, errors=_OFF)
@@ -34,13 +31,6 @@ async def list_models(services: Services) -> Json[ModelList]:
     """List the trained prediction models of the cluster, newest first."""
     with _use_models(services) as models:
         return Json(await models.describe())
-
-
-@router.route("POST", "/api/v1/models/show", Access.READ, errors=_ERRORS)
-async def show_model(body: ModelRequest, services: Services) -> Json[ShownModel]:
-    """Get a model's training report and URLs."""
-    with _use_models(services) as models:
-        return Json(await models.show(body.model))
 
 
 @router.route(
@@ -61,18 +51,6 @@ async def activate_model(body: ModelRequest, services: Services) -> Json[ActiveM
     """Activate a model on all nodes, or deactivate the active one."""
     with _use_models(services) as models:
         return Json(await models.activate(body.model))
-
-
-@router.route(
-    "POST",
-    "/api/v1/models/rollback",
-    Access.OPERATE,
-    errors={400: "There is no previous model", **_ERRORS},
-)
-async def roll_back_model(services: Services) -> Json[ActiveModel]:
-    """Reactivate the previously active model."""
-    with _use_models(services) as models:
-        return Json(await models.roll_back())
 
 
 @contextmanager

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
         ModelList,
         Patterns,
         Prediction,
-        ShownModel,
         Successors,
     )
     from neuro.telemetry.schemas.revisions import Difference, Pushed, Revisions, RevisionText
@@ -69,9 +68,6 @@ PREDICTION: Endpoint[Prediction] = Endpoint("/api/v1/prediction")
 PREDICTION_NEXT: Endpoint[Successors] = Endpoint("/api/v1/prediction/next")
 PREDICTION_FORGET: Endpoint[Forgotten] = Endpoint("/api/v1/prediction/forget")
 POLICY: Endpoint[Policy] = Endpoint("/api/v1/policy")
-POLICY_WEIGHTS: Endpoint[Policy] = Endpoint("/api/v1/policy/weights")
 MODEL_UPLOAD: Endpoint[KnownModel] = Endpoint("/api/v1/models")
 MODELS: Endpoint[ModelList] = Endpoint("/api/v1/models")
-MODEL_SHOW: Endpoint[ShownModel] = Endpoint("/api/v1/models/show")
 MODEL_ACTIVATE: Endpoint[ActiveModel] = Endpoint("/api/v1/models/activate")
-MODEL_ROLLBACK: Endpoint[ActiveModel] = Endpoint("/api/v1/models/rollback")

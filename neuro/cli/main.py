@@ -27,7 +27,7 @@ _GC_THRESHOLD: Final = 50_000
 """With Python's default (700), garbage collection takes 1/10 of a node's start time."""
 _EXAMPLES: Final = (
     "serve --origin http://127.0.0.1:9000",
-    "serve --config neurocache.toml --check-config",
+    "config validate neurocache.toml",
     "ctl status",
     'ctl health || echo "not ready"',
     "test start -n 3",
@@ -50,7 +50,6 @@ SUMMARIES: Final = {
     "ctl": "Inspect and control a running node or cluster.",
     "config": "Create, show and validate a configuration file.",
     "doctor": "Check this host and its node for problems, and suggest fixes.",
-    "info": "List the paths and addresses that a node uses.",
     "test": "Run, check and benchmark a test cluster on this host.",
     "licenses": "Print the licenses of bundled third-party software.",
 }
@@ -64,7 +63,6 @@ class _RootGroup(Group):
             "ctl": "ctl.subcommand_table",
             "config": "local.config",
             "doctor": "local.doctor",
-            "info": "local.info",
             "test": "test.subcommand_table",
         },
         "About": {"licenses": "licenses"},
@@ -127,7 +125,7 @@ def print_version() -> None:
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
 )
 def run_train_job(
-    job: Literal["estimate", "gpt", "policy", "refresh"],
+    job: Literal["estimate", "gpt", "refresh"],
     args: Annotated[list[str] | None, typer.Argument()] = None,
 ) -> None:
     """Run a training job in this process, passing the remaining arguments to it.

@@ -22,7 +22,7 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import escaping_output, print_detail, print_error, sanitize
 from neuro.cli.typer_extensions import App, Command, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.load import EffectiveValue, find_key_error, load_node_values
+from neuro.config.load import find_key_error, load_node_values
 from neuro.config.option_declaration import COMMON
 from neuro.config.overrides import SET_FLAG, SITE_FLAG, render_sites
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
@@ -154,6 +154,8 @@ class _ServeCommand(Command):
 
     def suggest_option(self, name: str, known: Sequence[str]) -> str | None:
         """Return the closest flag, or `--set` with the closest key."""
+        if name == "-t":  # As in nginx.
+            return "neurocache config validate"
         others = [option for option in OPTIONS if not option.flag]
         hints = {
             "--" + re.sub("[._]", "-", spelling): f"{SET_FLAG} {option.path}=VALUE"
@@ -181,7 +183,7 @@ def _suggest_option(argument: str) -> str:
         "serve --site example.org=http://127.0.0.1:9000 --edge :443 --tls acme",
         "serve --id 2 --origin https://example.org --set log.format=json",
         "serve --origin https://example.org --cache-size 100GiB --memory 4GiB",
-        "serve --config neurocache.toml --check-config",
+        "serve --config neurocache.toml",
     ],
 )
 def serve(
@@ -191,14 +193,6 @@ def serve(
         str | None,
         typer.Option("--config", "-c", metavar="FILE", help="Configuration file; it must exist."),
     ] = None,
-    check_only: Annotated[
-        bool,
-        typer.Option(
-            "--check-config",
-            "-t",
-            help="Check the configuration, print each value with its source, and exit.",
-        ),
-    ] = False,
     _sites: SiteOption = None,
     _assignments: _SetOption = None,
 ) -> None:
@@ -210,14 +204,12 @@ def serve(
 
     Every setting in docs/reference/configuration.md can also be set in the environment
     (`--cache-size` is `NEUROCACHE_CACHE_SIZE`) or in `neurocache.toml`. Flags override the
-    environment, which overrides the file.
+    environment, which overrides the file. `neurocache config validate` checks them without
+    starting a node.
     """
     flags, file = ctx.meta.get(_SETTINGS, {}), None if config_file is None else Path(config_file)
     try:
-        if not check_only:
-            raise typer.Exit(_run(flags, file))
-        loaded = load_config(flags, os.environ, config_file=file)
-        print(render_effective(loaded, is_terminal=sys.stdout.isatty()))
+        raise typer.Exit(_run(flags, file))
     except ConfigError as error:
         print_error(error.message)
         for detail in _list_details(error):
@@ -234,19 +226,15 @@ def _list_details(error: NeuroCacheError) -> list[str]:
     return [fault for fault in map(str, faults) if fault not in error.message]
 
 
-def read_flags(args: Sequence[str]) -> tuple[dict[str, str], Path | None, bool]:
+def read_flags(args: Sequence[str]) -> tuple[dict[str, str], Path | None]:
     """Parse the options of `serve` for another command that accepts them.
 
     Returns:
-        The `flags` of `load_config`, the value of `--config`, and `--check-config`.
+        The `flags` of `load_config`, and the value of `--config`.
     """
     ctx = app.build("serve").make_context("neurocache serve", list(args))
     file = ctx.params["config_file"]
-    return (
-        ctx.meta.get(_SETTINGS, {}),
-        None if file is None else Path(file),
-        ctx.params["check_only"],
-    )
+    return ctx.meta.get(_SETTINGS, {}), None if file is None else Path(file)
 
 
 @contextlib.contextmanager
@@ -320,31 +308,3 @@ def _run_template(
         admin = AdminServer()
     fork_workers(channel)
     return run_node(loaded, load, channel, admin)
-
-
-def render_effective(
-    loaded: LoadedConfig,
-    values: Sequence[EffectiveValue] | None = None,
-    *,
-    is_terminal: bool = False,
-) -> str:
-    """Format `OK`, then each option with its value and source, in aligned columns.
-
-    Args:
-        values: The options to show; all if None.
-        is_terminal: Print the options that are not at their default in bold.
-    """
-    rows = [
-        (value.option.path, value.option.format(value.value), value.source)
-        for value in (loaded.values if values is None else values)
-    ]
-    name_width = max((len(row[0]) for row in rows), default=0)
-    value_width = max((len(row[1]) for row in rows), default=0)
-    lines = [f"{name:<{name_width}}  {text:<{value_width}}  {by}" for name, text, by in rows]
-    if is_terminal:
-        lines = [
-            line if row[2] == "default" else f"\033[1m{line}\033[0m"
-            for line, row in zip(lines, rows, strict=True)
-        ]
-    file = f"file: {loaded.file}" if loaded.file else "file: none"
-    return "\n".join(["OK", file, *lines])

@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
 _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9.]+", re.ASCII)
-_TAKE_A_NAME: Final = ("--endpoints", "--admin", "--config", "-c", "--token-file", "--expect")
+_TAKE_A_NAME: Final = ("--endpoints", "--admin", "--config", "-c", "--token-file", "--if-value")
 """Options whose value may equal the name of a subcommand, as in `--endpoints cluster`."""
-_PRINT_REMOTE_TEXT: Final = ("ctl", "doctor", "info", "join", "up")
+_PRINT_REMOTE_TEXT: Final = ("ctl", "doctor", "join", "up")
 
 
 def fail(message: str, hint: str = "", code: int = exit_codes.USAGE) -> NoReturn:

@@ -50,9 +50,8 @@ each with its file and line.
 | Command | Purpose |
 |---|---|
 | `neurocache config init` | Write a commented file with the common options |
-| `neurocache config validate FILE` | Check a file for errors |
+| `neurocache config validate FILE` | Check a file, and any options of `serve`, for errors |
 | `neurocache config show --effective` | Show the effective values and where they come from |
-| `neurocache serve --check-config` | The same for a command line; exits with 0, or 2 on errors |
 
 ## Value formats
 

@@ -198,7 +198,7 @@ def _find_etcd_errors(values: Values, *, format_error: Any) -> Iterator[str]:
         if values[given] is not None and values[other] is None:
             yield format_error(other, f"not set, but required by `{given}`")
     content: Address = values["sharing.content_bind"]
-    if values["sharing.enabled"] and content.host in ("0.0.0.0", "::"):  # noqa: S104
+    if content.host in ("0.0.0.0", "::"):  # noqa: S104
         yield format_error(
             "sharing.content_bind",
             f"`{content}` is advertised to other nodes, which cannot connect to it; use this "

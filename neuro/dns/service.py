@@ -43,6 +43,8 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.status import Dns, ZoneNode
     from neuro.util.units import Address
 
+NAME_SERVERS_MAX: Final = 4
+"""Nodes with an NS record, lowest IDs first. This many fit in one UDP response."""
 POLL_INTERVAL_S: Final = 0.25
 PUBLISH_TIMEOUT_S: Final = 25.0
 """Timeout for all nodes to serve a challenge response. Covers the lease expiry of a dead node."""
@@ -164,7 +166,7 @@ class DnsService:
                 "name": f"{report.host.label}.{zone.name}",
                 "addresses": list(report.host.addresses),
                 "region": report.host.region or None,
-                "is_server": index < zone.servers,
+                "is_server": index < NAME_SERVERS_MAX,
                 "state": self._health[node],
             }
             for index, (node, report) in enumerate(self._reports.items())
@@ -263,7 +265,7 @@ class DnsService:
             address_count=config.zone.addresses,
             serial=serial or 1,
             servers=tuple(report.host for report in reports.values()),
-            server_count=config.zone.servers,
+            server_count=NAME_SERVERS_MAX,
             in_rotation=tuple(reports[node].host for node in in_rotation),
             own=self._host,
             challenges=tuple(sorted({*challenges.values(), self._own_challenge} - {b""})),

@@ -1,9 +1,9 @@
 """Carries the changes that an operator makes during a restart over to the new worker.
 
-The new worker reads its configuration while the old one still serves, and it starts without a drain
-or knob overrides. The old worker therefore reports each such change to the supervisor before
-acknowledging it. The supervisor passes on those that were made since the restart began, and the new
-worker repeats them before it serves. All other changes are in the data directory or the cluster.
+The new worker reads its configuration while the old one still serves, and it starts undrained. The
+old worker therefore reports each reload and drain to the supervisor before acknowledging it. The
+supervisor passes on those that were made since the restart began, and the new worker repeats them
+before it serves. All other changes are in the data directory or the cluster.
 
 The two workers can have different versions, so the names and values below must not change.
 """
@@ -11,25 +11,20 @@ The two workers can have different versions, so the names and values below must 
 from __future__ import annotations
 
 import json
-import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import StartError
-from neuro.learning.tuning.core.knobs import KnobInvalid
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
     from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
-    from neuro.learning.tuning.service import TuningService
     from neuro.server.reload import Reloader
     from neuro.server.supervisor.worker_link import WorkerLink
 
 _RELOAD: Final = "reload"
 _DRAIN: Final = "drain"
-_KNOB_PREFIX: Final = "knob."
 _REQUESTER: Final = "restart"
-_log = logging.getLogger("neuro.server")
 
 
 class HandoverChanges:
@@ -46,12 +41,7 @@ class HandoverChanges:
         """Report that a drain has begun or ended."""
         self._report(_DRAIN, is_drained)
 
-    def report_knobs(self, values: Mapping[str, float | str], reset: Sequence[str]) -> None:
-        """Report new and removed knob overrides."""
-        for name, value in {**dict.fromkeys(reset), **values}.items():
-            self._report(_KNOB_PREFIX + name, value)
-
-    def _report(self, name: str, value: float | str | None) -> None:
+    def _report(self, name: str, value: bool) -> None:
         if self._link is not None:
             self._link.report_change(name, json.dumps(value))
 
@@ -72,14 +62,7 @@ class HandoverChanges:
             raise StartError(f"cannot repeat a reload from during the restart: {'; '.join(errors)}")
         return True
 
-    async def repeat_overrides(self, membership: MembershipAdmin, policy: TuningService) -> None:
-        """Repeat the previous worker's drain and knob overrides."""
-        for name, text in self._inherited.items():
-            value = json.loads(text)
-            if name == _DRAIN and value:
-                await membership.drain(is_drained=True, by=_REQUESTER)
-            elif name.startswith(_KNOB_PREFIX) and value is not None:
-                try:
-                    policy.change({name.removeprefix(_KNOB_PREFIX): value}, (), by=_REQUESTER)
-                except KnobInvalid as error:  # This version has other knobs or bounds.
-                    _log.warning("knob override dropped", extra={"reason": error.message})
+    async def repeat_drain(self, membership: MembershipAdmin) -> None:
+        """Drain this worker if the previous one was drained during the restart."""
+        if json.loads(self._inherited.get(_DRAIN, "false")):
+            await membership.drain(is_drained=True, by=_REQUESTER)

@@ -272,7 +272,7 @@ class Node:
             restart=self._restart,
             describe_supervisor=self._describe_supervisor,
         )
-        await self._changes.repeat_overrides(cluster.membership, self.policy)
+        await self._changes.repeat_drain(cluster.membership)
         await self._admin.start(self.services, tokens.for_purges, lambda: self._admin_names)
 
         lag.start()
@@ -459,10 +459,10 @@ class Node:
         return await stack.enter_async_context(revision_admin_commands.run_reconciler(parts))
 
     def _open_peer_listener(self, stack: contextlib.AsyncExitStack) -> PeerListener | None:
-        """Open the listener for peer requests. Return None on a witness or if sharing is off."""
+        """Open the listener for peer requests. Return None on a witness."""
         from neuro.peers.listener import PeerListener  # noqa: PLC0415  (as the control plane)
 
-        if not self._config.sharing.enabled or self._config.cluster.witness:
+        if self._config.cluster.witness:
             return None
         listener = PeerListener(self._config)
         stack.callback(listener.close)

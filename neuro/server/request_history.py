@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from neuro.server.edge_service import EdgeService
     from neuro.util.clock import Clock
 
+FILE_BYTES_MAX: Final = 64 << 20
+"""Size of the history on disk, which holds about 250,000 samples."""
 WRITE_INTERVAL_S: Final = 5.0
 _IDLE_INTERVAL_S: Final = 600
 """How often a node without traffic deletes expired requests."""
@@ -53,7 +55,7 @@ class RequestHistory:
         self._get_config, self._edge, self._clock = get_config, edge, clock
         data_dir, log = get_config().node.data_dir, get_config().log
         self._is_enabled = log.history
-        self._store = HistoryStore(data_dir, log.history_size, log.history_age_ms // 1_000)
+        self._store = HistoryStore(data_dir, FILE_BYTES_MAX, log.history_age_ms // 1_000)
         self._thread = ThreadPoolExecutor(1, "request-history")
         self._task: asyncio.Task[None] | None = None
         self._written_s = clock.wall_s()

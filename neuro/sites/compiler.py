@@ -486,9 +486,7 @@ def _request_buffering(site: SiteConfig) -> Iterator[Row]:
 
 def _bypasses(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.bypass):
-        excepted = (Conditions(path=rule.except_path),) if rule.except_path else ()
-        extra = (RequestRule(unless=excepted),)
-        yield Row("bypass", index, rule, bypasses_cache=True, extra=extra)
+        yield Row("bypass", index, rule, bypasses_cache=True)
 
 
 def _for_origin(row: Row, rule: OriginRequestRule, site: SiteConfig) -> Row:

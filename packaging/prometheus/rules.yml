@@ -165,7 +165,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in the last hour"
-          command: neurocache ctl status --cluster
+          command: neurocache ctl members list
       - alert: NeuroCacheSlowDisk
         expr: histogram_quantile(0.99, rate(neurocache_store_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
@@ -178,4 +178,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Node {{ $labels.peer }} raised the KV store alarm {{ $labels.kind }}"
-          command: neurocache ctl cluster alarm
+          command: neurocache ctl status

@@ -6,7 +6,7 @@ import pytest
 
 from bench import many_sites
 from bench.prediction import log_formats, refresh_policy, run
-from neuro.learning.train.policy.prediction_annotated_trace import Access
+from neuro.learning.train.simulation.prediction_annotated_trace import Access
 
 pytestmark = pytest.mark.release
 

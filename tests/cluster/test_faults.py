@@ -224,7 +224,7 @@ async def test_a_corrupt_member_rejects_loudly_and_is_brought_back_as_documented
         directory = cluster.raft_directory(victim)
         log = flip_a_byte(directory)
 
-        result = await asyncio.to_thread(run_ctl, "cluster", "wal", "verify", str(directory))
+        result = await asyncio.to_thread(run_ctl, "cluster", "verify", str(directory))
         assert result.returncode == 1
         assert log.name in result.stderr
         cluster.spawn(victim)

@@ -15,6 +15,7 @@ from neuro.kvstore.replica.system_state import encode_version
 from neuro.kvstore.transport.codec import encode_message
 from neuro.kvstore.transport.frames import PROTOCOL_VERSION, FrameWriter, Member
 from neuro.raft import messages as m
+from tests.support.member_snapshots import try_snapshot
 from tests.support.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.recording_origin import RecordingOrigin
@@ -66,9 +67,9 @@ class Cluster:
     def list_voters(self, node: int) -> list[int]:
         return [row["node"] for row in self.read_store(node)["members"] if row["kind"] == "voter"]
 
-    def run_ctl(self, node: int, *words: str, timeout: str = "60s") -> int:
+    def run_ctl(self, node: int, *words: str) -> int:
         endpoint = f"127.0.0.1:{self.ports[node][1]}"
-        return main(["ctl", *words, "--endpoints", endpoint, "--timeout", timeout])
+        return main(["ctl", *words, "--endpoints", endpoint, "--timeout", "60s"])
 
     def purge(self, node: int) -> int:
         admin = str(self.nodes[node].admin)
@@ -146,9 +147,7 @@ def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
 
     def has_failed() -> bool:
         # Writing a snapshot is the first operation that needs the directory.
-        cluster.run_ctl(
-            1, "cluster", "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms"
-        )
+        try_snapshot(cluster.ports[1][1])
         return bool(node.find("raft member failed") or node.process.poll())
 
     wait_until(has_failed, "the failure")

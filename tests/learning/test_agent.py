@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.learning.ppo.agent import FILE_NAME, Agent, WeightsInvalid, encode_weights
+from neuro.learning.ppo.agent import FILE_NAME, Agent, encode_weights
 from neuro.learning.ppo.learner import CURVE_POINTS_MAX, Decision, Learner
 
 if TYPE_CHECKING:
@@ -87,18 +87,6 @@ def test_unusable_weights_are_ignored(
     (tmp_path / FILE_NAME).write_bytes(encode_weights({"test": trained.export() | damage}))
     assert Agent(tmp_path).learner(DECISION).export() == Learner(DECISION).export()
     assert caplog.messages == ["saved policy weights ignored"]
-
-
-async def test_upload_replaces_all_of_its_learners_or_none(tmp_path: Path) -> None:
-    trained, agent = Learner(DECISION), Agent(tmp_path)
-    run(trained, 1_000)
-    learner = agent.learner(DECISION)
-    with pytest.raises(WeightsInvalid, match="got the decision 'other'"):
-        await agent.install(encode_weights({"test": trained.export(), "other": {}}))
-    assert learner.network.updates == 0
-    await agent.install(encode_weights({"test": trained.export()}))
-    assert learner.network.get_weights() == trained.network.get_weights()
-    assert (trained.is_learned_active, learner.is_learned_active) == (True, False)
 
 
 @pytest.mark.parametrize("text", ["", "[" * 100_000, json.dumps({"format": "other"})], ids=len)

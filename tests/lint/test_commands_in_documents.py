@@ -33,7 +33,7 @@ def check(args: list[str]) -> None:
         return
     ctx = parse_context(args)
     if args[0] == "serve" or ctx.ignore_unknown_options:
-        flags, _, _ = read_flags(args[1:] if args[0] == "serve" else ctx.args)
+        flags, _ = read_flags(args[1:] if args[0] == "serve" else ctx.args)
         for option in OPTIONS:
             text = flags.get(option.path, flags.get(option.flag))
             if text is not None and not re.fullmatch(r"[A-Z_,]+", text):

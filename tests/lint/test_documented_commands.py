@@ -35,19 +35,14 @@ LEFT_OUT = {
     "ctl warm": "needs an origin; tests/learning/prefetch/test_warming.py runs it",
     "ctl predict estimate": "needs old logs",
     "ctl predict model train": "needs old logs",
-    "ctl predict policy train": "needs old logs",
-    "ctl predict model show": "needs a trained model",
     "ctl predict model activate": "needs a trained model",
-    "ctl predict model rollback": "needs a trained model",
-    "ctl kv cas lock/job": "needs the lease that the line before it printed",
-    "ctl cluster wal": "needs a member that is stopped",
+    "ctl cluster verify": "needs a member that is stopped",
 }
 """Skipped commands, keyed by their first arguments, with the reason."""
 CLI_REFERENCE = ROOT / "docs/reference/cli.md"
 """Its examples are only parsed: they need other hosts or files, or run until interrupted."""
 INPUTS = {
     "ctl purge -": "http://example.org/a\n",
-    "ctl kv txn -": '{"then": [{"op": "put", "key": "result", "value": "done"}]}',
 }
 SETTINGS = """
 [[site]]

@@ -70,7 +70,7 @@ def test_a_light_command_loads_nothing_heavy(args: list[str], needed: set[str]) 
 
 def test_the_check_would_see_a_heavy_module() -> None:
     result = subprocess.run(
-        [sys.executable, "-c", PROGRAM, "serve", "--check-config", "--log-level", "info"],
+        [sys.executable, "-c", PROGRAM, "config", "show", "--log-level", "info"],
         capture_output=True,
         text=True,
         check=True,

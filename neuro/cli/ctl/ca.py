@@ -66,7 +66,7 @@ def issue(
             "--role",
             metavar="ROLE",
             help="Permissions of the client: `reader`, `writer` or `admin`. "
-            "Only `admin` can change members and take snapshots.",
+            "Only `admin` can change members and take backups.",
         ),
     ] = "writer",
     hosts: Annotated[

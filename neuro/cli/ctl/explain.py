@@ -30,7 +30,7 @@ _EXISTING_KEY: Final = (
     "The list includes its current values.",
 )
 _APPLY_LOCAL: Final = (
-    "Then run `neurocache ctl config reload`. `neurocache info` shows the configuration file;",
+    "Then run `neurocache ctl config reload`. `neurocache doctor` shows the configuration file;",
     "if there is none, create it with `neurocache config init`.",
 )
 _APPLY_CLUSTER: Final = (

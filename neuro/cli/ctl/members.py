@@ -1,13 +1,15 @@
-"""`neurocache ctl members` and `alarm`: list and change the members of the cluster."""
+"""`neurocache ctl members`: list and change the members of the cluster."""
 
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli import admin_endpoints, exit_codes
+from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import fetch_document
 from neuro.cli.ctl import join_tokens, rotation_report
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
@@ -46,13 +48,34 @@ ClientAddress = Annotated[
 ]
 
 app = App()
-members = app.group("members", "List, add, remove, promote and replace cluster members.")
+members = app.group("members", "List, add, remove and replace cluster members.")
 
 
 @members.command("list", examples=["ctl members list -o table"])
 def list_members(*, cluster: Cluster, output: Output) -> None:
-    """List the members of the cluster."""
-    print_rows(output, MEMBER, cluster.connect().call("members")["members"])
+    """List the members of the cluster, with the Raft state and the alarms of each.
+
+    `STATE` is the role that the member itself reports, or the reason why it does not respond.
+    `--output json` prints more details. Without a leader, use `ctl status --endpoints ...`.
+    """
+    client = cluster.connect()
+    found = client.call("members")["members"]
+    # In parallel, so that unresponsive members cost one timeout in total.
+    with ThreadPoolExecutor(len(found) or 1) as pool:
+        rows = list(pool.map(partial(_describe_member, client), found))
+    print_rows(output, (*MEMBER, "state", "term", "applied_index", "alarms"), rows)
+
+
+def _describe_member(client: "BlockingClient", member: dict[str, Any]) -> dict[str, Any]:
+    """Add the status that a member reports about itself to its entry in the member list."""
+    if not member["client_address"]:
+        return member | {"state": "unknown"}
+    try:
+        status = client.at(parse_address(member["client_address"])).read_status()
+    except ClientError as error:
+        return member | {"state": error.remote_code or error.code}
+    alarms = (alarm["kind"] for alarm in status["alarms"] if alarm["node"] == member["node"])
+    return {**status, **member, "state": status["role"], "alarms": ",".join(alarms)}
 
 
 def _change(cluster: ClusterOptions, output: str, **change: Any) -> None:
@@ -72,7 +95,7 @@ def add(
     raft_address: Annotated[str, typer.Argument(metavar="RAFT-ADDRESS", help=_RAFT_HELP)],
     client_address: ClientAddress = "",
     learner: Annotated[
-        bool, typer.Option("--learner", help="Do not promote the member automatically.")
+        bool, typer.Option("--learner", help="Keep the member a learner, which does not vote.")
     ] = False,
     witness: join_tokens.Witness = False,
     cluster: Cluster,
@@ -116,12 +139,6 @@ def forget(*, member: NodeId, node: Node, output: Output) -> None:
     The node counts as a member again if it returns. For a Raft voter, use `remove`.
     """
     print_one(output, ("nodes",), node.post(admin_endpoints.FORGET_MEMBER, {"node": member}))
-
-
-@members.command("promote", examples=["ctl members promote 4"])
-def promote(*, node: NodeId, cluster: Cluster, output: Output) -> None:
-    """Make a learner a voter."""
-    _change(cluster, output, kind="add_voter", node=node)
 
 
 @members.command(
@@ -187,18 +204,6 @@ def replace(
 def transfer(*, node: NodeId, cluster: Cluster, output: Output) -> None:
     """Transfer leadership to a member."""
     print_one(output, ("leader",), cluster.connect().call("transfer", target=node))
-
-
-@app.command("alarm", examples=["ctl cluster alarm", "ctl cluster alarm -o jsonl"])
-def list_alarms(*, cluster: Cluster, output: Output) -> None:
-    """List the active alarms of members, such as a full disk.
-
-    Exits with code 5 if there is an alarm. An alarm clears itself when its cause is gone.
-    """
-    alarms = cluster.connect().call("alarms")["alarms"]
-    print_rows(output, ("node", "kind"), alarms)
-    if alarms:
-        raise typer.Exit(exit_codes.UNHEALTHY)
 
 
 def _read_local_status(cluster: ClusterOptions) -> "Status | None":

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli import admin_endpoints, exit_codes
+from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.ctl.training_subprocess import (
@@ -30,7 +30,7 @@ from neuro.errors import AdminError
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel
+    from neuro.telemetry.schemas.prediction import KnownModel
 
 _COLUMNS: Final = (
     "model",
@@ -72,7 +72,7 @@ def train(
     """
     directory = models or _find_directory()
     args = ["--models", str(directory), "--seed", str(seed)]
-    last = run_training("gpt", args, _STEPS, logs=logs, nice=nice, node=node)
+    last = run_training(args, _STEPS, logs=logs, nice=nice, node=node)
     if "name" not in last:
         fail_training(last)
     name, report = last["name"], last["report"]
@@ -84,27 +84,6 @@ def train(
     else:
         _print_report(name[:_SHORT_ID_LENGTH], report)
         print(f"file        {file}")
-
-
-@model.command("add", examples=["ctl predict model add models/3fa9.onnx --activate"])
-def add(
-    *,
-    file: Annotated[
-        Path,
-        typer.Argument(
-            metavar="FILE", readable=False, help="ONNX file written by `model train --models DIR`."
-        ),
-    ],
-    activate: Annotated[bool, typer.Option("--activate", help="Also activate the model.")] = False,
-    node: Node,
-    output: Output,
-) -> None:
-    """Upload a model that was trained elsewhere to the cluster."""
-    try:
-        data = file.read_bytes()
-    except OSError as error:
-        fail(f"cannot read `{file}`: {error.strerror}", code=exit_codes.FAILED)
-    print_one(output, _COLUMNS, _make_row(_upload(node, data, activate=activate)))
 
 
 @model.command("list", examples=["ctl predict model list -o table"])
@@ -119,47 +98,36 @@ def list_models(*, node: Node, output: Output) -> None:
         print_detail(f"this node is running without the active model: {response['error']}")
 
 
-@model.command("show", examples=["ctl predict model show", "ctl predict model show 3fa9 -o json"])
-def show(
-    *,
-    prefix: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[MODEL]", help="Model ID or its prefix. Default: the active model."
-        ),
-    ] = None,
-    node: Node,
-    output: Output,
-) -> None:
-    """Show a model's training data and evaluation results."""
-    response = node.post(admin_endpoints.MODEL_SHOW, {"model": prefix or ""})
-    if output in ("json", "jsonl"):
-        print(json.dumps(response))
-    else:
-        _print_report(response["model"], response["report"])
-        print(f"nodes       {', '.join(response['nodes'])}")
-
-
 @model.command(
-    "activate", examples=["ctl predict model activate 3fa9", "ctl predict model activate none"]
+    "activate",
+    examples=[
+        "ctl predict model activate 3fa9",
+        "ctl predict model activate models/3fa9.onnx",
+        "ctl predict model activate none",
+    ],
 )
 def activate_model(
     *,
-    prefix: Annotated[
-        str, typer.Argument(metavar="MODEL", help="Model ID or its prefix, or `none`.")
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="MODEL",
+            help="Model ID or its prefix, an `.onnx` file from `model train`, or `none`.",
+        ),
     ],
     node: Node,
     output: Output,
 ) -> None:
-    """Activate a model on all nodes, or deactivate the current one."""
-    request = {"model": "" if prefix == "none" else prefix}
-    _print_active(output, node.post(admin_endpoints.MODEL_ACTIVATE, request))
+    """Activate a model on all nodes, or deactivate the current one.
 
-
-@model.command("rollback", examples=["ctl predict model rollback"])
-def rollback(*, node: Node, output: Output) -> None:
-    """Roll back to the previously active model."""
-    _print_active(output, node.post(admin_endpoints.MODEL_ROLLBACK, {}))
+    A file is uploaded first. To roll back, activate an earlier model from `model list`.
+    """
+    if name.endswith(".onnx"):
+        active = _upload(node, Path(name).read_bytes(), activate=True)["model"]
+    else:
+        request = {"model": "" if name == "none" else name}
+        active = node.post(admin_endpoints.MODEL_ACTIVATE, request)["active"]
+    print_one(output, ("active",), {"active": active or "none"})
 
 
 @model.command(
@@ -214,7 +182,8 @@ def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
         _upload(node, file.read_bytes(), activate=activate)
     except AdminError as error:
         print_detail(f"cannot upload the model: {error.message}")
-        print_detail(f"upload it later with `neurocache ctl predict model add {file}`")
+        if activate:
+            print_detail(f"try again with `neurocache ctl predict model activate {file}`")
         return False
     return True
 
@@ -223,10 +192,6 @@ def _find_directory() -> Path:
     from neuro.config.sections.node import default_data_home  # noqa: PLC0415 (slow import)
 
     return default_data_home(os.environ) / "models"
-
-
-def _print_active(output: str, response: "ActiveModel") -> None:
-    print_one(output, ("active",), {"active": response["active"] or "none"})
 
 
 def _make_row(model: "KnownModel") -> dict[str, object]:

@@ -1,7 +1,7 @@
-"""The backup and recovery commands of `neurocache ctl`: `backup`, `snapshot`, `wal`, `cluster`.
+"""`neurocache ctl cluster`: `backup`, `restore`, `verify` and `force-new`.
 
-Except for `backup`, `snapshot take` and `save`, they work on the directory of a stopped member. The
-directory's lock keeps them away from a running one.
+Except for `backup`, they work on the directory of a stopped member. The directory's lock keeps them
+away from a running one.
 """
 
 # The log modules load the native library, which `--help` does not need.
@@ -10,19 +10,17 @@ directory's lock keeps them away from a running one.
 import os
 import re
 import sys
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
 
 import typer
 
-from neuro.cli.ctl import status
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
 from neuro.cli.error_output import print_warnings
 from neuro.cli.option_value_parsers import whole_number
-from neuro.cli.output_formats import escape, print_one, print_rows
+from neuro.cli.output_formats import print_one
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
@@ -32,13 +30,12 @@ from neuro.util.units import format_size_rounded
 if TYPE_CHECKING:
     from neuro.kvstore.log.filesystem_interface import RealDisk
 
-DUMPED: Final = ("file", "offset", "kind", "index", "term", "size_bytes", "preview")
 VERIFIED: Final = (
     "cluster_id", "node", "first_index", "last_index", "segment_count", "torn_bytes",
     "snapshot_index", "snapshot_bytes",
 )  # fmt: skip
 BACKED_UP: Final = ("has_config", "certificates", "keys")
-SNAPSHOT_SILENCE_S: Final = 30.0
+BACKUP_SILENCE_S: Final = 30.0
 """Long enough for a member to read the next chunk from a busy disk."""
 _CLUSTER_ID: Final = re.compile(r"[0-9A-Za-z][0-9A-Za-z._-]{0,63}", re.ASCII)
 
@@ -68,41 +65,6 @@ RaftAddress = Annotated[
 ]
 
 app = App()
-snapshots = app.group("snapshot", "Save and restore the complete state of one member.")
-wal = app.group("wal", "Inspect the write-ahead log (WAL) of a stopped member.")
-app.command("status", examples=["ctl cluster status"])(status.show_cluster_status)
-
-
-@snapshots.command("take", examples=["ctl cluster snapshot take"])
-def take(*, cluster: Cluster, output: Output) -> None:
-    """Make the member write a snapshot to its own disk and truncate its log."""
-    print_one(output, ("index", "term", "size_bytes"), cluster.connect().call("snapshot_take"))
-
-
-@snapshots.command(
-    "save",
-    examples=[
-        "ctl cluster snapshot save backup.snap",
-        "ctl cluster snapshot save - | ssh vault 'cat > b.snap'",
-    ],
-)
-def save(
-    *,
-    file: OutputFile,
-    cluster: Cluster,
-    output: Output,
-) -> None:
-    """Save the member's state to a file.
-
-    The file appears only when it is complete. It can contain private keys, so only you can read it.
-    """
-    size_bytes, _ = _save(cluster, "snapshot_save", file)
-    if file == "-":
-        return
-    if output == "table":
-        print(f"Saved a snapshot of {format_size_rounded(size_bytes)} to {file}")
-    else:
-        print_one(output, ("size_bytes",), {"size_bytes": size_bytes, "file": file})
 
 
 @app.command(
@@ -118,7 +80,7 @@ def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
     `neurocache up --restore FILE` creates a new cluster from it. The file appears only when it is
     complete. It contains private keys, so only you can read it.
     """
-    size_bytes, summary = _save(cluster, "backup", file)
+    size_bytes, summary = _save(cluster, file)
     if not summary["has_config"]:
         fix = "back up the node's configuration file too"
         print_warnings([f"the backup has no sites, as there is no cluster configuration; {fix}"])
@@ -138,15 +100,15 @@ def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
     )
 
 
-def _save(cluster: ClusterOptions, op: str, file: str) -> tuple[int, dict[str, Any]]:
-    """Download a stream to a private file or stdout. Return its size and its first event."""
+def _save(cluster: ClusterOptions, file: str) -> tuple[int, dict[str, Any]]:
+    """Download a backup to a private file or stdout. Return its size and its summary."""
     if file == "-":
-        return _download(cluster, op, sys.stdout.buffer)
+        return _download(cluster, sys.stdout.buffer)
     partial = Path(f"{file}.partial")
     try:
         partial.unlink(missing_ok=True)  # An existing file would keep its permissions.
         with open(partial, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
-            result = _download(cluster, op, stream)
+            result = _download(cluster, stream)
             stream.flush()
             os.fsync(stream.fileno())
         partial.replace(file)
@@ -157,9 +119,9 @@ def _save(cluster: ClusterOptions, op: str, file: str) -> tuple[int, dict[str, A
     return result
 
 
-def _download(cluster: ClusterOptions, op: str, stream: BinaryIO) -> tuple[int, dict[str, Any]]:
+def _download(cluster: ClusterOptions, stream: BinaryIO) -> tuple[int, dict[str, Any]]:
     size_bytes, first = 0, dict[str, Any]()
-    for event in cluster.connect().stream(op, silence_s=SNAPSHOT_SILENCE_S):
+    for event in cluster.connect().stream("backup", silence_s=BACKUP_SILENCE_S):
         first = first or event
         if event.get("event") == "end":
             return size_bytes, first
@@ -169,15 +131,13 @@ def _download(cluster: ClusterOptions, op: str, stream: BinaryIO) -> tuple[int, 
     raise ClientError("the download is incomplete")
 
 
-@snapshots.command(
+@app.command(
     "restore",
-    examples=["ctl cluster snapshot restore backup.snap data/raft --cluster-id new --node 1"],
+    examples=["ctl cluster restore cdn.backup data/raft --cluster-id new --node 1"],
 )
 def restore(
     *,
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="File from `snapshot save` or `backup`.")
-    ],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="File from `ctl cluster backup`.")],
     directory: Directory,
     cluster_id: ClusterId,
     node: Annotated[
@@ -186,9 +146,10 @@ def restore(
     address: RaftAddress = "",
     output: Output,
 ) -> None:
-    """Create a new single-member cluster from a saved snapshot.
+    """Restore a backup as a single node, or as the first member of a manual cluster.
 
-    DIRECTORY must be empty or not exist.
+    DIRECTORY must be empty or not exist. To create a cluster with a managed CA, use
+    `neurocache up --restore FILE` instead.
     """
     from neuro.kvstore.log import offline_recovery
 
@@ -207,24 +168,9 @@ def restore(
         print_one(output, ("index",), {"index": index, "node": node})
 
 
-@wal.command("dump", examples=["ctl cluster wal dump data/raft -o table"])
-def dump(*, directory: Directory, output: Output) -> None:
-    """Print every record of the log, in order."""
-    from neuro.kvstore.log import offline_recovery
-
-    def read_rows(disk: "RealDisk") -> Iterator[dict[str, Any]]:
-        for record in offline_recovery.dump(disk):
-            row = {name: getattr(record, name) for name in DUMPED}
-            # The other formats escape bytes themselves.
-            yield row | {"preview": escape(record.preview)} if output.startswith("json") else row
-
-    with closing(_open_disk(directory)) as disk:
-        print_rows(output, DUMPED, read_rows(disk))
-
-
-@wal.command("verify", examples=["ctl cluster wal verify data/raft --json"])
+@app.command("verify", examples=["ctl cluster verify data/raft --json"])
 def verify(*, directory: Directory, output: Output) -> None:
-    """Check the entire log and snapshot for corruption.
+    """Check the log and the snapshot of a stopped member for corruption.
 
     If there is any, print its position and exit with code 1.
     """

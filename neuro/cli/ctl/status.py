@@ -40,7 +40,6 @@ app = App()
 def show_status(
     *,
     ctx: typer.Context,
-    all_members: AllMembers = False,
     admin: AdminOption = None,
     node_id: NodeIdOption = None,
     token_file: TokenFileOption = None,
@@ -49,11 +48,11 @@ def show_status(
 ) -> None:
     """Show the health of a node and of each cluster member, and the node's cache usage.
 
-    `--output json` prints all details. With `--endpoints` or `--cluster`, show the Raft status of
-    each member instead.
+    `--output json` prints all details. With `--endpoints`, show the Raft status of each of those
+    members instead, which also works without a leader.
     """
-    if all_members or _selects_members(ctx):
-        _print_member_status(_connect_each(cluster, all_members=all_members), output)
+    if _selects_members(ctx):
+        _print_member_status(_connect_each(cluster, all_members=False), output)
         return
     node = _connect_node(cluster, admin, node_id, _find_token_file(ctx, token_file))
     document = node.fetch_json(admin_endpoints.STATUS, _HTTP_OK)
@@ -98,11 +97,6 @@ def check_health(
         print(f"not ready: {reasons}")
     if not is_ready:
         raise typer.Exit(exit_codes.UNHEALTHY)
-
-
-def show_cluster_status(*, cluster: Cluster, output: Output) -> None:
-    """Show the Raft status of every member; exit with code 4 if one does not respond."""
-    _print_member_status(_connect_each(cluster, all_members=True), output)
 
 
 def _selects_members(ctx: typer.Context) -> bool:

@@ -35,10 +35,7 @@ _PANELS: Final = {
         "join-token": "ctl.join_tokens",
         "ca": "ctl.ca",
     },
-    "Key-value store": {
-        **dict.fromkeys(("put", "get", "del"), "ctl.kv"),
-        "kv": "ctl.subcommand_table",
-    },
+    "Key-value store": dict.fromkeys(("put", "get", "del", "watch"), "ctl.kv"),
 }
 _EXAMPLES: Final = (
     "ctl status",
@@ -51,11 +48,10 @@ _EXAMPLES: Final = (
 )
 _STORE_FAILURES: Final = {
     "not_found": (exit_codes.NOT_FOUND, ""),
-    "lease_not_found": (exit_codes.NOT_FOUND, "neurocache ctl kv lease list"),
     "compare_failed": (exit_codes.COMPARE_FAILED, "neurocache ctl get KEY -o json"),
     "compacted": (
         exit_codes.FAILED,
-        "read the current state with `neurocache ctl kv scan`, then continue from that revision",
+        "read the current state with `neurocache ctl get --prefix`, then continue from there",
     ),
     "members_too_old": (exit_codes.FAILED, "neurocache ctl members list"),
     "change_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
@@ -63,7 +59,7 @@ _STORE_FAILURES: Final = {
     "transfer_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
     "no_space": (
         exit_codes.FAILED,
-        "run `neurocache ctl cluster alarm`, then free some space; `del` still works",
+        "run `neurocache ctl status`, then free some space; `del` still works",
     ),
     "forbidden": (exit_codes.FAILED, "neurocache ctl ca issue DIR --client NAME --role ROLE"),
     "no_store": (exit_codes.FAILED, "neurocache ctl status"),
@@ -146,31 +142,20 @@ class _PredictGroup(Group):
             "estimate": "ctl.estimate",
             "patterns": "ctl.node_commands",
             "model": "ctl.prediction_models",
-            "policy": "ctl.tuning_policy",
         }
     }
 
 
 class _ClusterGroup(Group):
-    lazy = {
-        "Status": {"status": "ctl.recovery", "alarm": "ctl.members"},
-        "Recovery": dict.fromkeys(("backup", "snapshot", "wal", "force-new"), "ctl.recovery"),
-    }
-
-
-class _KvGroup(Group):
-    lazy = {
-        "Commands": dict.fromkeys(("scan", "cas", "txn", "watch", "lease", "compact"), "ctl.kv")
-    }
+    lazy = {"Commands": dict.fromkeys(("backup", "restore", "verify", "force-new"), "ctl.recovery")}
 
 
 app = App()
 app.group(
     "site", "Show top URLs, cached objects and origin overload, and sign URLs.", cls=_SiteGroup
 )
-app.group("predict", "Inspect prefetch, and train GPT-2 and PPO models.", cls=_PredictGroup)
-app.group("cluster", "Inspect, back up and recover the cluster.", cls=_ClusterGroup)
-app.group("kv", "Scan and watch keys, and use transactions and leases.", cls=_KvGroup)
+app.group("predict", "Inspect prefetch and learning, and manage GPT-2 models.", cls=_PredictGroup)
+app.group("cluster", "Back up and recover the cluster.", cls=_ClusterGroup)
 app.group(
     "ctl",
     "Inspect and control a running node or cluster.\n\n"

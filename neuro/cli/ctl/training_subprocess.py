@@ -1,4 +1,4 @@
-"""Running the training jobs of `ctl predict model train` and `ctl predict policy train`.
+"""Running the jobs of `ctl predict model train` and `ctl predict estimate`.
 
 Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.learning) that
 reports its progress as JSON lines.
@@ -59,7 +59,6 @@ NiceOption = Annotated[
 
 
 def run_training(
-    job: str,
     args: Sequence[str],
     steps: Mapping[str, str],
     *,
@@ -67,10 +66,9 @@ def run_training(
     nice: int,
     node: AdminClient,
 ) -> dict[str, Any]:
-    """Run a training job on access logs, or on the node's sessions if there are no logs.
+    """Train GPT-2 on access logs, or on the node's sessions if there are no logs.
 
     Args:
-        job: `gpt` or `policy`.
         args: Command line options of the job.
         steps: The label to display for each step that the job reports.
 
@@ -81,11 +79,11 @@ def run_training(
         AdminError: The sessions cannot be read from the node.
     """
     if logs:
-        return run_job(job, [*args, "--", *map(str, logs)], steps, nice)
+        return run_job("gpt", [*args, "--", *map(str, logs)], steps, nice)
     with tempfile.TemporaryDirectory(prefix="neurocache-sessions-") as directory:
         log = Path(directory) / "sessions"
         write_sessions(node, log)
-        return run_job(job, [*args, "--", str(log)], steps, nice)
+        return run_job("gpt", [*args, "--", str(log)], steps, nice)
 
 
 def fail_training(last: Mapping[str, Any]) -> NoReturn:

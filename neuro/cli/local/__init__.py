@@ -1,3 +1,1 @@
-"""Commands that inspect the local host and its configuration: `doctor`, `info` and
-`config`.
-"""
+"""Commands that inspect the local host and its configuration: `doctor` and `config`."""

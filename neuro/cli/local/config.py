@@ -18,7 +18,7 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
 from neuro.cli.local.site_config_templates import RECIPES
-from neuro.cli.serve import read_flags, render_effective
+from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
@@ -29,6 +29,8 @@ from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+    from neuro.config.load import EffectiveValue
 
 _HEADER: Final = """\
 # NeuroCache configuration. Commented-out settings show their default; uncomment one to change it.
@@ -205,11 +207,33 @@ def show(
         }
         print(json.dumps(rows, indent=2))
         return
-    print(render_effective(loaded, shown, is_terminal=sys.stdout.isatty()))
+    print(render_values(loaded.file, shown, is_terminal=sys.stdout.isatty()))
+
+
+def render_values(
+    file: Path | None, values: Sequence[EffectiveValue], *, is_terminal: bool = False
+) -> str:
+    """Format the file's name, then each option with its value and source, in aligned columns.
+
+    Args:
+        is_terminal: Print the options that are not at their default in bold.
+    """
+    rows = [(each.option.path, each.option.format(each.value), each.source) for each in values]
+    name_width = max((len(row[0]) for row in rows), default=0)
+    value_width = max((len(row[1]) for row in rows), default=0)
+    lines = [f"{name:<{name_width}}  {text:<{value_width}}  {by}" for name, text, by in rows]
+    if is_terminal:
+        lines = [
+            line if row[2] == "default" else f"\033[1m{line}\033[0m"
+            for line, row in zip(lines, rows, strict=True)
+        ]
+    return "\n".join([f"file: {file or 'none'}", *lines])
 
 
 @config.command(
-    "validate", context_settings=ACCEPT_SERVE_OPTIONS, examples=["config validate neurocache.toml"]
+    "validate",
+    context_settings=ACCEPT_SERVE_OPTIONS,
+    examples=["config validate neurocache.toml", "config validate --edge :443 --tls acme"],
 )
 def validate(
     args: Annotated[

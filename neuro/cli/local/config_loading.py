@@ -1,4 +1,4 @@
-"""Loading the configuration for `doctor`, `info` and `config`.
+"""Loading the configuration for `doctor` and `config`.
 
 These commands accept every option of `serve`, so a node started with `--id 2 --data DIR` can be
 inspected with the same arguments.
@@ -48,7 +48,7 @@ def load(args: Sequence[str]) -> LoadedConfig:
     Raises:
         ConfigError: The configuration is invalid.
     """
-    flags, config_file, _ = read_flags(args)
+    flags, config_file = read_flags(args)
     return load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
 
 

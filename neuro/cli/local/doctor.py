@@ -24,6 +24,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import unescaped
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
 from neuro.cli.local.doctor_checks import CheckResult, read_last_backtrace, run_checks
+from neuro.cli.local.doctor_locations import list_locations
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS
 from neuro.config.sites.site_loader import SITES_KEY, hide_credentials
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 
     from neuro.config import LoadedConfig
 
-_COLORS: Final = {"ok": "32", "warn": "33", "fail": "31"}
+_COLORS: Final = {"info": "2", "ok": "32", "warn": "33", "fail": "31"}
 _TIMEOUT_MS: Final = 5_000
 _ADMIN_PATHS: Final = {"status.json": "/api/v1/status", "metrics.txt": "/metrics"}
 _SYSTEM_FILES: Final = ("/etc/os-release", "/proc/meminfo", "/proc/self/limits", "/proc/loadavg")
@@ -89,9 +90,10 @@ def doctor(
 ) -> None:
     """Check this host and its node for problems, and suggest fixes.
 
-    Checks the configuration, ports, disk, memory, open file limit, origins, certificates, cluster
-    members and DNS delegation. Exits with 1 if a check fails. Accepts every option of
-    `neurocache serve`, such as `--config FILE` or `--id N`.
+    Lists the paths and addresses that the node uses. Then checks the configuration, ports, disk,
+    memory, open file limit, origins, certificates, cluster members and DNS delegation. Exits with 1
+    if a check fails. Accepts every option of `neurocache serve`, such as `--config FILE` or
+    `--id N`.
     """
     results, loaded = _load_and_check(ctx.args)
     if as_json:
@@ -116,7 +118,8 @@ def _load_and_check(args: Sequence[str]) -> tuple[list[CheckResult], LoadedConfi
         return [
             CheckResult("fail", "configuration", str(fault), fix) for fault in error.faults
         ], None
-    return [CheckResult("ok", "configuration", source), *run_checks(loaded.config)], loaded
+    configuration = CheckResult("ok", "configuration", source)
+    return [*list_locations(loaded), configuration, *run_checks(loaded.config)], loaded
 
 
 def _print(results: Sequence[CheckResult]) -> None:

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.telemetry.schemas.status import Status
 
-Level = Literal["ok", "warn", "fail"]
+Level = Literal["info", "ok", "warn", "fail"]
 
 SYNC_COUNT: Final = 5
 SYNC_MS_MAX: Final = 50

@@ -46,7 +46,7 @@ ignore_tracking_parameters = true
 ignored_cookies = ["wp_lang", "wp-settings-*"]
 
 {_SIGNED_IN}\
-except_path = ["/wp-includes/*", "/wp-content/themes/*", "/wp-admin/*.css", "/wp-admin/*.js"]
+unless.path = ["/wp-includes/*", "/wp-content/themes/*", "/wp-admin/*.css", "/wp-admin/*.js"]
 
 [[site.bypass]]
 path = ["*/wp-admin/", "*/wp-admin/*.php*", "*/wp-*.php*", "*/xmlrpc.php*"]
@@ -74,7 +74,7 @@ cookies = ["forceHTTPS"]
 ignored_cookies = ["*UserName", "*mwuser-sessionId", "*mwclientpreferences", "VEE"]
 
 {_SIGNED_IN}\
-except_path = ["/load.php", "/resources/*", "/skins/*", "/extensions/*"]
+unless.path = ["/load.php", "/resources/*", "/skins/*", "/extensions/*"]
 
 # MediaWiki sets the TTL of pages and of load.php itself.
 [[site.ttl]]
@@ -99,7 +99,7 @@ bytes_max = "100MiB"
 set = {{ X-Real-IP = "$remote_addr" }}
 
 {_SIGNED_IN}\
-except_path = ["/assets/*", "/emoji/*", "/packs/*", "/sounds/*", "/system/*", "/sw.js"]
+unless.path = ["/assets/*", "/emoji/*", "/packs/*", "/sounds/*", "/system/*", "/sw.js"]
 
 # These files are public. Without the cookie, requests of logged-in users also fill the cache.
 [[site.request_headers]]
@@ -149,7 +149,7 @@ cookies = ["django_language"]
 ignored_cookies = ["csrftoken"]
 
 {_SIGNED_IN}\
-except_path = ["/static/*"]
+unless.path = ["/static/*"]
 
 [[site.bypass]]
 path = ["/admin/*"]
@@ -181,7 +181,7 @@ _NEXTJS: Final = f"""\
 ignore_tracking_parameters = true
 
 {_SIGNED_IN}\
-except_path = ["/_next/static/*"]
+unless.path = ["/_next/static/*"]
 
 # These file names contain a content hash.
 [[site.ttl]]
@@ -204,7 +204,7 @@ _PHP: Final = f"""\
 ignore_tracking_parameters = true
 
 {_SIGNED_IN}\
-except_path = ["/assets/*"]
+unless.path = ["/assets/*"]
 
 [[site.ttl]]
 ttl = "5m"
@@ -261,7 +261,7 @@ ignored_headers = ["Docker-Distribution-Api-Version"]
 
 # Only blobs are cached. Tags move, and a manifest depends on Accept without a Vary header.
 [[site.bypass]]
-except_path = ["/v2/*/blobs/sha256:*", "/v2/*/blobs/sha512:*"]
+unless.path = ["/v2/*/blobs/sha256:*", "/v2/*/blobs/sha512:*"]
 
 # A push skips each layer that HEAD finds, so the registry itself must respond.
 [[site.bypass]]

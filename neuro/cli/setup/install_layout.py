@@ -86,7 +86,7 @@ class Home:
     @classmethod
     def find(cls, args: Sequence[str], port: int) -> Home:
         """Parse the options of `serve`. Locations default to those that `ctl` searches."""
-        flags, file, _ = read_flags(args)
+        flags, file = read_flags(args)
         given = _read_given(flags)
         data_dir = given.get("node.data_dir") or default_data_home(os.environ) / "member"
         return cls((file or _choose_file()).absolute(), Path(data_dir), given, port)

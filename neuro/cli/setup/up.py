@@ -147,7 +147,7 @@ def _set_up(home: Home, host: str, sites: str, backup: Path | None) -> None:
 
 def _adopt(args: list[str], port: int, host: str) -> Home:
     """Convert the node that `serve` runs with these options, unless it is a member already."""
-    flags, file, _ = read_flags(args)
+    flags, file = read_flags(args)
     # The options of the first run, such as `--origin`, are now in the cluster configuration.
     named = file or os.environ.get(CONFIG_VARIABLE)
     files = (Path(named),) if named else default_files(os.environ, Path.cwd())

@@ -177,7 +177,7 @@ def print_target_results(results: list[TargetResult]) -> None:
 
 
 @contextlib.contextmanager
-def showing_progress(seconds: float, title: str = "bench") -> Iterator[Callable[..., None]]:
+def showing_progress(seconds: float) -> Iterator[Callable[..., None]]:
     """Show a progress bar if stderr is a terminal. Yields the callback that updates it."""
     if not sys.stderr.isatty():
         yield lambda *_: None
@@ -193,7 +193,7 @@ def showing_progress(seconds: float, title: str = "bench") -> Iterator[Callable[
     )
     started_s = time.monotonic()
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(title, total=seconds, note="")
+        task = bar.add_task("bench", total=seconds, note="")
         last = [started_s, 0]
 
         def show(completed: int, failed: int) -> None:

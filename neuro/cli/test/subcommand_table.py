@@ -13,7 +13,6 @@ _PANELS: Final = {
     "Checks and measurements": {
         "test": "test.correctness_checks",
         "bench": "test.bench",
-        "replay": "test.prediction_log_replay",
         "monitor": "test.monitor",
     },
 }

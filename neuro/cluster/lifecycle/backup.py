@@ -95,6 +95,6 @@ def read_backup(file: Path) -> ReplicatedState:
     if not is_backup:
         raise BackupUnusable(
             f"`{file}` is a snapshot of one member, not a backup",
-            hint="restore it with `neurocache ctl cluster snapshot restore`",
+            hint="restore it with `neurocache ctl cluster restore`",
         )
     return state

@@ -357,23 +357,11 @@ class RaftControlPlane:
                 "`--peers`",
             )
         names = ", ".join(map(str, sorted(non_members)))
-        own = next((_address_of(peer) for peer in cluster.peers or () if peer.node == node), "")
-        move = ""
-        if own != dict(configuration.addresses).get(node, ""):
-            name = f"{cluster.name}-2"
-            # It was bootstrapped with an address that other hosts may be unable to reach.
-            move = (
-                f"make it reachable with `neurocache ctl cluster force-new {directory} "
-                f"--cluster-id {name} --address '{own}' --yes`, add `--set cluster.name={name}` on "
-                "every node, "
-            )
         raise StartError(
             f"node {node} already forms a single-node cluster and cannot bootstrap a new one with "
             f"`--peers`; these nodes would wait for it indefinitely: {names}",
             hint=f"if you do not need the data in its KV store, move `{directory}` away so that "
-            f"the nodes bootstrap together; otherwise {move}start it without `--peers`, add "
-            "the other nodes with `neurocache ctl members add` and start them with `--join "
-            "--peers ...`",
+            "the nodes bootstrap together; otherwise grow it with `neurocache up --adopt`",
         )
 
     def _settings(self, disk: Disk, tls: TlsFiles | None) -> TransportSettings:
@@ -429,11 +417,11 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
     if error.code not in _DAMAGE:
         return ""
     return (
-        f"list all damage with `neurocache ctl cluster wal verify {directory}`; if the other "
+        f"list all damage with `neurocache ctl cluster verify {directory}`; if the other "
         f"members are "
         "healthy, move the directory away and restart the node to copy the data from them "
         "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
-        "standalone node from a backup (`neurocache ctl cluster snapshot restore`)"
+        "standalone node from a backup (`neurocache ctl cluster restore`)"
     )
 
 

@@ -186,12 +186,6 @@ def _default_content_bind(values: Values) -> Address:
 class SharingConfig:
     """Cache sharing between the nodes of a cluster."""
 
-    enabled: bool = option(
-        BOOLEAN,
-        "Fetch misses from other nodes of the cluster, and serve cached objects to them",
-        reason="the origin receives one request, however many nodes miss",
-        default=True,
-    )
     content_bind: Address = option(
         ADDRESS,
         "Listen address where other nodes fetch objects. It is opened only in a cluster of "

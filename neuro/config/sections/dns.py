@@ -97,15 +97,6 @@ class ZoneConfig:
         minimum=1,
         maximum=8,
     )
-    servers: int = option(
-        INTEGER,
-        "Number of nodes that are published as the zone's name servers (NS records). The nodes "
-        "with the lowest IDs are used",
-        reason="this many fit in one UDP response",
-        default=4,
-        minimum=1,
-        maximum=13,
-    )
     networks: tuple[tuple[Network, str], ...] = option(
         _regions_by("NETWORK", NETWORK.parse),
         "Map from client or resolver networks to a `node.region`, for example "

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, ORIGIN_URL, PATH, SIZE, choice
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, ORIGIN_URL, PATH, choice
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,14 +67,6 @@ class LogConfig:
         "Keep a sample of requests for the dashboard's History page. Turning it off deletes them",
         reason="it cannot be turned on after an incident",
         default=True,
-    )
-    history_size: int = option(
-        SIZE,
-        "Maximum size of the request history on disk",
-        reason="holds about 250,000 samples",
-        default=64 << 20,
-        minimum=1 << 20,
-        maximum=256 << 20,
     )
     history_age_ms: int = option(
         DURATION,

@@ -37,8 +37,8 @@ class PredictionConfig:
     )
     time_scale: int = option(
         INTEGER,
-        "Speed-up factor of the traffic relative to real time, for replaying an access log. "
-        "`neurocache test replay` sets it",
+        "Speed-up factor of the traffic relative to real time, for benchmarks that replay an "
+        "access log",
         reason="subresources are attributed to a page by the time between requests",
         default=1,
         minimum=1,

@@ -42,7 +42,7 @@ _ORIGIN_COST = ValueType(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyConfig:
-    """Goals and budgets for automatic cache tuning; see `neurocache ctl predict policy`."""
+    """Goals and budgets for automatic cache tuning; see `neurocache ctl predict status`."""
 
     goal: Literal["hits", "bytes", "latency"] = option(
         choice("latency", "hits", "bytes"),
@@ -63,8 +63,7 @@ class PolicyConfig:
         ONE_IN,
         "Staleness budget: the maximum fraction of responses that may be outdated, for example "
         "`1/1000`. Within the budget, expired objects that rarely change are served immediately "
-        "and revalidated in the background. `neurocache ctl predict policy status` estimates the "
-        "benefit "
+        "and revalidated in the background. `neurocache ctl predict status` estimates the benefit "
         "before you enable it",
         reason="the origin's TTLs are honored unless you opt in",
         default=0,

@@ -16,7 +16,6 @@ from typing import Final
 from neuro.config.file_snapshot import config_files
 from neuro.config.option_declaration import option, tables
 from neuro.config.sites.conditions import (
-    PATHS,
     STATUSES,
     Conditions,
     KeyProblem,
@@ -162,10 +161,6 @@ class StaleRule(RequestRule):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BypassRule(RequestRule):
     """Cache bypass: requests that are neither served from the cache nor stored in it."""
-
-    except_path: tuple[str, ...] = option(
-        PATHS, "Paths that are excluded; short for `unless = { path = [...] }`", default=()
-    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

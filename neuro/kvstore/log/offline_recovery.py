@@ -1,4 +1,4 @@
-"""Offline tools for a stopped member's data directory: dump, verify, force-new and restore.
+"""Offline tools for a stopped member's data directory: verify, force-new and restore.
 
 The directory lock prevents them from running next to a live member. `force_new` and `restore`
 change the membership without consensus, so both use a new cluster ID that keeps the old members
@@ -7,7 +7,7 @@ out.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -25,8 +25,7 @@ from neuro.kvstore.log.member_identity_file import (
 from neuro.kvstore.log.snapshot_format import SnapshotHead, SnapshotReader
 from neuro.kvstore.log.snapshots import SnapshotStore
 from neuro.kvstore.log.storage import needs_reset
-from neuro.kvstore.log.wal import Recovered, Wal, recover, segment_sequences, walk
-from neuro.kvstore.log.wal_format import Base, Record, Reset, SegmentHead
+from neuro.kvstore.log.wal import Recovered, Wal, recover, segment_sequences
 from neuro.kvstore.replica.system_state import WITHHELD
 from neuro.raft import (
     Configuration,
@@ -36,29 +35,13 @@ from neuro.raft import (
     LogIndex,
     NodeId,
     SnapshotMeta,
-    Term,
 )
-
-PREVIEW_BYTES = 64
 
 
 class NotUsable(NeuroCacheError):
     """The data directory does not contain what the operation requires."""
 
     code = "directory_unusable"
-
-
-@dataclass(frozen=True, slots=True)
-class DumpLine:
-    """One WAL record formatted for display. `preview` is the start of its data."""
-
-    file: str
-    offset: int
-    kind: str
-    index: LogIndex
-    term: Term
-    size_bytes: int
-    preview: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,18 +57,6 @@ class VerifyResult:
     torn_bytes: int
     snapshot_index: LogIndex
     snapshot_bytes: int
-
-
-def dump(disk: Disk) -> Iterator[DumpLine]:
-    """Yield a printable summary of every WAL record, in order.
-
-    Raises:
-        WalCorrupt: Corruption was reached, after yielding all records before it.
-    """
-    found = Recovered()
-    for segment, batch in walk(disk, found):
-        for record in batch.records:
-            yield _describe(segment.name, batch.offset, record)
 
 
 def verify(disk: Disk) -> VerifyResult:
@@ -228,19 +199,3 @@ def _configuration_of(found: Recovered) -> Configuration:
         if entry.kind is EntryKind.CONFIGURATION:
             return Configuration.from_bytes(entry.data)
     return found.base.configuration
-
-
-def _describe(file: str, offset: int, record: Record) -> DumpLine:
-    if isinstance(record, Entry):
-        kind = record.kind.name.lower()
-        data = record.data
-        return DumpLine(
-            file, offset, kind, record.index, record.term, len(data), data[:PREVIEW_BYTES]
-        )
-    if isinstance(record, HardState):
-        preview = f"vote={record.vote} commit={record.commit}".encode()
-        return DumpLine(file, offset, "hard_state", record.commit, record.term, 0, preview)
-    kinds = {Base: "base", Reset: "reset", SegmentHead: "segment"}
-    meta = record.base
-    preview = f"voters={list(meta.configuration.voters)}".encode()
-    return DumpLine(file, offset, kinds[type(record)], meta.index, meta.term, 0, preview)

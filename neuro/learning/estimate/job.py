@@ -14,11 +14,16 @@ from typing import Any, Final, NamedTuple
 from neuro.learning.gpt import job as gpt_job
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
-from neuro.learning.train.policy.log_scenario import make_scenario, read_accesses
-from neuro.learning.train.policy.scenario_simulation import WINDOW, Features, Scenario, Simulation
 from neuro.learning.train.refresh import job as refresh_job
 from neuro.learning.train.refresh.evaluation import Prices
 from neuro.learning.train.refresh.task import RETURNS_MIN
+from neuro.learning.train.simulation.log_scenario import make_scenario, read_accesses
+from neuro.learning.train.simulation.scenario_simulation import (
+    WINDOW,
+    Features,
+    Scenario,
+    Simulation,
+)
 
 _REFRESH, _PREFETCH = "refresh_threshold", "prefetch_threshold"
 _NEITHER: Final = (_REFRESH, _PREFETCH)
@@ -89,8 +94,9 @@ def estimate(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def _simulate(scenario: Scenario, configuration: Configuration) -> dict[str, Any]:
-    simulation = Simulation(scenario, Features(stale=configuration.has_budget))
-    simulation.policy.knobs.change(dict.fromkeys(configuration.knobs_off, "off"), [], 0)
+    simulation = Simulation(
+        scenario, Features(stale=configuration.has_budget), configuration.knobs_off
+    )
     simulation.cache.grace_s = configuration.grace_s
     for _ in range(scenario.window_count):
         simulation.step()

@@ -13,7 +13,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.engine.storage.atomic_files import replace_file
-from neuro.errors import NeuroCacheError
 from neuro.learning.ppo.learner import Learner
 from neuro.util.tasks import finish_in_thread, keep_running
 
@@ -29,12 +28,6 @@ FILE_NAME: Final = "policy.json"
 FORMAT: Final = "neurocache-policy-1"
 FILE_BYTES_MAX: Final = 1 << 20
 SAVE_INTERVAL_S: Final = 60.0
-
-
-class WeightsInvalid(NeuroCacheError):
-    """Error raised for uploaded policy weights that this node cannot use."""
-
-    code = "weights_invalid"
 
 
 def encode_weights(states: dict[str, Any]) -> bytes:
@@ -87,28 +80,6 @@ class Agent:
         self._mode = "auto" if is_on else "baseline"
         for learner in self._learners.values():
             learner.mode = self._mode
-
-    async def install(self, data: bytes) -> None:
-        """Replace learners' weights with those in a weights file, and save them.
-
-        The baseline policies decide until the new weights have earned a higher reward.
-
-        Raises:
-            WeightsInvalid: The file is malformed or is for other decisions. Nothing was changed.
-        """
-        try:
-            states = decode_weights(data)
-            for name, state in states.items():
-                if name not in self._learners:
-                    raise ValueError(
-                        f"got the decision {name!r}, expected one of {[*self._learners]}"
-                    )
-                Learner(self._learners[name].decision).restore(state)
-        except ValueError as error:
-            raise WeightsInvalid(f"invalid policy weights: {error}") from error
-        for name, state in states.items():
-            self._learners[name].restore(state | {"gain": 0, "gain_samples": 0})
-        await self.save()
 
     def status(self) -> list[LearnerStatus]:
         """Return the status of each learner, in the order of their creation."""

@@ -1,8 +1,7 @@
 """The one-step form of PPO that learns the duration decision, in torch.
 
-This is the reference for the update that a node computes in `_core/policy_network.pyx`, and the
-trainer behind `neurocache ctl predict policy train`. It differs from `ppo.py` in two ways, both
-because of the problem:
+This is the reference for the update that a node computes in `_core/policy_network.pyx`. It differs
+from `ppo.py` in two ways, both because of the problem:
 
 - Each decision is a one-step episode. The return is the reward, so there is no discounting and no
   generalized advantage estimation.

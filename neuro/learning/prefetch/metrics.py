@@ -203,8 +203,8 @@ class PolicyCollector(Collector):
         state = self._get_state()
         knobs = GaugeMetricFamily(
             "neurocache_policy_knob",
-            "Current value of each knob, in the unit shown by `neurocache ctl predict policy "
-            "status`; `+Inf` means off. `by` names who set it",
+            "Current value of each knob, in the unit shown by `neurocache ctl predict status`; "
+            "`+Inf` means off. `by` names who set it",
             labels=["knob", "by"],
         )
         for knob in state["knobs"]:

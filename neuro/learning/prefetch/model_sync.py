@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
     from neuro.learning.prefetch.scheduler import PrefetchScheduler
     from neuro.peers.service import PeerService
-    from neuro.telemetry.schemas.prediction import ActiveModel, ModelList, ShownModel
+    from neuro.telemetry.schemas.prediction import ActiveModel, ModelList
     from neuro.telemetry.schemas.prediction import KnownModel as KnownModelDocument
 
 _log = logging.getLogger("neuro.server")
@@ -57,10 +57,6 @@ _KNOWN: Final = "models/catalog/"
 _IN_USE: Final = "models/in-use"
 MODELS_MAX: Final = 16
 """Models kept in the registry."""
-HISTORY_MAX: Final = 16
-"""Length of the activation history available to `rollback`."""
-NONE: Final = "-"
-"""History entry for a period without an active model."""
 REPORT_BYTES_MAX: Final = 16_384
 
 
@@ -176,23 +172,6 @@ class ModelSync:
             "models": [self._describe(model) for model in self._registry.list_all()],
         }
 
-    async def show(self, id_prefix: str) -> ShownModel:
-        """Return the metadata, training report and URLs of the model whose hash starts with
-        `id_prefix`.
-
-        An empty prefix selects the active model. The URL list is empty unless this node has the
-        file.
-
-        Raises:
-            ModelInvalid: The prefix does not match exactly one model, or the file is corrupt.
-        """
-        model = self._registry.find(id_prefix)
-        urls: list[str] = []
-        if self._model_store.has(model.name):
-            card = read_card(await asyncio.to_thread(self._model_store.read, model.name))
-            urls = list(card.urls)
-        return {**self._describe(model), "report": model.report, "urls": urls}
-
     async def add(self, data: bytes, *, should_activate: bool) -> KnownModelDocument:
         """Register an ONNX model with the cluster, optionally activate it, and describe it.
 
@@ -220,16 +199,6 @@ class ModelSync:
             OSError, NeuroCacheError: The change could not be replicated.
         """
         await self._registry.activate(self._registry.find(id_prefix).name if id_prefix else "")
-        return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
-
-    async def roll_back(self) -> ActiveModel:
-        """Reactivate the previously active model on all nodes.
-
-        Raises:
-            ModelInvalid: There is no previous model.
-            OSError, NeuroCacheError: The change could not be replicated.
-        """
-        await self._registry.roll_back()
         return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
     def _describe(self, model: KnownModel) -> KnownModelDocument:
@@ -305,7 +274,7 @@ class KnownModel(NamedTuple):
 
 
 class ModelRegistry:
-    """Replicated list of trained models and their activation history.
+    """Replicated list of trained models, and the name of the active one.
 
     Reads never block. Writes raise the errors of the underlying store.
     """
@@ -320,14 +289,11 @@ class ModelRegistry:
         return sorted(models, key=lambda model: (model.created_s, model.name), reverse=True)
 
     def find(self, prefix: str) -> KnownModel:
-        """Return the model whose name starts with `prefix`, or the active model if it is empty.
+        """Return the model whose name starts with `prefix`.
 
         Raises:
             ModelInvalid: There is not exactly one match.
         """
-        prefix = prefix or self.active_name
-        if not prefix:
-            raise ModelInvalid("no model is active")
         found = [model for model in self.list_all() if model.name.startswith(prefix)]
         if len(found) != 1:
             problem = "no model name starts" if not found else f"{len(found)} model names start"
@@ -337,11 +303,10 @@ class ModelRegistry:
     @property
     def active_name(self) -> str:
         """Name of the active model, or "" if there is none."""
-        latest = self._read_history()[-1]
-        return "" if latest == NONE else latest
+        return self._secret_store.items(_IN_USE).get(_IN_USE, b"").decode("ascii")
 
     async def add(self, model: KnownModel) -> None:
-        """Register a model, dropping the oldest beyond `MODELS_MAX` unless rollback needs them."""
+        """Register a model, dropping the oldest beyond `MODELS_MAX` except the active one."""
         attributes = model._asdict()
         del attributes["name"]
         value = json.dumps(attributes, separators=(",", ":")).encode()
@@ -351,35 +316,15 @@ class ModelRegistry:
                 f"{REPORT_BYTES_MAX}"
             )
         known = [each for each in self.list_all() if each.name != model.name]
-        wanted = self._read_history()
         for old in known[MODELS_MAX - 1 :]:
-            if old.name not in wanted:
+            if old.name != self.active_name:
                 await self._secret_store.put(_KNOWN + old.name, None)
         await self._secret_store.put(_KNOWN + model.name, value)
 
     async def activate(self, name: str) -> None:
         """Record `name` as the active model. An empty name deactivates the current one."""
-        history = self._read_history()
-        if history[-1] != (name or NONE):
-            await self._write_history([*history, name or NONE])
-
-    async def roll_back(self) -> None:
-        """Remove the latest activation from the history, which restores the previous model.
-
-        Raises:
-            ModelInvalid: There is no previous model.
-        """
-        history = self._read_history()[:-1]
-        if not history:
-            raise ModelInvalid("cannot roll back: no model was active before this one")
-        await self._write_history(history)
-
-    def _read_history(self) -> list[str]:
-        """Return the activation history, ending with the current entry. It is never empty."""
-        return self._secret_store.items(_IN_USE).get(_IN_USE, b"").decode("ascii").split() or [NONE]
-
-    async def _write_history(self, names: list[str]) -> None:
-        await self._secret_store.put(_IN_USE, " ".join(names[-HISTORY_MAX:]).encode("ascii"))
+        if name != self.active_name:
+            await self._secret_store.put(_IN_USE, name.encode("ascii") or None)
 
 
 def _read(name: str, value: bytes) -> KnownModel:

@@ -17,8 +17,6 @@ from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
 from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
     from neuro.config import Config
     from neuro.engine.storage import ObjectStore
     from neuro.learning.ppo.agent import Agent
@@ -83,27 +81,6 @@ class TuningService:
         self._set_learning(is_on=config.policy.online_learning)
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
-
-    def change(self, values: Mapping[str, float | str], names: Sequence[str], *, by: str) -> Policy:
-        """Set the knobs in `values`, reset those in `names`, and return the new state.
-
-        Raises:
-            KnobInvalid: The request is invalid. Nothing was changed.
-        """
-        self._controller.knobs.change(values, names, self._now_s())
-        _log.info("knobs changed by operator", extra={"by": by, "set": values, "reset": names})
-        self._apply_knobs()
-        return self.describe()
-
-    async def install_weights(self, data: bytes, *, by: str) -> Policy:
-        """Give the PPO agent the weights from `ctl predict policy train`, and return the new state.
-
-        Raises:
-            WeightsInvalid: The weights are unusable. Nothing was changed.
-        """
-        await self._edge.agent.install(data)
-        _log.info("policy weights uploaded", extra={"by": by})
-        return self.describe()
 
     def describe(self) -> Policy:
         """Return the tuning state, as served by `GET /api/v1/policy`."""

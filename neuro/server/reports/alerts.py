@@ -303,7 +303,7 @@ def _check_kv_store(store: Store) -> Iterator[Row]:
             yield "error", _STORE_REASONS[reason], "neurocache ctl members list"
     for alarm in store["alarms"]:
         text = f"node {alarm['node']} has raised the alarm `{alarm['kind']}`"
-        yield "error", text, "neurocache ctl cluster alarm"
+        yield "error", text, "neurocache ctl status"
     newest = max((member["version"] for member in store["members"]), default=0)
     old = [str(member["node"]) for member in store["members"] if 0 < member["version"] < newest]
     if old:

@@ -240,13 +240,6 @@ class ModelList(TypedDict):
     models: list[KnownModel]
 
 
-class ShownModel(KnownModel):
-    """A prediction model with its training report and the URLs that it can predict."""
-
-    report: Annotated[dict[str, Any], "Training report"]
-    urls: list[str]
-
-
 class ActiveModel(TypedDict):
     """The model that all nodes now use."""
 

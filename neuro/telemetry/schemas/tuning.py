@@ -22,12 +22,6 @@ class Knob(TypedDict):
     text: Annotated[str, "Description"]
     unit: str
     value: Annotated[float | None, "Value in effect; null means off"]
-    operator: Annotated[float | None, "Value set by the operator; null if the node chooses it"]
-    is_off_by_operator: bool
-    set_here: Annotated[bool, "Whether it was set through this API; `reset` undoes that"]
-    minimum: float
-    maximum: float
-    may_be_off: bool
     set_by: Literal["operator", "baseline", "guardrail"]
     since: Annotated[str, "Time of the last change, RFC 3339"]
     reason: str

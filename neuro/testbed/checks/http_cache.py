@@ -101,8 +101,8 @@ async def collapse(run: Run) -> str:
 async def share(run: Run) -> str:
     """Check that nodes fetch an object from the peer that has it cached, not from the origin."""
     run.require_demo_origin()
-    if not await shares_content(run):
-        raise Unsupported("this version does not share cached objects between nodes")
+    if len(run.node_ids) < 2:
+        raise Unsupported("cache sharing needs at least 2 nodes")
     path = f"/{run.tag}/shared?bytes={BODY_BYTES}"
     before = await count_origin_requests(run)
     _check_body(await get(run, run.node_ids[0], path), path, "the first node")
@@ -115,15 +115,6 @@ async def share(run: Run) -> str:
         f"requesting one URL from every node caused {origin_requests} origin requests, expected 1",
     )
     return f"{len(run.node_ids)} nodes, one origin request"
-
-
-async def shares_content(run: Run) -> bool:
-    """Whether the cluster has several nodes and cache sharing is enabled in its configuration."""
-    if len(run.node_ids) < 2:
-        return False
-    port = run.cluster.state.find_node(run.node_ids[0]).admin
-    config: Any = (await asyncio.to_thread(fetch, port, "/api/v1/config")).json()
-    return str(config.get("sharing.enabled", "")).lower() in ("true", "yes", "on")
 
 
 async def objects(run: Run) -> str:

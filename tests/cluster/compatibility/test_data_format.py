@@ -26,9 +26,9 @@ COMMANDS = {
     "adopt": "up --adopt --origin 127.0.0.1:9 --data data",
     "adopt again": "up --adopt --config member.toml",
     "join": f"join {TOKEN} --data data",
-    "verify": "ctl cluster wal verify data/raft",
+    "verify": "ctl cluster verify data/raft",
     "force-new": "ctl cluster force-new data/raft --cluster-id new --yes",
-    "restore": "ctl cluster snapshot restore member.toml data/new --cluster-id new --node 1",
+    "restore": "ctl cluster restore member.toml data/new --cluster-id new --node 1",
 }
 
 

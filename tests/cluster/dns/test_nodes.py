@@ -20,10 +20,11 @@ from neuro.cli.main import main
 from neuro.dns.listener import STREAMS_MAX
 from neuro.dns.service import LEAVE_TIMEOUT_S
 from neuro.dns.zone import messages
-from neuro.kvstore.log.snapshot_format import SnapshotReader
+from neuro.util.units import parse_address
 from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.support.certificate_files import write
 from tests.support.https import get
+from tests.support.member_snapshots import read_state
 from tests.support.node_process import DEADLINE_S, ServedNode, served, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.ports import reserve_port, reserve_ports
@@ -242,18 +243,15 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
 
 @pytest.mark.slow
 def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_path: Path) -> None:
-    port, file = reserve_port(), tmp_path / "snapshot"
+    port = reserve_port()
     write(tmp_path / "initial.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
     with revision_cluster(tmp_path, 2) as cluster:
         start_two(cluster, port)
         link = ("--endpoints", cluster.get_kv_address(1), "--timeout", "60s")
 
         def list_reports() -> set[bytes]:
-            file.unlink(missing_ok=True)
-            assert main(["ctl", "cluster", "snapshot", "save", str(file), *link]) == 0
-            reader = SnapshotReader("", lambda at, size: file.read_bytes()[at : at + size])
-            reader.read_head()
-            return set(re.findall(rb"dns/node/(\d)", b"".join(reader.read_chunks())))
+            state = read_state(parse_address(cluster.get_kv_address(1)))
+            return set(re.findall(rb"dns/node/(\d)", state))
 
         def read_serial() -> int:
             response = send_query(("127.0.0.1", port), pack_query(ZONE, messages.SOA), DEADLINE_S)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from neuro.config.sites.conditions import Conditions
 from neuro.config.sites.rules import BypassRule, RequestHeaderRule, ResponseHeaderRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
@@ -460,7 +461,7 @@ async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_
     greets(origin, b"/avatar", b"Content-Type: image/png")
     greets(origin, b"/static/..%2fmembers", HTML, STATED)
     greets(origin, b"/static/a.css", b"Content-Type: text/css")
-    rule = BypassRule(signed_in=True, except_path=("/static/*",))
+    rule = BypassRule(signed_in=True, unless=(Conditions(path=("/static/*",)),))
     async with start_edge(origin.url, rules=replace(ruled(), bypass=(rule,))) as edge:
         for path in (b"/members", b"/avatar", b"/static/..%2fmembers"):
             assert (await edge.get(path, BOB)).body == b"hello bob"

@@ -244,19 +244,6 @@ def used_disk() -> FaultDisk:
     return disk
 
 
-def test_dump_lists_every_record() -> None:
-    lines = list(offline_recovery.dump(used_disk()))
-    assert [line.kind for line in lines] == [
-        "segment",
-        "command",
-        "command",
-        "hard_state",
-        "reset",
-        "command",
-    ]
-    assert (lines[1].index, lines[1].term, lines[1].preview) == (2, 2, b"data")
-
-
 def test_verify_reads_everything_and_finds_damage_in_any_file() -> None:
     disk = used_disk()
     report = offline_recovery.verify(disk)

@@ -16,10 +16,10 @@ from neuro.learning.prefetch import refresh_policy_feed
 from neuro.learning.prefetch.predictors import refresh_policy
 from neuro.learning.prefetch.predictors.prefetch_budget import STARTING_TOKENS, PrefetchBudget
 from neuro.learning.prefetch.predictors.refresh_policy import ObjectState, RefreshPolicy
-from neuro.learning.train.policy.prediction_annotated_trace import Request, TraceObject
-from neuro.learning.train.policy.simulated_cache import SimulatedCache
 from neuro.learning.train.refresh.evaluation import Prices, compare
 from neuro.learning.train.refresh.task import FILE_NAME, RefreshTask
+from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
+from neuro.learning.train.simulation.simulated_cache import SimulatedCache
 from tests.support.edge import MIB
 from tests.support.refresh_policy import (
     TTL_S,

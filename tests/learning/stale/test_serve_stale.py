@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cli.ctl.tuning_policy import describe
+from neuro.cli.ctl.tuning_report import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind

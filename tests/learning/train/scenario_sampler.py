@@ -9,15 +9,15 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.learning.stale.change_history import CODE, PAGE
-from neuro.learning.train.policy.prediction_annotated_trace import HORIZONS_S, Request, Traffic
-from neuro.learning.train.policy.scenario_simulation import OFF, WINDOW, Conditions, Scenario
+from neuro.learning.train.simulation.prediction_annotated_trace import HORIZONS_S, Request, Traffic
+from neuro.learning.train.simulation.scenario_simulation import OFF, WINDOW, Conditions, Scenario
 from neuro.learning.tuning.core.presets import ORIGIN_COSTS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from random import Random
 
-    from neuro.learning.train.policy.simulated_cache import Changes
+    from neuro.learning.train.simulation.simulated_cache import Changes
 
 KINDS: Final = ("steady", "changing", "slow")
 """Scenario kinds: one constant site; a different site, cost and TTL in each quarter; and an origin

@@ -39,12 +39,9 @@ def test_commands_and_jobs_load_without_optional_packages() -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize(
-    "job", [("gpt", "--models", "models"), ("policy", "--ttl-s", "300", "--one-in", "1000")]
-)
-def test_training_without_torch_reports_the_missing_package(job: tuple[str, ...]) -> None:
+def test_training_without_torch_reports_the_missing_package() -> None:
     program = "from neuro.cli.main import main; sys.exit(main())"
-    done = run_without_packages(program, "train-job", *job, "access.log")
+    done = run_without_packages(program, "train-job", "gpt", "--models", "models", "access.log")
     assert (done.returncode, done.stderr) == (1, "")
     error = "cannot train: the package torch is missing; run `make torch` in the source tree"
     assert json.loads(done.stdout) == {"error": error, "code": "missing"}

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from neuro.learning.train.confidence_interval import find_bounds
-from neuro.learning.train.policy.prediction_annotated_trace import Access, Traffic, annotate
-from neuro.learning.train.policy.scenario_simulation import OFF, Conditions, Simulation
-from neuro.learning.train.policy.simulated_origin import SimulatedOrigin
+from neuro.learning.train.simulation.prediction_annotated_trace import Access, Traffic, annotate
+from neuro.learning.train.simulation.scenario_simulation import OFF, Conditions, Simulation
+from neuro.learning.train.simulation.simulated_origin import SimulatedOrigin
 from tests.learning.train.scenario_sampler import KINDS, sample_scenario, sample_times
 
 

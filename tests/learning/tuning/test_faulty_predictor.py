@@ -12,6 +12,7 @@ from itertools import accumulate
 from neuro.learning.prefetch.predictors.prefetch_budget import Budgets
 from neuro.learning.prefetch.predictors.refresh_ahead import RefreshTable
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
+from neuro.learning.tuning.core.knobs import OFF
 from tests.learning.prefetch.predictors.simulated_site import Site
 
 OBJECTS = 400
@@ -88,7 +89,7 @@ def test_a_predictor_that_lies_costs_little() -> None:
     requests = 15_000
     without = SimulatedNode(forgotten_after_s=30)  # Objects are popular only briefly.
     lied_to = SimulatedNode(fixed_probability=0.99, forgotten_after_s=30)
-    without.policy.knobs.change({"refresh_threshold": "off"}, [], 0)
+    without.policy.knobs.configure({"refresh_threshold": OFF}, 0)
     without.steer()
     assert lied_to.play(requests) < 1.03 * without.play(requests)
     assert lied_to.own > 100

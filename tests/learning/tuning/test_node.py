@@ -45,7 +45,7 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
     file = tmp_path / "neurocache.toml"
     file.write_text("")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
-        assert "\n  disabled; almost none " in ctl(node, "predict", "policy", "status")
+        assert "\n  disabled; almost none " in ctl(node, "predict", "status")
         rule = '[[site.stale]]\npath = ["/fresh"]\noutdated_max = "1/100"\n'
         file.write_text('[policy]\noutdated_max = "1/1000"\n' + rule)
         ctl(node, "config", "reload")
@@ -53,7 +53,7 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
         wait(lambda: look(node)["stale"]["active"]["requests"] >= WINDOW_REQUESTS - 9, "counts")
         rows = {row["rule"]: row for row in look(node)["stale"]["budgets"]}
         assert (rows[1]["one_in"], rows[0]["one_in"], rows[0]["requests"]) == (100, 1_000, 0)
-        assert "site default, stale[1]: 0 of 2" in ctl(node, "predict", "policy", "status")
+        assert "site default, stale[1]: 0 of 2" in ctl(node, "predict", "status")
         file.write_text('[policy]\noutdated_max = "0.1%"\n')
         with pytest.raises(AssertionError, match="a fraction like `1/1000`"):
             ctl(node, "config", "reload")

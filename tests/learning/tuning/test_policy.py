@@ -14,7 +14,7 @@ from neuro.learning.tuning.core.controller import (
     PolicySettings,
     TuningController,
 )
-from neuro.learning.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
+from neuro.learning.tuning.core.knobs import OFF, Knobs
 from neuro.learning.tuning.core.origin_slowdown_cost import compute_median
 from neuro.learning.tuning.core.prefetch_guardrail import (
     PAUSE_WINDOWS,
@@ -156,38 +156,20 @@ def test_occasional_10_ms_from_a_nearby_origin_is_not_slow() -> None:
         assert node.policy.knobs["origin_cost"] == 0.25
 
 
-# -- Who may set a knob on a running node, and which setting wins.
+# -- Precedence and history of knob values.
 
 
 def row(knobs: Knobs, name: str) -> Knob:
     return next(knob for knob in knobs.describe()["knobs"] if knob["name"] == name)
 
 
-def test_operator_override_wins_and_keeps_the_learned_value() -> None:
+def test_configured_value_wins_and_keeps_the_learned_value() -> None:
     knobs = Knobs(0)
-    knobs.decide("refresh_threshold", 1.6, "baseline", "it pays", 10)
-    knobs.configure({"refresh_threshold": 4}, 20)
-    assert (knobs["refresh_threshold"], knobs.is_free("refresh_threshold")) == (4, False)
-    knobs.change({"refresh_threshold": "off"}, [], 30)
-    knobs.decide("refresh_threshold", 2.5, "guardrail", "it does not", 40)
-    assert knobs["refresh_threshold"] == OFF
-    assert row(knobs, "refresh_threshold") == {
-        "name": "refresh_threshold",
-        "text": KNOBS["refresh_threshold"].text,
-        "unit": "x",
-        "value": None,
-        "operator": None,
-        "is_off_by_operator": True,
-        "set_here": True,
-        "minimum": 0.5,
-        "maximum": 100,
-        "may_be_off": True,
-        "set_by": "operator",
-        "since": "1970-01-01T00:00:30Z",
-        "reason": "set with `neurocache ctl predict policy set`",
-    }
-    knobs.change({}, ["refresh_threshold"], 50)
-    assert knobs["refresh_threshold"] == 4
+    knobs.configure({"refresh_threshold": OFF}, 30)
+    knobs.decide("refresh_threshold", 2.5, "guardrail", "prefetching loses", 40)
+    shown = row(knobs, "refresh_threshold")
+    assert (shown["value"], shown["set_by"]) == (None, "operator")
+    assert shown["since"] == "1970-01-01T00:00:30Z"
     knobs.configure({"refresh_threshold": None}, 60)
     assert knobs["refresh_threshold"] == 2.5
     assert row(knobs, "refresh_threshold")["set_by"] == "guardrail"
@@ -216,32 +198,6 @@ def test_a_program_cannot_leave_the_bounds() -> None:
     knobs.decide("eviction_goal", 1_000, "baseline", "", 1)
     knobs.decide("refresh_threshold", -math.inf, "baseline", "", 1)
     assert (knobs["eviction_goal"], knobs["refresh_threshold"]) == (100, 0.5)
-
-
-@pytest.mark.parametrize(
-    ("values", "told"),
-    [
-        ({"eviction_goal": 101}, "from 0 to 100, not `101`"),
-        ({"eviction_goal": "off"}, "from 0 to 100, not `off`"),
-        ({"eviction_goal": 10**400}, "from 0 to 100, not `1000"),
-        ({"refresh_threshold": math.nan}, "from 0.5 to 100, or `off`, not `nan`"),
-        ({"refresh_threshold": math.inf}, "not `inf`"),
-        ({"refresh_threshold": True}, "not `True`"),
-        ({"refresh": 1}, "unknown knob `refresh`: expected one of `eviction_goal`"),
-    ],
-)
-def test_what_a_knob_does_not_take_changes_nothing(values: dict[str, object], told: str) -> None:
-    knobs = Knobs(0)
-    with pytest.raises(KnobInvalid) as refused:
-        knobs.change({"prefetch_threshold": 2, **values}, [], 1)
-    assert told in refused.value.message
-    assert knobs["prefetch_threshold"] == 1
-
-
-@pytest.mark.parametrize("name", ["speed", None, [], {}])
-def test_a_name_from_outside_that_is_none_is_rejected(name: Any) -> None:
-    with pytest.raises(KnobInvalid):
-        Knobs(0).change({}, [name], 1)
 
 
 # -- Reward of background requests, credit assignment and the loss limit.

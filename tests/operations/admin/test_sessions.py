@@ -11,7 +11,6 @@ from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, Sess
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import ClusterChangeRejected
-from neuro.learning.ppo.agent import encode_weights
 from tests.support.admin_node import TOKEN
 
 if TYPE_CHECKING:
@@ -25,7 +24,6 @@ PURGE_TOKEN = "of-a-program-that-purges"
 with_purge_token = pytest.mark.parametrize(
     "admin", [Tokens(own=TOKEN, for_purges=(PURGE_TOKEN,))], indirect=True, ids=["purge token"]
 )
-PATH = "/api/v1/policy"
 LAST_NODE = 1
 
 
@@ -146,8 +144,8 @@ async def test_purge_token_cannot_change_the_cluster(admin: Admin) -> None:
 
 
 @with_purge_token
-async def test_purge_token_cannot_change_policy_or_models(admin: Admin) -> None:
-    for path in (*("policy", "models", "models/activate", "models/rollback", "prediction/forget"),):
+async def test_purge_token_cannot_change_models(admin: Admin) -> None:
+    for path in ("models", "models/activate", "prediction/forget"):
         assert (await post(admin, path, {}, PURGE_TOKEN)).status_code == 401, path
         assert (await post(admin, path, {})).status_code != 401, path
 
@@ -182,30 +180,3 @@ async def test_drained_node_reports_not_ready(admin: Admin) -> None:
     assert (await post(admin, "drain", {"drained": False})).json()["ready"]
     assert (await admin.get("/readyz")).status_code == 200
     assert (await post(admin, "drain", {})).status_code == 400
-
-
-# -- Any client that reaches the port may read the policy. Changes require the token.
-
-
-async def test_setting_a_knob_requires_the_token(admin: Admin) -> None:
-    async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
-        document = {"set": {"eviction_goal": 30}}
-        assert (await client.post(PATH, json=document)).status_code == 403
-        client.headers["authorization"] = f"Bearer {TOKEN}"
-        done = await client.post(PATH, json=document)
-        assert done.status_code == 200
-        refused = await client.post(PATH, json={"set": {"eviction_goal": 300}})
-        assert (refused.status_code, refused.json()["code"]) == (400, "policy_invalid")
-        assert "from 0 to 100" in refused.json()["error"]
-    found = await admin.get(PATH)
-    assert found.json()["knobs"][0]["value"] == 30
-
-
-async def test_uploading_policy_weights_requires_the_token(admin: Admin) -> None:
-    path, weights = f"{PATH}/weights", encode_weights({})
-    async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
-        assert (await client.post(path, content=weights)).status_code == 403
-        client.headers["authorization"] = f"Bearer {TOKEN}"
-        assert (await client.post(path, content=weights)).status_code == 200
-        rejected = await client.post(path, content=b"[]")
-    assert (rejected.status_code, rejected.json()["code"]) == (400, "weights_invalid")

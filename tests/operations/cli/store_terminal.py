@@ -6,6 +6,7 @@ import asyncio
 import io
 import json
 import threading
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -13,6 +14,17 @@ import pytest
 from neuro.cli.main import main
 from tests.kvstore.server.api_harness import Cluster
 from tests.support.waiting import DEADLINE_S
+
+BACKUP = b"\xff" * 100_000
+
+
+async def _stream_backup(_message: object) -> AsyncIterator[dict[str, Any]]:
+    """Stand in for a node's backup, which needs its data directory."""
+    summary = {"has_config": True, "certificates": 0, "keys": 0, "excluded": 0}
+    yield {"ok": True, "event": "start", **summary}
+    for half in (BACKUP[:50_000], BACKUP[50_000:]):
+        yield {"event": "chunk", "data": half}
+    yield {"event": "end"}
 
 
 class RunningCluster:
@@ -29,6 +41,7 @@ class RunningCluster:
         cluster.endpoints = [""] * count
         for number in range(count):
             await cluster.start(number)
+            cluster.servers[number].streams.handlers["backup"] = _stream_backup
         return cluster
 
     def do(self, work: Any) -> Any:

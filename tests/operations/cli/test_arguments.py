@@ -9,7 +9,6 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cli.reference_docs import walk
 from neuro.cli.serve import read_flags
 from neuro.cli.setup.up import _has_same_settings
 from neuro.util.units import Address
@@ -25,7 +24,7 @@ def test_options_may_stand_anywhere(ctl: Terminal, running: RunningCluster) -> N
         [f"--endpoints={endpoints}", "--timeout", "5s", "put", "a", "b"],
         ["put", "--endpoints", endpoints, "a", "b"],
         ["put", "a", "--endpoints", endpoints, "b"],
-        ["--lease", "0", "put", "a", "b"],
+        ["--if-revision", "0", "put", "new", "b"],
     ):
         assert ctl.run(*args) == exit_codes.OK, args
     for args in (["-o", "json", "get", "a"], ["get", "-ojson", "a"], ["--json", "get", "a"]):
@@ -53,17 +52,9 @@ def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: RunningCl
     assert len(ctl.document) == 1
 
 
-def test_ctl_has_at_most_20_entries_and_hides_none() -> None:
-    (ctx,) = (each for each in walk() if each.command_path == "neurocache ctl")
-    commands = ctx.command.commands
-    assert len(commands) <= 20
-    assert {"put", "get", "del"} <= commands.keys()
-    assert not any(command.hidden for command in commands.values())
-
-
 def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
     assert ctl.run("put", "k", "-1") == ctl.run("put", "--", "k", "-x") == exit_codes.OK
-    assert ctl.run("kv", "cas", "k", "-2", "--expect", "-x") == exit_codes.OK
+    assert ctl.run("put", "k", "-2", "--if-value", "-x") == exit_codes.OK
     assert ctl.run("get", "k") == exit_codes.OK
     assert ctl.raw == b"-2"
     assert ctl.run("put", "k", "-x") == exit_codes.USAGE
@@ -76,12 +67,11 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
         (["statsu"], "neurocache ctl status"),
         (["membres", "list"], "neurocache ctl members"),
         (["members", "lst"], "neurocache ctl members list"),
-        (["promote", "3"], "neurocache ctl members promote"),
+        (["transfer", "3"], "neurocache ctl members transfer"),
         (["config", "unset"], "neurocache ctl config --help"),
         (["get", "a", "--prefx"], "--prefix"),
         (["get", "a", "--tls-ca", "x"], "--tls-cert FILE"),
         (["purge", "--endpoints", "h:1", "http://h/"], "`--admin HOST:PORT`"),
-        (["scan"], "neurocache ctl kv scan"),
         (["qqq"], "neurocache ctl --help"),
     ],
 )
@@ -97,7 +87,7 @@ def test_unknown_subcommand_suggests_the_nearest_one(
 
 @pytest.mark.parametrize(
     "args", [["ctl", "-h"], ["ctl", "help"], ["ctl", "members", "-h"], ["help", "ctl", "get"],
-              ["ctl", "help", "kv", "lease"], ["serve", "-h"], ["help", "serve"], ["test", "-h"]]
+              ["ctl", "help", "predict", "model"], ["serve", "-h"], ["help", "serve"], ["test", "-h"]]
 )  # fmt: skip
 def test_help_option_works_in_any_position(
     args: list[str], capsys: pytest.CaptureFixture[str]
@@ -145,7 +135,7 @@ def test_serve_collects_values_switches_and_assignments() -> None:
         "node.insecure": "false",
         "--memory": "4G",
     }
-    assert read_flags(given) == (flags, Path("a.toml"), False)
+    assert read_flags(given) == (flags, Path("a.toml"))
 
 
 @pytest.mark.parametrize(
@@ -179,7 +169,7 @@ def test_a_command_of_another_program_leads_to_ours(
 
 def test_a_leading_option_may_have_a_subcommand_name_as_its_value() -> None:
     assert parse(["ctl", "--config", "config", "get", "k"])["config_file"] == "config"
-    assert parse(["ctl", "--expect", "get", "kv", "cas", "k", "v"])["expect"] == "get"
+    assert parse(["ctl", "--if-value", "get", "put", "k", "v"])["if_value"] == "get"
 
 
 @pytest.mark.parametrize(
@@ -187,11 +177,11 @@ def test_a_leading_option_may_have_a_subcommand_name_as_its_value() -> None:
     [
         ["nc1_SECRET0123456789abcdef"],
         ["join", "nc1_0123456789abcdef", "nc1_SECRET0123456789abcdef"],
-        ["serve", "-t", "--origin", "http://user:SECRET@example.org"],
-        ["serve", "-t", "--set", "etcd.password=SECRET"],
-        ["serve", "-t", "--site", "a.test=http://user:SECRET@example.org"],
-        ["serve", "-t", "--set", "\x1b[2J=1"],
-        ["serve", "-t", "--region", "\x1b[2J"],
+        ["config", "validate", "--origin", "http://user:SECRET@example.org"],
+        ["config", "validate", "--set", "etcd.password=SECRET"],
+        ["config", "validate", "--site", "a.test=http://user:SECRET@example.org"],
+        ["config", "validate", "--set", "\x1b[2J=1"],
+        ["config", "validate", "--region", "\x1b[2J"],
         ["ctl", "health", "--admin", "a..b:1"],
         ["ctl", "get", "k", "--endpoints", "a..b:1"],
     ],

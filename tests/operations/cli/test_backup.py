@@ -16,6 +16,8 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.cluster.lifecycle.backup import read_backup
+from neuro.kvstore.log.snapshot_format import encode_snapshot
+from neuro.raft import Configuration, SnapshotMeta
 from tests.operations.cli.hosts import HOST, Host, find_tokens, new_host  # noqa: F401  (a fixture)
 from tests.support.certificate_files import write
 from tests.support.https import resumes
@@ -187,7 +189,8 @@ def test_unusable_backup_is_rejected_before_anything_is_written(
     good, snapshot, cut = (tmp_path / name for name in ("good", "snapshot", "cut"))
     wait_until(lambda: "active" in source.run("ctl", "config", "history"), "the first revision")
     source.run("ctl", "cluster", "backup", str(good))
-    source.run("ctl", "cluster", "snapshot", "save", str(snapshot))
+    meta = SnapshotMeta(1, 1, Configuration(voters=(1,)))
+    snapshot.write_bytes(b"".join(encode_snapshot(meta, {}, [b"state"])))
     cut.write_bytes(good.read_bytes()[:-1])
     restore = ("up", "--address", "127.0.0.1", "--restore")
     for arguments, reason in {

@@ -11,8 +11,8 @@ import pytest
 
 import neuro
 from neuro.cli import admin_client, exit_codes
+from neuro.cli.local.config import render_values
 from neuro.cli.main import main
-from neuro.cli.serve import render_effective
 from neuro.config import OPTIONS, load_config
 from neuro.config.option_declaration import COMMON_PATHS
 from neuro.errors import AdminError
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-COMMANDS = ("serve", "up", "join", "ctl", "config", "doctor", "info", "test", "licenses", "version")
+COMMANDS = ("serve", "up", "join", "ctl", "config", "doctor", "test", "licenses", "version")
 
 
 @pytest.fixture(autouse=True)
@@ -122,15 +122,15 @@ def test_the_help_names_each_variable_that_is_not_the_flag_in_capitals(
         assert option.environment_name in (usual, *text.replace(")", " ").split())
 
 
-def test_check_config_shows_values_with_their_sources(
+def test_config_show_lists_values_with_their_sources(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (tmp_path / "neurocache.toml").write_text("[edge]\nthreads = 2\n", encoding="utf-8")
     monkeypatch.setenv("NEUROCACHE_MEMORY", "64MiB")
-    assert main(["serve", "--check-config", "--id", "2", "--insecure"]) == exit_codes.OK
+    assert main(["config", "show", "--effective", "--id", "2", "--insecure"]) == exit_codes.OK
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "OK"
-    rows = {args[0]: args[1:] for line in lines[2:] if (args := line.split())}
+    assert lines[0] == f"file: {tmp_path}/neurocache.toml"
+    rows = {args[0]: args[1:] for line in lines[1:] if (args := line.split())}
     assert rows["node.id"] == ["2", "--id"]
     assert rows["node.memory"] == ["64MiB", "NEUROCACHE_MEMORY"]
     assert rows["edge.threads"] == ["2", "neurocache.toml:2"]
@@ -141,25 +141,25 @@ def test_check_config_shows_values_with_their_sources(
 
 def test_on_a_terminal_bold_only_repeats_what_the_source_says(tmp_path: Path) -> None:
     loaded = load_config({"--id": "2"}, {}, directory=tmp_path)
-    text = render_effective(loaded, is_terminal=True)
-    assert text.replace("\033[1m", "").replace("\033[0m", "") == render_effective(loaded)
+    text = render_values(None, loaded.values, is_terminal=True)
+    assert text.replace("\033[1m", "").replace("\033[0m", "") == render_values(None, loaded.values)
     bold = [line.split() for line in text.splitlines() if line.startswith("\033[1m")]
     assert bold == [["\033[1mnode.id", "2", "--id\033[0m"]]
 
 
-def test_check_config_never_shows_a_secret(
+def test_config_show_never_shows_a_secret(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     token = tmp_path / "token"
     token.write_text("very-secret-token-text", encoding="ascii")
     token.chmod(0o600)
-    assert main(["serve", "--check-config", "--token-file", str(token)]) == exit_codes.OK
+    assert main(["config", "show", "--effective", "--token-file", str(token)]) == exit_codes.OK
     shown = capsys.readouterr()
     assert "very-secret" not in shown.out + shown.err
 
 
 def test_invalid_configuration_lists_all_errors(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["serve", "--id", "x", "--memory", "1", "--check-config"]) == exit_codes.USAGE
+    assert main(["config", "validate", "--id", "x", "--memory", "1"]) == exit_codes.USAGE
     shown = capsys.readouterr()
     assert shown.out == ""
     assert [line.split(":")[0].strip() for line in shown.err.splitlines()] == [

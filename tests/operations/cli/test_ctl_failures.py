@@ -14,9 +14,12 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
+from neuro.kvstore.client.blocking import BlockingClient
+from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.mtls.certificates import make_server_context
 from neuro.kvstore.server.server import ClientApi
 from neuro.kvstore.state_machine import Op, make_payload
+from neuro.util.units import parse_address
 from tests.operations.cli.store_terminal import RunningCluster, Terminal
 from tests.support.waiting import DEADLINE_S
 
@@ -37,8 +40,8 @@ def test_unresponsive_member_is_skipped(
     assert ctl.run("get", "k", *args) == exit_codes.OK
     assert ctl.raw == b"v"
     assert len(running.cluster.group.replicas[0].proposals) == 1
-    assert ctl.run("kv", "watch", "k", "--from", "1", "--count", "1", *args) == exit_codes.OK
-    assert ctl.run("cluster", "snapshot", "save", "-", *args) == exit_codes.OK
+    assert ctl.run("watch", "k", "--from", "1", "--count", "1", *args) == exit_codes.OK
+    assert ctl.run("cluster", "backup", "-", *args) == exit_codes.OK
 
 
 def test_only_silent_members_are_a_timeout_without_effect(ctl: Terminal, frozen: str) -> None:
@@ -46,8 +49,8 @@ def test_only_silent_members_are_a_timeout_without_effect(ctl: Terminal, frozen:
     for verb in (
         ["put", "k", "v"],
         ["get", "k"],
-        ["kv", "watch", "k"],
-        ["cluster", "snapshot", "save", "-"],
+        ["watch", "k"],
+        ["cluster", "backup", "-"],
     ):
         assert ctl.run(*verb, *args) == exit_codes.TIMEOUT
         assert f"`{frozen}` is unresponsive" in ctl.error
@@ -61,7 +64,7 @@ def test_a_write_that_was_sent_is_not_sent_to_another_member(
     running.loop.call_soon_threadsafe(gate.clear)
     assert ctl.run("put", "k", "v", "--timeout", "3s") == exit_codes.UNKNOWN
     assert "did not respond" in ctl.error
-    assert ctl.run("kv", "scan") == exit_codes.OK
+    assert ctl.run("get", "", "--prefix") == exit_codes.OK
     assert not running.cluster.group.replicas[1].proposals
 
 
@@ -103,7 +106,7 @@ def test_wrong_certificate_missing_certificate_and_wrong_port_differ(
         (endpoint, f"{theirs.ca},{ours.certificate},{ours.key}", "is not trusted", "ca.pem"),
         (running.cluster.endpoints[0], mixed, "does not use TLS", "omit `--tls`"),
     ):
-        for verb in (["get", "k"], ["put", "k", "v"], ["kv", "watch", "k"]):
+        for verb in (["get", "k"], ["put", "k", "v"], ["watch", "k"]):
             args = [*verb, "--endpoints", address, "--tls", files]
             assert ctl.run(*args) == exit_codes.UNREACHABLE
             assert text in ctl.error
@@ -126,7 +129,7 @@ def test_a_watch_outlives_the_restart_of_its_only_member(
         cluster.group.commit(make_payload(Op.PUT, "k", b"2", 0))
 
     restarting = asyncio.run_coroutine_threadsafe(restart(), running.loop)
-    args = ["kv", "watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
+    args = ["watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*args, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
     assert [json.loads(line)["value"] for line in ctl.out.splitlines()] == ["1", "2"]
     assert "resumes when a member responds" in ctl.error
@@ -137,21 +140,19 @@ def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     for size_bytes in ((1 << 20) + 1, 9 << 20):
-        for verb in (["put", "k", "-"], ["kv", "cas", "k", "-", "--absent"]):
+        for verb in (["put", "k", "-"], ["put", "k", "-", "--if-revision", "0"]):
             assert ctl.run(*verb, stdin=bytes(size_bytes)) == exit_codes.FAILED
             assert "the limit is 1 MiB" in ctl.error
-    for count, text in (
-        (5, "reached: transaction bytes (maximum 4194304)\n"),
-        (9, "the limit is 8 MiB"),
-    ):
+    client = BlockingClient([parse_address(running.cluster.endpoints[0])], 60_000)
+    for count, text in ((5, r"transaction bytes \(maximum 4194304\)"), (9, "the limit is 8 MiB")):
         puts = [{"op": "put", "key": f"k{at}", "value": "x" * (1 << 20)} for at in range(count)]
-        assert ctl.run("kv", "txn", stdin=json.dumps({"then": puts}).encode()) == exit_codes.FAILED
-        assert text in ctl.error
+        with pytest.raises(ClientError, match=text):
+            client.call("txn", then=puts)
     assert running.cluster.group.replicas[0].machine.revision == 0
 
 
 def test_a_key_that_is_not_unicode_is_a_wrong_argument(ctl: Terminal) -> None:
-    for verb in (["put", "a\udcff", "v"], ["get", "a\udcff"], ["kv", "scan", "a\udcff"]):
+    for verb in (["put", "a\udcff", "v"], ["get", "a\udcff"], ["get", "a\udcff", "--prefix"]):
         assert ctl.run(*verb) == exit_codes.USAGE
         assert "valid Unicode" in ctl.error
 
@@ -181,7 +182,7 @@ def test_full_disk_for_output_gives_an_error_message(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     ctl.run("put", "k", "v")
-    for args in (["get", "k"], ["kv", "scan"], ["status"]):
+    for args in (["get", "k"], ["get", "k", "--prefix"], ["status"]):
         with Path("/dev/full").open("wb") as full:
             done = subprocess.run(
                 [sys.executable, "-m", "neuro.cli.main", "ctl", *args],

@@ -42,7 +42,7 @@ async def read_keys(directory: Path) -> list[str]:
 def test_a_complete_directory_is_verified_and_a_corrupt_one_rejected(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["ctl", "cluster", "wal", "verify", str(directory), "-o", "json"]) == exit_codes.OK
+    assert main(["ctl", "cluster", "verify", str(directory), "-o", "json"]) == exit_codes.OK
     found = json.loads(capsys.readouterr().out)
     assert (found["cluster_id"], found["node"]) == ("test", 1)
     assert found["snapshot_bytes"] > 0
@@ -50,36 +50,16 @@ def test_a_complete_directory_is_verified_and_a_corrupt_one_rejected(
     data = bytearray(segment.read_bytes())
     data[16] ^= 1
     segment.write_bytes(data)
-    assert main(["ctl", "cluster", "wal", "verify", str(directory)]) == exit_codes.FAILED
+    assert main(["ctl", "cluster", "verify", str(directory)]) == exit_codes.FAILED
     captured = capsys.readouterr()
     assert captured.out == ""
     assert captured.err.startswith("error: ")
 
 
-def test_a_dump_has_the_commands_in_order(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert main(["ctl", "cluster", "wal", "dump", str(directory), "-o", "jsonl"]) == exit_codes.OK
-    rows = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-    commands = [row for row in rows if row["kind"] == "command"]
-    assert "b" in commands[-1]["preview"]
-    assert [row["index"] for row in commands] == sorted(row["index"] for row in commands)
-
-
-def test_a_dump_escapes_what_is_no_text_once(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    main(["ctl", "cluster", "wal", "dump", str(directory), "-o", "plain"])
-    shown = [line.split("\t")[-1] for line in capsys.readouterr().out.splitlines()]
-    main(["ctl", "cluster", "wal", "dump", str(directory), "-o", "jsonl"])
-    assert shown == [json.loads(line)["preview"] for line in capsys.readouterr().out.splitlines()]
-    assert any("\\x" in preview for preview in shown)
-
-
 def test_rescue_requires_confirmation(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     args = ["ctl", "cluster", "force-new", str(directory), "--cluster-id", "new"]
     assert main(args) == exit_codes.USAGE
-    assert main(["ctl", "cluster", "wal", "verify", str(directory), "-o", "json"]) == exit_codes.OK
+    assert main(["ctl", "cluster", "verify", str(directory), "-o", "json"]) == exit_codes.OK
     assert json.loads(capsys.readouterr().out)["cluster_id"] == "test"
     assert main([*args, "--yes", "-o", "json"]) == exit_codes.OK
     assert json.loads(capsys.readouterr().out) == {"cluster_id": "new", "node": 1}
@@ -89,7 +69,7 @@ def test_a_saved_snapshot_begins_a_new_cluster(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     backup, fresh = directory.parent / "backup", directory.parent / "fresh"
-    args = ["ctl", "cluster", "snapshot", "restore", str(backup), str(fresh)]
+    args = ["ctl", "cluster", "restore", str(backup), str(fresh)]
     assert main([*args, "--cluster-id", "test", "--node", "1"]) == exit_codes.OK
     assert asyncio.run(read_keys(fresh)) == ["a"]
     assert main([*args, "--cluster-id", "test", "--node", "1"]) == exit_codes.FAILED
@@ -98,10 +78,9 @@ def test_a_saved_snapshot_begins_a_new_cluster(
 @pytest.mark.parametrize(
     "args",
     [
-        ["cluster", "wal", "dump", "nowhere"],
-        ["cluster", "wal", "verify", "nowhere"],
+        ["cluster", "verify", "nowhere"],
         ["cluster", "force-new", "nowhere", "--cluster-id", "x", "--yes"],
-        ["cluster", "snapshot", "restore", "nowhere", "empty", "--cluster-id", "x", "--node", "1"],
+        ["cluster", "restore", "nowhere", "empty", "--cluster-id", "x", "--node", "1"],
     ],
 )
 def test_missing_path_gives_an_error_message(

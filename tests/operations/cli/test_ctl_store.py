@@ -5,21 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from neuro.cli import exit_codes
 from neuro.cluster.pki.ca import issue_node
+from neuro.kvstore.client.blocking import BlockingClient
 from neuro.kvstore.mtls.certificates import make_server_context
 from neuro.kvstore.replica.interfaces import Alarm, AlarmKind
 from neuro.kvstore.replica.interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.kvstore.server.server import ClientApi
-from neuro.kvstore.state_machine import KvStateMachine, Op, make_payload
+from neuro.kvstore.state_machine import Op, make_payload
 from neuro.raft import PeerStatus, ProgressState
 from neuro.raft.configuration import leave_joint
+from neuro.util.units import parse_address
 from tests.kvstore.driver.memory_replica import MemoryCluster
-from tests.operations.cli.store_terminal import RunningCluster, Terminal
+from tests.operations.cli.store_terminal import BACKUP, RunningCluster, Terminal
 from tests.support.waiting import DEADLINE_S
 
 
@@ -45,7 +48,7 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
         ["k", "blue", "1", "1", "0"],
     ]
     ctl.run("put", "k", "-", stdin=b"a\tb\n\\\x1b[2J\xff")
-    ctl.run("kv", "scan", "k")
+    ctl.run("get", "k", "--prefix")
     assert ctl.out == "k\ta\\tb\\n\\\\\\x1b[2J\\xff\n"
 
 
@@ -55,19 +58,15 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
     [
         (["get", "nothing"], exit_codes.NOT_FOUND),
         (["del", "nothing"], exit_codes.NOT_FOUND),
-        (["kv", "lease", "show", "77"], exit_codes.NOT_FOUND),
-        (["put", "k", "v", "--lease", "77"], exit_codes.NOT_FOUND),
         (["put", "", "v"], exit_codes.USAGE),
         (["put", "k"], exit_codes.USAGE),
-        (["kv", "cas", "k", "v"], exit_codes.USAGE),
-        (["kv", "cas", "k", "v", "--expect", "x"], exit_codes.COMPARE_FAILED),
-        (["kv", "cas", "k", "v", "--revision", "7"], exit_codes.COMPARE_FAILED),
-        (["kv", "scan", "--revision", "99"], exit_codes.FAILED),
-        (["kv", "lease", "grant", "1ms"], exit_codes.USAGE),
-        (["kv", "lease", "grant", "soon"], exit_codes.USAGE),
+        (["put", "k", "v", "--if-value", "x", "--if-revision", "7"], exit_codes.USAGE),
+        (["put", "k", "v", "--if-value", "x"], exit_codes.COMPARE_FAILED),
+        (["put", "k", "v", "--if-revision", "7"], exit_codes.COMPARE_FAILED),
+        (["get", "", "--prefix", "--revision", "99"], exit_codes.FAILED),
         (["get", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
         (["get", "k", "--endpoints", "nowhere"], exit_codes.USAGE),
-        (["kv", "watch", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
+        (["watch", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
         (["members", "transfer", "9"], exit_codes.FAILED),
         (["members"], exit_codes.USAGE),
         (["get", "k", "--tls", "one-file"], exit_codes.USAGE),
@@ -101,40 +100,27 @@ def test_dead_member_is_skipped(ctl: Terminal, running: RunningCluster) -> None:
     assert ctl.raw == b"v"
 
 
-def test_cas_and_txn_report_the_branch_taken(ctl: Terminal, tmp_path: Path) -> None:
-    assert ctl.run("kv", "cas", "lock", "me", "--absent") == exit_codes.OK
-    assert ctl.run("kv", "cas", "lock", "you", "--absent") == exit_codes.COMPARE_FAILED
-    assert ctl.run("kv", "cas", "lock", "you", "--expect", "me") == exit_codes.OK
-    assert ctl.run("kv", "cas", "lock", "me", "--revision", "2") == exit_codes.OK
-    text = json.dumps(
-        {
-            "compares": [{"key": "lock", "operand": "me"}],
-            "then": [{"op": "put", "key": "a", "value": "1"}],
-            "else": [{"op": "get", "key": "lock"}],
-        }
-    )
-    assert ctl.run("kv", "txn", "-o", "json", stdin=text.encode()) == exit_codes.OK
-    assert ctl.document["succeeded"] is True
-    ctl.run("put", "lock", "other")
-    file = tmp_path / "txn.json"
-    file.write_text(text)
-    assert ctl.run("kv", "txn", str(file)) == exit_codes.COMPARE_FAILED
-    assert ctl.out.splitlines()[0] == "else 5"
-    assert "other" in ctl.out
-    assert ctl.run("kv", "txn", str(tmp_path / "none")) == exit_codes.USAGE
-    assert ctl.run("kv", "txn", stdin=b"[]") == exit_codes.USAGE
+def test_a_conditional_put_writes_only_if_its_condition_holds(ctl: Terminal) -> None:
+    assert ctl.run("put", "lock", "me", "--if-revision", "0") == exit_codes.OK
+    assert ctl.run("put", "lock", "you", "--if-revision", "0") == exit_codes.COMPARE_FAILED
+    assert ctl.run("put", "lock", "you", "--if-value", "") == exit_codes.COMPARE_FAILED
+    assert ctl.run("put", "lock", "you", "--if-value", "me") == exit_codes.OK
+    assert ctl.run("put", "lock", "me", "--if-revision", "2") == exit_codes.OK
+    assert ctl.out == "3\n"
 
 
-def test_scan_paginates_up_to_its_limit(ctl: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_prefix_is_read_in_pages_up_to_its_limit(
+    ctl: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("neuro.cli.ctl.kv.PAGE_SIZE", 3)
     for number in range(8):
         ctl.run("put", f"k{number}", "v")
     ctl.run("put", "other", "v")
-    ctl.run("kv", "scan", "k", "--keys")
+    ctl.run("get", "k", "--prefix", "--keys")
     assert ctl.out.split() == [f"k{number}" for number in range(8)]
-    ctl.run("kv", "scan", "k", "--keys", "--limit", "4")
+    ctl.run("get", "k", "--prefix", "--keys", "--limit", "4")
     assert len(ctl.out.split()) == 4
-    ctl.run("kv", "scan", "-o", "json", "--revision", "2")
+    ctl.run("get", "", "--prefix", "-o", "json", "--revision", "2")
     assert [item["key"] for item in ctl.document] == ["k0", "k1"]
     assert ctl.run("del", "k", "--prefix") == exit_codes.OK
     assert ctl.out.split()[0] == "8"
@@ -146,7 +132,7 @@ def test_watch_prints_each_change_and_continues_at_another_member(
     for number in range(3):
         ctl.run("put", f"k{number}", "v")
     ctl.run("del", "k1")
-    assert ctl.run("kv", "watch", "k", "--prefix", "--from", "1", "--count", "4") == exit_codes.OK
+    assert ctl.run("watch", "k", "--prefix", "--from", "1", "--count", "4") == exit_codes.OK
     assert ctl.out == "1\tput\tk0\tv\n2\tput\tk1\tv\n3\tput\tk2\tv\n4\tdelete\tk1\t\n"
     server, cluster = running.cluster.servers[0], running.cluster.group
 
@@ -157,36 +143,20 @@ def test_watch_prints_each_change_and_continues_at_another_member(
         cluster.commit(make_payload(Op.PUT, "k9", b"v", 0))
 
     moving = asyncio.run_coroutine_threadsafe(move(), running.loop)
-    args = ["kv", "watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
+    args = ["watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*args) == exit_codes.OK
     assert [json.loads(line)["revision"] for line in ctl.out.splitlines()] == [4, 5]
     moving.result(DEADLINE_S)
 
 
-def test_lease_commands_work(ctl: Terminal) -> None:
-    ctl.run("kv", "lease", "grant", "30s")
-    lease = ctl.out.strip()
-    assert ctl.run("put", "k", "v", "--lease", lease) == exit_codes.OK
-    assert ctl.run("kv", "lease", "keepalive", lease) == exit_codes.OK
-    ctl.run("kv", "lease", "show", lease, "-o", "json")
-    assert (ctl.document["ttl_ms"], ctl.document["keys"]) == (30_000, ["k"])
-    ctl.run("kv", "lease", "list")
-    assert ctl.out.split() == [lease]
-    ctl.run("kv", "lease", "revoke", lease)
-    assert ctl.out.split() == [lease, "1"]
-    assert ctl.run("get", "k") == exit_codes.NOT_FOUND
-
-
-def test_members_are_listed_added_promoted_replaced_removed(
+def test_members_are_listed_added_and_given_the_leadership(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     running.cluster.group.leader = 2
     assert ctl.run("members", "list") == exit_codes.OK
-    assert ctl.out.splitlines()[1] == "2\tvoter\tyes\t127.0.0.1:7002\t\t0"
+    assert ctl.out.splitlines()[1] == "2\tvoter\tyes\t127.0.0.1:7002\t\t0\tunknown\t\t\t"
     assert ctl.run("members", "add", "4", "h:7004", "h:3004") == exit_codes.OK
     assert ctl.out.splitlines()[-1] == "4\tlearner\tno\th:7004\th:3004\t0"
-    assert ctl.run("members", "promote", "4") == exit_codes.OK
-    assert ctl.out.splitlines()[-1].startswith("4\tvoter")
     ctl.run("members", "transfer", "1", "-o", "json")
     assert ctl.document == {"leader": 1}
     assert running.cluster.group.leader == 1
@@ -228,38 +198,43 @@ def test_status_and_health_report_each_endpoint(ctl: Terminal, running: RunningC
     assert [line.split("\t")[1] for line in ctl.out.splitlines()] == ["yes", "yes", "no"]
 
 
-def test_alarms_are_an_exit_code_too(ctl: Terminal, running: RunningCluster) -> None:
-    assert ctl.run("cluster", "alarm") == exit_codes.OK
-    running.cluster.group.replicas[0].present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
-    assert ctl.run("cluster", "alarm") == exit_codes.UNHEALTHY
-    assert ctl.out == "2\tnospace\n"
-
-
-def test_a_saved_snapshot_is_the_whole_state(ctl: Terminal, tmp_path: Path) -> None:
-    ctl.run("put", "k", "-", stdin=b"\xff" * 100_000)
-    file = tmp_path / "state"
-    assert ctl.run("cluster", "snapshot", "save", str(file)) == exit_codes.OK
-    assert file.stat().st_mode & 0o777 == 0o600
-    machine = KvStateMachine()
-    machine.restore([file.read_bytes()])
-    record = machine.get("k")
-    assert record is not None
-    assert record.value == b"\xff" * 100_000
-    assert list(tmp_path.iterdir()) == [file]
-    assert ctl.run("cluster", "snapshot", "save", "-") == exit_codes.OK
-    assert ctl.raw == file.read_bytes()
-    assert (
-        ctl.run("cluster", "snapshot", "save", str(tmp_path / "no" / "file")) == exit_codes.FAILED
+def test_member_list_has_the_state_and_alarms_of_each_member(
+    ctl: Terminal, running: RunningCluster
+) -> None:
+    group = running.cluster.group
+    addresses = tuple(
+        (node, f"127.0.0.1:700{node} {endpoint}")
+        for node, endpoint in enumerate(running.cluster.endpoints, 1)
     )
-    assert ctl.run("cluster", "snapshot", "take") == exit_codes.OK
+    group.configuration = replace(group.configuration, addresses=addresses)
+    for replica in group.replicas:
+        replica.present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
+    running.do(running.cluster.servers[2].close())
+    assert ctl.run("members", "list", "--json", "--timeout", "2s") == exit_codes.OK
+    assert [(row["role"], row["state"], row.get("alarms")) for row in ctl.document] == [
+        ("voter", "leader", ""),
+        ("voter", "follower", "nospace"),
+        ("voter", "cluster_unreachable", None),
+    ]
 
 
-def test_history_is_compacted_by_hand(ctl: Terminal) -> None:
+def test_a_backup_goes_to_a_private_file_or_to_stdout(ctl: Terminal, tmp_path: Path) -> None:
+    file = tmp_path / "state"
+    assert ctl.run("cluster", "backup", str(file)) == exit_codes.OK
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert list(tmp_path.iterdir()) == [file]
+    assert ctl.run("cluster", "backup", "-") == exit_codes.OK
+    assert ctl.raw == file.read_bytes() == BACKUP
+    assert ctl.run("cluster", "backup", str(tmp_path / "no" / "file")) == exit_codes.FAILED
+
+
+def test_a_watch_from_a_compacted_revision_fails(ctl: Terminal, running: RunningCluster) -> None:
     for _ in range(3):
         ctl.run("put", "k", "v")
-    ctl.run("kv", "compact", "2")
-    assert ctl.out == "2\n"
-    assert ctl.run("kv", "watch", "k", "--from", "1") == exit_codes.FAILED
+    BlockingClient([parse_address(running.cluster.endpoints[0])], 60_000).call(
+        "compact", revision=2
+    )
+    assert ctl.run("watch", "k", "--from", "1") == exit_codes.FAILED
     assert "compacted" in ctl.error
 
 
@@ -293,14 +268,12 @@ def test_certificates_made_by_ctl_work_for_mutual_tls(
     assert len((tmp_path / "revoked").read_text().splitlines()) == 2
 
 
-@pytest.mark.parametrize(
-    "args", [["--help"], ["kv", "cas", "--help"], ["members", "add", "--help"]]
-)
+@pytest.mark.parametrize("args", [["--help"], ["put", "--help"], ["members", "add", "--help"]])
 def test_help_lists_every_subcommand(ctl: Terminal, args: list[str]) -> None:
     assert ctl.run(*args) == exit_codes.OK
     assert "Usage: neurocache ctl" in ctl.out
     if args == ["--help"]:
-        for verb in ("put", "get", "del", "kv", "status", "health", "members", "ca", "cluster"):
+        for verb in ("put", "get", "del", "watch", "status", "health", "members", "ca", "cluster"):
             assert f"\n│ {verb} " in ctl.out
 
 

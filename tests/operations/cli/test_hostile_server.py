@@ -66,11 +66,13 @@ def test_ctl_escapes_control_characters_from_the_server(
     assert r"error: \x1b]0;title\x07\x9b2J\x0dx" in capsys.readouterr().err
 
 
-def test_info_does_not_use_paths_from_the_server(
+def test_doctor_does_not_use_paths_from_the_server(
     server: tuple[str, list[str]], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["info", "--admin", server[0]]) == 0
-    assert "chosen" not in capsys.readouterr().out
+    main(["doctor", "--admin", server[0]])
+    report = capsys.readouterr().out
+    assert "data directory" in report
+    assert "chosen" not in report
 
 
 def test_a_response_of_another_version_is_an_error_without_a_traceback(

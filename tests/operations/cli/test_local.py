@@ -1,4 +1,4 @@
-"""`doctor`, `info` and `config` on a host without a running node."""
+"""`doctor` and `config` on a host without a running node."""
 
 from __future__ import annotations
 
@@ -222,14 +222,14 @@ def test_names_become_numbers(text: str, expected: str) -> None:
     assert Redactor().clean(text) == expected
 
 
-def test_info_shows_where_everything_is(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_doctor_lists_paths(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     (tmp_path / "neurocache.toml").write_text("[node]\ndata_dir = 'here'\n")
-    code, text = run(capsys, "info", "--json")
-    paths = json.loads(text)
-    assert code == exit_codes.OK
+    (tmp_path / "here").mkdir(mode=0o700)
+    _, text = run(capsys, "doctor", "--json", *free_ports())
+    paths = {row["subject"]: row["text"] for row in json.loads(text)}
     assert paths["configuration"] == str(tmp_path / "neurocache.toml")
-    assert paths["cached objects"] == str(tmp_path / "here" / "arena")
-    assert "(missing)" in run(capsys, "info")[1]
+    assert paths["data directory"] == str(tmp_path / "here")
+    assert paths["token file"] == f"{tmp_path / 'here' / 'token'} (not found)"
 
 
 def test_init_file_is_valid_commented_and_uncommented(tmp_path: Path) -> None:

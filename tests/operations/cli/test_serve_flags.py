@@ -70,7 +70,7 @@ def test_sites_are_written_by_init_and_added_to_those_of_the_file() -> None:
 def test_an_invalid_or_unprotected_setting_is_rejected(
     args: str, error: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["serve", "--check-config", *PUBLIC, *args.split()]) == exit_codes.USAGE
+    assert main(["config", "validate", *PUBLIC, *args.split()]) == exit_codes.USAGE
     assert error in capsys.readouterr().err
 
 

@@ -18,6 +18,7 @@ from neuro.cli.main import main
 from neuro.util.units import parse_address
 from tests.operations.health.alert_rules import Observation, assert_fires, observe
 from tests.support.etcd_server import EtcdServer
+from tests.support.member_snapshots import try_snapshot
 from tests.support.node_process import ServedNode, request, running_origin, start_ctl, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.sharing_cluster import bootstrap_args
@@ -105,9 +106,9 @@ class Cluster:
         assert is_doctor or got == code, output  # `doctor` also depends on this host.
         return output
 
-    def run_kv(self, node: int, *args: str, timeout: str = "60s") -> int:
+    def run_kv(self, node: int, *args: str) -> int:
         endpoint = f"127.0.0.1:{self.ports[node][1]}"
-        return main(["ctl", *args, "--endpoints", endpoint, "--timeout", timeout])
+        return main(["ctl", *args, "--endpoints", endpoint, "--timeout", "60s"])
 
     def observe(
         self, *, is_sustained: bool = True
@@ -265,9 +266,7 @@ def check_lost_quorum(cluster: Cluster, healthy: Observation) -> None:
 
     def has_failed() -> bool:
         # Writing a snapshot is the first operation that needs the directory.
-        cluster.run_kv(
-            2, "cluster", "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms"
-        )
+        try_snapshot(cluster.ports[2][1])
         return bool(cluster.nodes[2].find("raft member failed"))
 
     with cluster.observe() as faulty:

@@ -103,11 +103,6 @@ def post_restart(node: ServedNode) -> int:
     return request(node.admin, "POST", "/api/v1/restart", headers=headers)[0]
 
 
-def list_overrides(node: ServedNode) -> dict[str, float]:
-    knobs = node.get_json("/api/v1/policy")[1]["knobs"]
-    return {knob["name"]: knob["value"] for knob in knobs if knob["set_here"]}
-
-
 def test_an_acknowledged_reload_applies_to_the_first_request_of_the_new_worker(
     node: ServedNode, tmp_path: Path
 ) -> None:
@@ -146,18 +141,12 @@ def test_a_restart_fails_if_it_cannot_repeat_a_reload(node: ServedNode, tmp_path
     assert "drained" in node.get_json("/readyz")[1]["reasons"]
 
 
-def test_a_restart_ends_only_the_drain_and_overrides_from_before_it(node: ServedNode) -> None:
-    ctl(node, "predict", "policy", "set", "eviction_goal", "10")
+def test_a_restart_ends_only_a_drain_from_before_it(node: ServedNode) -> None:
     with restarting(node, LOADED):
         ctl(node, "drain")
-        ctl(node, "predict", "policy", "set", "origin_cost", "2")
-        ctl(node, "predict", "policy", "set", "extra_requests", "3")
-        ctl(node, "predict", "policy", "reset", "extra_requests")
     assert "drained" in node.get_json("/readyz")[1]["reasons"]
-    assert list_overrides(node) == {"origin_cost": 2}
     node.replace_worker()
     node.wait_until_ready()
-    assert not list_overrides(node)
 
 
 def test_a_restart_that_is_requested_during_another_follows_it(

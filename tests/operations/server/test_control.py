@@ -96,7 +96,7 @@ async def test_former_single_node_does_not_bootstrap_a_cluster(
     await start_member(tmp_path, data=str(tmp_path), id="1")
     peers = ",".join(PEERS[:2])
     error = await refuse_start(tmp_path, id="1", peers=peers)
-    assert "members add" in error.hint
+    assert "up --adopt" in error.hint
     error = await refuse_start(tmp_path, id="1", peers=peers, join="true")
     assert "cannot join another" in error.message
     assert str(tmp_path / "raft") in error.hint

@@ -66,24 +66,21 @@ def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_doctor_and_info_know_how_the_running_node_was_started(tmp_path: Path) -> None:
+def test_doctor_knows_how_the_running_node_was_started(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", "--origin", "http://127.0.0.1:9") as node:
-        told = [
-            subprocess.run(
-                [sys.executable, "-m", "neuro.cli.main", verb, "--admin", str(node.admin)],
-                env=clean_environment(),
-                cwd=tmp_path,
-                capture_output=True,
-                text=True,
-                check=False,
-            ).stdout
-            for verb in ("doctor", "info")
-        ]
+        report = subprocess.run(
+            [sys.executable, "-m", "neuro.cli.main", "doctor", "--admin", str(node.admin)],
+            env=clean_environment(),
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            check=False,
+        ).stdout
     assert (
         "fix: start the origin or check the firewall, then test with: curl -I http://127.0.0.1:9\n"
-        in told[0]
+        in report
     )
-    assert f"{tmp_path / 'data' / 'arena'}\n" in told[1]
+    assert f"{tmp_path / 'data' / 'token'}\n" in report
 
 
 @pytest.mark.slow

@@ -78,10 +78,8 @@ async def test_a_missing_or_corrupt_file_changes_nothing_but_a_log_line(
         await taker.stop()
 
 
-async def test_the_cluster_remembers_its_models_and_the_way_back(tmp_path: Path) -> None:
+async def test_the_cluster_remembers_its_newest_models_and_the_active_one(tmp_path: Path) -> None:
     record = ModelRegistry(LocalSecretStore(tmp_path))
-    with pytest.raises(ModelInvalid, match="no model was active"):
-        await record.roll_back()
     names = [f"{number:064x}" for number in range(1, MODELS_MAX + 3)]
     for at, name in enumerate(names):
         await record.add(KnownModel(name, at, 1, 1, {}))
@@ -89,10 +87,9 @@ async def test_the_cluster_remembers_its_models_and_the_way_back(tmp_path: Path)
             await record.activate(name)
     known = [model.name for model in record.list_all()]
     assert known == [*reversed(names[2:]), names[0]], "the one in use is not forgotten"
+    assert record.active_name == names[0]
     await record.activate("")
     assert record.active_name == ""
-    await record.roll_back()
-    assert record.active_name == names[0]
     for start in ("x", "0"):
         with pytest.raises(ModelInvalid, match="expected exactly one match"):
             record.find(start)

@@ -198,32 +198,16 @@ def test_eviction_policy_changes_without_a_restart(node: ServedNode, file: Path)
 
 
 @pytest.mark.slow
-def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: Path) -> None:
-    def policy(*words: str) -> str:
-        command = [sys.executable, "-m", "neuro.cli.main", "ctl", "predict", "policy", *words]
-        return subprocess.run(
-            [*command, "--admin", str(node.admin)],
-            capture_output=True,
-            text=True,
-            env=clean_environment(),
-            check=True,
-        ).stdout
-
-    def find_goal() -> int:
+def test_a_reload_changes_the_eviction_goal(node: ServedNode, file: Path) -> None:
+    def read_goal() -> int:
         goal: int = node.get_json("/api/v1/status")[1]["slab"]["policy"]["goal_permille"]
         return goal
 
-    assert policy("set", "eviction_goal", "20").startswith("eviction_goal: 20 %, set by operator")
+    assert read_goal() == 1_000
     file.write_text('[policy]\ngoal = "bytes"\norigin_cost = 0.5\n' + file.read_text())
     assert ctl(node, "reload").stdout.endswith("reloaded\n")
-    state = json.loads(policy("status", "-o", "json"))
-    knobs = {knob["name"]: knob["value"] for knob in state["knobs"]}
-    assert (state["goal"], knobs["eviction_goal"], knobs["extra_requests"]) == ("bytes", 20, 5)
-    assert find_goal() == 200
-    assert policy("reset", "eviction_goal") == (
-        "eviction_goal: 0 %, set by baseline: policy.goal is bytes\n"
-    )
-    assert find_goal() == 0
+    knobs = {knob["name"]: knob["value"] for knob in node.get_json("/api/v1/policy")[1]["knobs"]}
+    assert (knobs["eviction_goal"], knobs["extra_requests"], read_goal()) == (0, 5, 0)
 
 
 # -- How a node reports its configuration.

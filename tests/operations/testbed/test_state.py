@@ -1,4 +1,4 @@
-"""Tests of a local cluster's state file and of access log replay."""
+"""Tests of a local cluster's state file."""
 
 from __future__ import annotations
 
@@ -23,10 +23,8 @@ from neuro.testbed.cluster_state import (
 from neuro.testbed.detached_processes import ProcessId, find_orphans, spawn
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster, PortsTaken
 from neuro.testbed.port_reservation import reserve_ports
-from neuro.testbed.prefetch_replay_comparison import ReplayOptions, plan_replay
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)", "serve")
-LINE = '{client} - - [01/Jul/2026:04:00:{second:02} +0000] "{request} HTTP/1.1" {status} {size}\n'
 
 
 def start_sleeper(directory: Path) -> ProcessId:
@@ -157,37 +155,3 @@ def test_default_ports_are_those_of_the_nodes() -> None:
     found = cluster_port_assignment.plan_free(4)
     numbers = [n for each in found for n in (each.edge, each.client, each.raft, each.admin)]
     assert len(set(numbers)) == 16
-
-
-# -- A log becomes a schedule: its clients, sizes and pauses, faster.
-
-
-def write(file: Path, *rows: tuple[str, int, str, int, int]) -> Path:
-    names = ("client", "second", "request", "status", "size")
-    file.write_text("".join(LINE.format(**dict(zip(names, row, strict=True))) for row in rows))
-    return file
-
-
-def test_the_schedule_has_the_logs_clients_sizes_and_pauses(tmp_path: Path) -> None:
-    log = write(
-        tmp_path / "access.log",
-        ("a", 0, "GET /x", 200, 700),
-        ("b", 0, "GET /x", 304, 0),
-        ("a", 30, "GET /y?q=1", 200, 80),
-        ("a", 31, "POST /x", 200, 5),
-        ("a", 32, "GET /gone", 404, 5),
-        ("a", 33, "GET /cache/object", 200, 5),
-    )
-    first, second, third, fourth = plan_replay(log, ReplayOptions(ttl_s=300, latency_ms=20))
-    assert (first.at_s, second.at_s, third.at_s) == pytest.approx((0, 0.5 / 10, 30 / 10))
-    assert first.client == third.client != second.client
-    assert first.target == second.target == "/x?bytes=700&ttl=30&delay=20&gzip=1"
-    assert third.target == "/y?q=1&bytes=80&ttl=30&delay=20&gzip=1"
-    assert fourth.target.startswith("/cache/object?")
-
-
-def test_a_file_without_requests_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(LocalClusterError, match="no request"):
-        plan_replay(write(tmp_path / "empty.log"), ReplayOptions())
-    with pytest.raises(LocalClusterError, match="cannot read"):
-        plan_replay(tmp_path / "none.log", ReplayOptions())

@@ -12,14 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli import exit_codes
-from neuro.cli.main import main
 from neuro.cluster.secrets.local_store import DIRECTORY_NAME
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.client_protocol.errors import ClientError
-from neuro.kvstore.log.snapshot_format import SnapshotReader
+from neuro.util.units import Address
 from tests.support.certificate_files import write
 from tests.support.https import read_requested, resumes, wait_for_certificate, write_config
+from tests.support.member_snapshots import read_state
 from tests.support.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.ports import reserve_port, reserve_ports
@@ -73,17 +72,8 @@ def change(place: NodeSetup, **change: object) -> None:
 
 
 def gives_keys(place: NodeSetup) -> bool:
-    """Whether a client of the store gets private keys with a backup."""
-
-    file, endpoint = place.directory / "backup", f"127.0.0.1:{place.client}"
-    assert (
-        main(["ctl", "cluster", "snapshot", "save", str(file), "--endpoints", endpoint])
-        == exit_codes.OK
-    )
-    data = file.read_bytes()
-    reader = SnapshotReader("backup", lambda at, size: data[at : at + size])
-    reader.read_head()
-    return b"PRIVATE KEY" in b"".join(reader.read_chunks())
+    """Whether a client of the store gets private keys with a snapshot."""
+    return b"PRIVATE KEY" in read_state(Address("127.0.0.1", place.client))
 
 
 def restart(node: ServedNode, place: NodeSetup, *words: str) -> ServedNode:
@@ -164,7 +154,7 @@ def test_https_goes_on_while_a_cluster_is_made_and_when_it_ends(tmp_path: Path) 
             for place in others:
                 change(one, kind="remove", node=place.node)
             assert gives_keys(one)
-            # Its files are gone, as after `snapshot restore`, and its KV store is open to any
+            # Its files are gone, as after `cluster restore`, and its KV store is open to any
             # client.
             first.signal(signal.SIGTERM)
             first.wait()

@@ -143,14 +143,13 @@ function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
 function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
   return (
     <Table
-      caption="Knobs" note="Parameters that can change at run time" empty="None"
-      columns={["Knob", "Value", "Operator value", "Set by", "Unchanged for", "Reason"]} textColumns={[3, 5]} wideColumns={[2, 3, 4]} isProse
+      caption="Knobs" note="Parameters that the node adjusts" empty="None"
+      columns={["Knob", "Value", "Set by", "Unchanged for", "Reason"]} textColumns={[2, 4]} wideColumns={[2, 3]} isProse
       rows={knobs.map((knob) => ({
         key: knob.name,
         cells: [
           <><Name text={knob.name} /><span className="muted block"><Prose text={knob.text} /></span></>,
           <b>{formatKnobValue(knob.value, knob.unit)}</b>,
-          knob.is_off_by_operator ? "off" : knob.operator === null ? NONE : formatKnobValue(knob.operator, knob.unit),
           knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.reason,
         ],
       }))}

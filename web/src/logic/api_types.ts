@@ -491,14 +491,6 @@ export interface Knob {
   unit: string;
   /** Value in effect; null means off */
   value: number | null;
-  /** Value set by the operator; null if the node chooses it */
-  operator: number | null;
-  is_off_by_operator: boolean;
-  /** Whether it was set through this API; `reset` undoes that */
-  set_here: boolean;
-  minimum: number;
-  maximum: number;
-  may_be_off: boolean;
   set_by: "operator" | "baseline" | "guardrail";
   /** Time of the last change, RFC 3339 */
   since: string;
@@ -513,14 +505,6 @@ export interface KnobDecision {
   to: number | null;
   by: string;
   reason: string;
-}
-
-/** Knobs to set or reset. */
-export interface KnobRequest {
-  /** Value by knob name: a number, or `off` */
-  set?: Record<string, number | string>;
-  /** Knobs to return to automatic control */
-  reset?: string[];
 }
 
 /** A cluster member. */
@@ -738,9 +722,9 @@ export interface ModelList {
   models: KnownModel[];
 }
 
-/** The model to act on. */
+/** The model to activate. */
 export interface ModelRequest {
-  /** Prefix of the model ID. If empty, `show` returns the active model and `activate` deactivates it */
+  /** Prefix of the model ID. If empty, no model is active */
   model: string;
 }
 
@@ -1394,25 +1378,6 @@ export interface Shared {
   pending: number;
   counts: Record<string, number>;
   patterns: PatternStats;
-}
-
-/** A prediction model with its training report and the URLs that it can predict. */
-export interface ShownModel {
-  /** Model ID: a prefix of its hash */
-  model: string;
-  /** Whether all nodes use the model, or will once they have downloaded it */
-  active: boolean;
-  /** Unix time at which it was trained */
-  created_s: number;
-  size_bytes: number;
-  url_count: number;
-  /** Evaluation results from training */
-  scores: Record<string, unknown>;
-  /** Nodes that have the model */
-  nodes: string[];
-  /** Training report */
-  report: Record<string, unknown>;
-  urls: string[];
 }
 
 /** A site of the active configuration. */

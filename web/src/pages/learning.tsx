@@ -1,24 +1,18 @@
 // The Learning page: the misses that prefetching and the staleness budget avoid, and the shares of
 // GPT-2 and PPO in them. The headline number is always the sum of the table below it.
 
-import { useState } from "react";
 import type { LiveEvent, ModelList, Outcomes, Policy, Stale } from "../logic/api_types.ts";
 import { bytes, count, NONE, percent, rate, signed } from "../logic/format.ts";
-import { useSession } from "../logic/session.ts";
 import { ratio } from "../logic/time_series.ts";
 import { Command } from "../components/cli_command.tsx";
-import { type Action, ActionDialog } from "../components/confirm_action.tsx";
 import { Folded } from "../components/folded.tsx";
 import { LearnedPolicies } from "../components/learned_policies.tsx";
 import { PolicyDetails, PredictionDetails } from "../components/learning_details.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
-import { State, Tiles } from "../components/tiles.tsx";
+import { Tiles } from "../components/tiles.tsx";
 import { TrainingTable } from "../components/training.tsx";
 import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
-
-/** Turning these knobs off disables prefetching and refresh-ahead. */
-const PREFETCH_KNOBS = ["refresh_threshold", "prefetch_threshold"];
 
 interface Source {
   name: string;
@@ -69,7 +63,7 @@ function listSources({ prediction: { refresh, from_policy, next, from_model, sub
     ["Purged pages", "Fetches popular pages again after a purge", purged],
   ];
   const sources: Source[] = kinds.flatMap(([name, text, prefetches]) => (prefetches ? [{ name, text, prefetches, avoided: prefetches.saved }] : []));
-  // The reward, which `ctl predict policy status` reports, is net of the hits that prefetching has cost.
+  // The reward, which `ctl predict status` reports, is net of the hits that prefetching has cost.
   const lost = sources.reduce((sum, { avoided }) => sum + avoided, 0) - (policy?.reward?.saved ?? Infinity);
   if (lost > 0) sources.push({ name: "Hits lost", text: "Misses caused by fetching an object early", avoided: -lost });
   const stale = policy?.stale?.active;
@@ -96,7 +90,7 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
         ]}
       />
       <Table
-        caption="Misses avoided by source" action={policy && <PrefetchSwitch policy={policy} />}
+        caption="Misses avoided by source"
         columns={["Source", "Prefetched", "Used", "Wasted", "Misses avoided"]} wideColumns={[1, 2, 3]} isProse empty=""
         rows={sources.map(({ name, text, avoided: value, prefetches: each }) => ({
           key: name,
@@ -106,7 +100,7 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
             <RatioBar ratio={value / most} text={formatNet(value)} />,
           ],
         }))}
-        footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl predict policy status" /></>}
+        footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl predict status" /></>}
       />
     </>
   );
@@ -138,35 +132,5 @@ function StalenessAdvice({ stale: { projected, projected_one_in } }: { stale: St
       With a staleness budget of 1 outdated response in {count(projected_one_in)}, <b>another {more}% of requests would not wait for an origin</b>. To enable it, add this to the configuration:
       <pre>{`[policy]\noutdated_max = "1/${projected_one_in}"`}</pre>
     </div>
-  );
-}
-
-/** One on/off switch for both prefetching and refresh-ahead. */
-function PrefetchSwitch({ policy }: { policy: Policy }) {
-  const { can_operate } = useSession();
-  const [isOpen, setOpen] = useState(false);
-  const knobs = policy.knobs.filter(({ name }) => PREFETCH_KNOBS.includes(name));
-  if (knobs.length === 0) return null;
-  const isOff = knobs.every(({ is_off_by_operator }) => is_off_by_operator);
-  const names = knobs.map(({ name }) => name);
-  const action: Action = isOff
-    ? {
-        title: "Enable prefetching",
-        text: "The node chooses what to prefetch, within its prefetch budgets.",
-        command: names.map((name) => `neurocache ctl predict policy reset ${name}`).join(" && "),
-        button: "Enable", path: "policy", body: { reset: names },
-      }
-    : {
-        title: "Disable prefetching",
-        text: "The node stops prefetching and refresh-ahead. Cached objects stay in the cache, and the node continues to learn access patterns.",
-        command: names.map((name) => `neurocache ctl predict policy set ${name} off`).join(" && "),
-        button: "Disable", path: "policy", body: { set: Object.fromEntries(names.map((name) => [name, "off"])) },
-      };
-  return (
-    <span className="buttons">
-      <State tone={isOff ? "neutral" : "good"} text={`prefetching is ${isOff ? "off" : "on"}`} />
-      {can_operate && <button type="button" onClick={() => setOpen(true)}>{action.button}</button>}
-      {isOpen && <ActionDialog action={action} onEnd={() => setOpen(false)} />}
-    </span>
   );
 }

@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.learning.ppo.observation import compute_space_cost
 from neuro.learning.stale.change_history import DATA
 from neuro.learning.train.confidence_interval import find_bounds
-from neuro.learning.train.policy.prediction_annotated_trace import Request, TraceObject
-from neuro.learning.train.policy.simulated_cache import SimulatedCache
 from neuro.learning.train.service import TrainingResult
+from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
+from neuro.learning.train.simulation.simulated_cache import SimulatedCache
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.learning.ppo.actor import Actor
     from neuro.learning.ppo.recording import Visit
-    from neuro.learning.train.policy.simulated_cache import Fetch
+    from neuro.learning.train.simulation.simulated_cache import Fetch
 
 BLOCKS: Final = 12
 """Consecutive parts of the held-out traffic, whose paired rewards give the confidence interval."""

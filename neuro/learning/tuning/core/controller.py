@@ -36,7 +36,7 @@ class PolicySettings:
     goal: Literal["hits", "bytes", "latency"] = "latency"
     origin_cost: str = "normal"
     knobs: Mapping[str, float | None] = field(default_factory=dict)
-    """Knob values fixed by the operator. None leaves a knob to the node."""
+    """Knob values fixed by the configuration. None leaves a knob to the node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class TuningController:
         """Return the knobs, reward and guardrail state as JSON data."""
         knobs = self.knobs.describe()
         return {
-            "schema_version": 3,
+            "schema_version": 4,
             "goal": self._settings.goal,
             "origin_cost": self._settings.origin_cost,
             "cost": {

@@ -1,12 +1,7 @@
 """Run-time tuning knobs: their bounds, current values and change history.
 
-Each knob takes its value from the first of these sources that sets it:
-
-1. An operator override (`neurocache ctl predict policy set`), until `reset` or a restart.
-2. The configuration, which a reload replaces.
-3. The node itself: its rules (`baseline`) or the guardrail.
-
-The node's own values therefore survive a reload, and never override the operator.
+A value from the configuration takes precedence over the one that the node has chosen, by its rules
+(`baseline`) or by the guardrail. The node's own values survive a reload.
 """
 
 from __future__ import annotations
@@ -17,10 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from neuro.errors import NeuroCacheError
-
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
     from neuro.telemetry.schemas.tuning import Knob as KnobDocument
     from neuro.telemetry.schemas.tuning import KnobDecision, KnobState
@@ -28,14 +21,8 @@ if TYPE_CHECKING:
 By = Literal["operator", "baseline", "guardrail"]
 
 OFF: Final = math.inf
-"""Threshold multiplier that disables fetching. It is shown and entered as `off`."""
+"""Threshold multiplier that disables fetching. It is shown as `off`."""
 DECISIONS_MAX: Final = 200
-
-
-class KnobInvalid(NeuroCacheError):
-    """Error for an unknown knob or an invalid knob value."""
-
-    code = "policy_invalid"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,23 +36,6 @@ class Knob:
     maximum: float
     start: float
     may_be_off: bool = False
-
-    def check(self, value: object) -> float:
-        """Validate a user-supplied knob value, and return it as a float (infinity for `off`).
-
-        Raises:
-            KnobInvalid: The value is neither a number within the bounds nor an allowed `off`.
-        """
-        if value == "off" and self.may_be_off:
-            return OFF
-        is_number = isinstance(value, int | float) and not isinstance(value, bool)
-        if is_number and self.minimum <= value <= self.maximum:  # type: ignore[operator]
-            return float(value)  # type: ignore[arg-type]
-        off = ", or `off`" if self.may_be_off else ""
-        raise KnobInvalid(
-            f"invalid `{self.name}`: expected a number from {self.minimum:g} "
-            f"to {self.maximum:g}{off}, not `{value}`"
-        )
 
 
 KNOBS: Final = {
@@ -146,20 +116,12 @@ class _State:
     own_by: By = "baseline"
     own_why: str = "initial value"
     configured: float | None = None
-    set_here: float | None = None
-
-    @property
-    def operator_value(self) -> float | None:
-        """The operator's override or configured value, or None."""
-        return self.configured if self.set_here is None else self.set_here
 
     @property
     def value(self) -> float:
-        return self.own if self.operator_value is None else self.operator_value
+        return self.own if self.configured is None else self.configured
 
     def explain(self) -> tuple[By, str]:
-        if self.set_here is not None:
-            return "operator", "set with `neurocache ctl predict policy set`"
         if self.configured is not None:
             return "operator", "set in the configuration"
         return self.own_by, self.own_why
@@ -177,33 +139,16 @@ class Knobs:
         """Return the effective value of a knob."""
         return self._states[name].value
 
-    def is_free(self, name: str) -> bool:
-        """Whether the node may tune this knob, because the operator has not set it."""
-        return self._states[name].operator_value is None
-
     def configure(self, values: Mapping[str, float | None], now_s: float) -> None:
         """Replace the knob values from the configuration. None leaves a knob to the node."""
         for name in KNOBS:
             self._put(name, now_s, configured=values.get(name))
 
-    def change(self, values: Mapping[str, object], reset: Sequence[str], now_s: float) -> None:
-        """Apply operator overrides from `values`, and remove those named in `reset`.
-
-        Raises:
-            KnobInvalid: A name or value is invalid. Nothing was changed.
-        """
-        overrides: dict[str, float | None] = {find_knob(name).name: None for name in reset}
-        for name, value in values.items():
-            knob = find_knob(name)
-            overrides[knob.name] = knob.check(value)
-        for name, checked in overrides.items():
-            self._put(name, now_s, set_here=checked)
-
     def decide(self, name: str, value: float, by: By, reason: str, now_s: float) -> None:
         """Set the automatically tuned value of a knob, clamped to its bounds.
 
-        It takes effect only while the operator has not set the knob. `by` and `reason` record which
-        component chose the value and why.
+        It takes effect only while the configuration does not set the knob. `by` and `reason`
+        record which component chose the value and why.
         """
         knob = KNOBS[name]
         if not (value == OFF and knob.may_be_off):
@@ -232,18 +177,6 @@ class Knobs:
             self._unlogged.append(decision)
 
 
-def find_knob(name: object) -> Knob:
-    """Return the knob definition for a user-supplied name or alias.
-
-    Raises:
-        KnobInvalid: The name is unknown. The message lists the valid names.
-    """
-    if not isinstance(name, str) or name not in KNOBS:
-        known = ", ".join(f"`{known}`" for known in KNOBS)
-        raise KnobInvalid(f"unknown knob `{name}`: expected one of {known}")
-    return KNOBS[name]
-
-
 def to_json(value: float) -> float | None:
     """Convert a knob value for JSON: rounded to 4 decimals, or None for `off`."""
     if value == OFF:
@@ -262,12 +195,6 @@ def _describe(knob: Knob, state: _State) -> KnobDocument:
         "text": knob.text,
         "unit": knob.unit,
         "value": to_json(state.value),
-        "operator": None if state.operator_value is None else to_json(state.operator_value),
-        "is_off_by_operator": state.operator_value == OFF,
-        "set_here": state.set_here is not None,
-        "minimum": knob.minimum,
-        "maximum": knob.maximum,
-        "may_be_off": knob.may_be_off,
         "set_by": by,
         "since": _format_time(state.since_s),
         "reason": reason,

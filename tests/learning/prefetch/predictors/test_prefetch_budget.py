@@ -12,8 +12,8 @@ from neuro.learning.prefetch.predictors.prefetch_budget import (
     Outcomes,
     PrefetchBudget,
 )
-from neuro.learning.train.policy.prediction_annotated_trace import Request, TraceObject
-from neuro.learning.train.policy.simulated_cache import SimulatedCache
+from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
+from neuro.learning.train.simulation.simulated_cache import SimulatedCache
 
 
 def _spend(

@@ -10,9 +10,9 @@ from neuro.learning.prefetch.predictors.successor_table import is_page
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.job_reporting import NotEnoughData
 from neuro.learning.train.log_reader import read_logs
-from neuro.learning.train.policy.change_inference import infer_changes
-from neuro.learning.train.policy.prediction_annotated_trace import HORIZONS_S, Access, annotate
-from neuro.learning.train.policy.scenario_simulation import Conditions, Scenario
+from neuro.learning.train.simulation.change_inference import infer_changes
+from neuro.learning.train.simulation.prediction_annotated_trace import HORIZONS_S, Access, annotate
+from neuro.learning.train.simulation.scenario_simulation import Conditions, Scenario
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

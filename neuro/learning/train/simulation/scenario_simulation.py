@@ -13,7 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.learning.prefetch.predictors.prefetch_budget import Budgets
-from neuro.learning.train.policy.simulated_cache import CacheCounters, SimulatedCache
+from neuro.learning.train.simulation.simulated_cache import CacheCounters, SimulatedCache
 from neuro.learning.tuning.core.controller import (
     WINDOW_REQUESTS,
     WINDOW_S,
@@ -21,13 +21,14 @@ from neuro.learning.tuning.core.controller import (
     PolicySettings,
     TuningController,
 )
+from neuro.learning.tuning.core.knobs import OFF as THRESHOLD_OFF
 from neuro.learning.tuning.core.presets import parse_origin_cost
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.learning.train.policy.prediction_annotated_trace import Traffic
-    from neuro.learning.train.policy.simulated_cache import Changes
+    from neuro.learning.train.simulation.prediction_annotated_trace import Traffic
+    from neuro.learning.train.simulation.simulated_cache import Changes
 
 WINDOW: Final = WINDOW_REQUESTS
 INTERVALS: Final = 5
@@ -45,7 +46,6 @@ class Features(NamedTuple):
 
 
 ALL: Final = Features()
-NO_PREFETCH: Final = Features(prefetch=False)
 OFF: Final = Features(prefetch=False, stale=False)
 
 
@@ -101,15 +101,17 @@ class Scenario:
 class Simulation:
     """One run of a scenario, stepped window by window."""
 
-    def __init__(self, scenario: Scenario, features: Features = ALL) -> None:
+    def __init__(
+        self, scenario: Scenario, features: Features = ALL, knobs_off: Sequence[str] = ()
+    ) -> None:
+        """Prepare the run. `knobs_off` names thresholds whose kind of prefetch is disabled."""
         self.cache = SimulatedCache(
             scenario.traffic.objects, scenario.lifetimes_s, scenario.changes
         )
-        self.policy = TuningController(PolicySettings(), 0)
         if not features.prefetch:
-            self.policy.knobs.change(
-                {"refresh_threshold": "off", "prefetch_threshold": "off"}, [], 0
-            )
+            knobs_off = ("refresh_threshold", "prefetch_threshold")
+        self._settings = PolicySettings(knobs=dict.fromkeys(knobs_off, THRESHOLD_OFF))
+        self.policy = TuningController(self._settings, 0)
         self._features = features
         self.cache.prefetch_budget.ledger = self.policy.reward
         self._scenario = scenario
@@ -124,7 +126,7 @@ class Simulation:
         cache, policy = self.cache, self.policy
         if (conditions := self._scenario.conditions.get(self._at // WINDOW)) is not None:
             self._conditions = conditions
-            policy.configure(PolicySettings(origin_cost=conditions.origin_cost), 0)
+            policy.configure(replace(self._settings, origin_cost=conditions.origin_cost), 0)
             cache.budget.set_limit(conditions.one_in if self._features.stale else 0)
         self._apply_knobs()
         before = replace(cache.counters)

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.policy.prediction_annotated_trace import guess_kind
+from neuro.learning.train.simulation.prediction_annotated_trace import guess_kind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.learning.train.policy.prediction_annotated_trace import Access
+    from neuro.learning.train.simulation.prediction_annotated_trace import Access
 
 _SAME_CODING: Final = 1.5
 """Sizes within this factor of each other are taken to have the same content coding."""

@@ -17,7 +17,7 @@ from neuro.learning.prefetch.predictors.refresh_ahead import RefreshAhead
 from neuro.learning.prefetch.predictors.refresh_policy import ObjectState
 from neuro.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.learning.stale.change_history import PAGE
-from neuro.learning.train.policy.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
+from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.learning.prefetch.predictors.prefetch_budget import PrefetchRecord
     from neuro.learning.prefetch.predictors.refresh_ahead import DueRefresh
     from neuro.learning.stale.change_history import CachedCopy
-    from neuro.learning.train.policy.prediction_annotated_trace import Request, TraceObject
+    from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
 
 Changes = tuple[float, ...] | None
 """Sorted times at which an object changes, or None if it changes on every request."""

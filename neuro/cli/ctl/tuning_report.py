@@ -1,0 +1,115 @@
+"""The part of `neurocache ctl predict status` about learned policies, budgets and knobs."""
+
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
+
+from neuro.util.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.tuning import (
+        Knob,
+        Learning,
+        LearningCurvePoint,
+        Policy,
+        Stale,
+        StaleTally,
+    )
+
+_SHOWN_MAX: Final = 10
+_CURVE_COLUMNS: Final = 6
+
+
+def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[str]:
+    """Format the policy status as lines of text."""
+    cost = state["cost"]
+    yield f"goal: {state['goal']}"
+    values = f"configured {cost['operator']:g}, current {cost['now']:g}"
+    yield f"origin cost: {state['origin_cost']} ({values})"
+    if "decisions" in state.get("learning", ()):
+        yield from _describe_learning(state["learning"])
+    if "stale" in state:
+        command = "config push FILE" if has_cluster_config else "config reload"
+        yield from _describe_stale(state["stale"], command)
+    yield "knobs"
+    for knob in state["knobs"]:
+        yield f"  {_describe_knob(knob)}"
+    reward = state["reward"]
+    yield "prefetch results"
+    yield f"  misses avoided: {reward['saved']}, wasted prefetches: {reward['unused']}"
+    yield f"  net reward: {reward['total']:g} misses, {reward['total_ms'] / 1_000:.1f} s"
+    yield "recent knob changes"
+    for each in state["decisions"][:_SHOWN_MAX]:
+        change = f"{_format_number(each['from'])} -> {_format_number(each['to'])}"
+        yield f"  {each['at']} {each['knob']}: {change}, set by {each['by']}: {each['reason']}"
+    if not state["decisions"]:
+        yield "  none"
+
+
+def _describe_learning(learning: "Learning") -> Iterator[str]:
+    yield "learned policies (PPO); reward is client waits avoided, minus their cost"
+    if not learning["is_on"]:
+        yield "  `policy.online_learning` is off, so they are neither trained nor used"
+    for each in learning["decisions"]:
+        counts = f"{each['samples']:,} outcomes, {each['updates']:,} updates"
+        yield f"  {each['name']}: {each['policy']} policy in effect ({counts})"
+        for name in ("learned", "baseline") if each["samples"] else ():
+            score = each[name]
+            yield (
+                f"    {name + ':':9} reward {score['reward']:,.0f} "
+                f"({score['successes']:,} useful actions, {score['failures']:,} wasted)"
+            )
+        if each["curve"]:
+            gains = " ".join(f"{gain:+.1f}" for gain in _compute_gains(each["curve"]))
+            yield f"    learning curve (gain per 100 outcomes, oldest first): {gains}"
+    yield "  The node uses the better policy for each decision; no action is needed."
+    yield "  duration: serve an expired object stale, or wait for the origin"
+    yield "  For sites without a staleness budget, the rewards are projections."
+
+
+def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:
+    """Yield the learned policy's lead per 100 outcomes in consecutive parts of a learning curve."""
+    leads = [(0, 0.0), *((each["samples"], each["learned"] - each["baseline"]) for each in curve)]
+    ends = sorted({len(curve) * part // _CURVE_COLUMNS for part in range(_CURVE_COLUMNS + 1)})
+    for (first, before), (last, after) in pairwise(leads[end] for end in ends):
+        yield 100 * (after - before) / (last - first)
+
+
+def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
+    """Describe the effect of each staleness budget, or its projected effect if it is disabled."""
+    yield "staleness budget"
+    for row in stale["budgets"]:
+        name = f"site {row['site']}" + (f", stale[{row['rule']}]" if row["rule"] else "")
+        counts = f"{row['served_stale']:,} of {row['requests']:,} requests"
+        budget = f"1/{row['one_in']}"
+        if row["is_active"]:
+            yield f"  {name}: {counts} served stale, {row['outdated']:,} outdated (budget {budget})"
+        elif percent := _compute_stale_percent(row):
+            yield (
+                f"  {name}: with a budget of {budget}, another {percent}% of requests would not "
+                f"wait for the origin ({counts} so far)"
+            )
+    if any(_compute_stale_percent(row) for row in stale["budgets"] if not row["is_active"]):
+        yield f"  to enable it, add this to the configuration and run `neurocache ctl {command}`:"
+        yield "    [policy]"
+        yield f'    outdated_max = "1/{stale["projected_one_in"]}"'
+    elif not any(row["is_active"] for row in stale["budgets"]):
+        requests = stale["projected"]["requests"]
+        yield f"  disabled; almost none of the {requests:,} requests so far would have benefited"
+
+
+def _compute_stale_percent(row: "StaleTally") -> int:
+    return min(100, round(100 * int(row["served_stale"]) / max(1, int(row["requests"]))))
+
+
+def _describe_knob(knob: "Knob") -> str:
+    number, unit = knob["value"], knob["unit"]
+    if number is not None and unit.startswith("B"):
+        value = format_size_rounded(number) + unit[1:]
+    else:
+        value = f"{_format_number(number)} {unit if number is not None else ''}".rstrip()
+    return f"{knob['name']}: {value}, set by {knob['set_by']}: {knob['reason']}"
+
+
+def _format_number(value: float | None) -> str:
+    return "off" if value is None else f"{value:.12g}"
