@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from itertools import takewhile
 
 from neuro.kvstore.client.blocking import BlockingClient
 from neuro.kvstore.client_protocol.errors import ClientError
@@ -22,7 +23,8 @@ def read_state(endpoint: Address) -> bytes:
     """Return a member's complete replicated state, uncompressed."""
     client = BlockingClient([endpoint], int(DEADLINE_S * 1_000))
     events = client.stream("snapshot_save", silence_s=DEADLINE_S)
-    data = b"".join(parse_bytes(event, "data") or b"" for event in events)
+    chunks = takewhile(lambda event: event.get("event") != "end", events)
+    data = b"".join(parse_bytes(event, "data") or b"" for event in chunks)
     reader = SnapshotReader("snapshot", lambda at, size: data[at : at + size])
     reader.read_head()
     return b"".join(reader.read_chunks())

@@ -68,12 +68,14 @@ def list_members(*, cluster: Cluster, output: Output) -> None:
 
 def _describe_member(client: "BlockingClient", member: dict[str, Any]) -> dict[str, Any]:
     """Add the status that a member reports about itself to its entry in the member list."""
-    if not member["client_address"]:
-        return member | {"state": "unknown"}
+    # A member without a client address may be the one that the client is connected to.
+    address = member["client_address"]
     try:
-        status = client.at(parse_address(member["client_address"])).read_status()
+        status = (client.at(parse_address(address)) if address else client).read_status()
     except ClientError as error:
         return member | {"state": error.remote_code or error.code}
+    if status["node"] != member["node"]:
+        return member | {"state": "unknown"}
     alarms = (alarm["kind"] for alarm in status["alarms"] if alarm["node"] == member["node"])
     return {**status, **member, "state": status["role"], "alarms": ",".join(alarms)}
 

@@ -27,6 +27,6 @@ class Session(TypedDict):
     can_read: Annotated[bool, "May read URLs, client addresses and settings"]
     can_purge: Annotated[bool, "Has a session that may purge"]
     can_operate: Annotated[
-        bool, "Has a session that may change the cluster, its configuration, models and knobs"
+        bool, "Has a session that may change the cluster, its configuration and its models"
     ]
     is_local: Annotated[bool, "Whether this is a local request"]

@@ -155,6 +155,7 @@ def test_members_are_listed_added_and_given_the_leadership(
     running.cluster.group.leader = 2
     assert ctl.run("members", "list") == exit_codes.OK
     assert ctl.out.splitlines()[1] == "2\tvoter\tyes\t127.0.0.1:7002\t\t0\tunknown\t\t\t"
+    assert "\tfollower\t" in ctl.out.splitlines()[0], "the member that responds needs no address"
     assert ctl.run("members", "add", "4", "h:7004", "h:3004") == exit_codes.OK
     assert ctl.out.splitlines()[-1] == "4\tlearner\tno\th:7004\th:3004\t0"
     ctl.run("members", "transfer", "1", "-o", "json")

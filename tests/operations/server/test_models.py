@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cli.main import main
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.learning.prefetch.learned_data_erasure import ErasureSync
@@ -16,6 +17,7 @@ from neuro.learning.prefetch.predictors.model_card import ModelInvalid, hash_mod
 from neuro.learning.prefetch.predictors.model_store import ModelStore
 from neuro.telemetry.schemas.prediction import Forgotten
 from tests.support.models import make_model
+from tests.support.node_process import served
 
 
 class Files:
@@ -132,3 +134,26 @@ async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Pa
     assert b"/ddd" in told
     assert b'"http://site/"' in told, "a node that was down still erases the older ones"
     assert len(told) <= SECRET_BYTES_MAX, "the cluster would permanently reject a larger value"
+
+
+@pytest.mark.slow
+def test_ctl_activates_a_file_and_returns_to_an_earlier_model(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with served(tmp_path, "--origin", "http://127.0.0.1:9") as node:
+
+        def activate(model: str) -> str:
+            command = ["ctl", "predict", "model", "activate", model, "--timeout", "60s"]
+            assert main([*command, "--admin", str(node.admin)]) == 0
+            return capsys.readouterr().out.strip()
+
+        def list_active() -> list[str]:
+            models = node.get_json("/api/v1/models")[1]["models"]
+            return [each["model"] for each in models if each["active"]]
+
+        for name in ("old", "new"):
+            (tmp_path / f"{name}.onnx").write_bytes(make_model(f"/{name}"))
+        old, new = activate(str(tmp_path / "old.onnx")), activate(str(tmp_path / "new.onnx"))
+        assert list_active() == [new] != [old]
+        assert [activate(old[:6])] == list_active() == [old]
+        assert (activate("none"), list_active()) == ("none", [])

@@ -2,7 +2,7 @@
 
 import type { CSSProperties } from "react";
 import type { Knob, Policy, Prediction, Stale } from "../logic/api_types.ts";
-import { age, bytes, clock, count, NONE, percent, tick } from "../logic/format.ts";
+import { age, bytes, clock, count, percent, tick } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { ratio } from "../logic/time_series.ts";
 import { Graph } from "./next_requests_graph.tsx";

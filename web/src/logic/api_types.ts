@@ -1332,7 +1332,7 @@ export interface Session {
   can_read: boolean;
   /** Has a session that may purge */
   can_purge: boolean;
-  /** Has a session that may change the cluster, its configuration, models and knobs */
+  /** Has a session that may change the cluster, its configuration and its models */
   can_operate: boolean;
   /** Whether this is a local request */
   is_local: boolean;
