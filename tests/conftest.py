@@ -22,6 +22,7 @@ from hypothesis import settings
 from neuro.util import config_paths
 from tests.support import seeds
 from tests.support.closable_loop import ClosableLoop
+from tests.support.features import FEATURE_FILES
 from tests.support.node_process import NodeProcess
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
@@ -37,8 +38,8 @@ pytest_plugins = (
     "tests.support.cpu_time",
     "tests.support.teardown",
 )
-STARTS_PROCESSES = (
-    r"import subprocess|tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
+STARTS_NODES = (
+    r"tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
     r"|cluster_processes|nginx|node_process|pebble|program|(peer|revision|sharing)_cluster)\b"
 )
 IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster)|engine\.\w+\.(invariants|overloaded_edge))"
@@ -78,15 +79,15 @@ def _hide_host_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 
 @pytest.fixture(autouse=True)
-def _isolate_default_suite(
+def _isolate_from_host(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[None]:
     """Ignore the host's HTTP proxy, and a neurocache.toml in the checkout.
 
-    Extended tests are exempt, because some of them download packages or build the checkout.
+    Tests with an extended marker of their own are exempt: some download packages or build the checkout.
     """
     with pytest.MonkeyPatch.context() as patch:
-        if not request.node.get_closest_marker("extended"):
+        if not any(map(is_extended, request.node.iter_markers())):
             patch.setenv("no_proxy", "*")
             patch.chdir(tmp_path_factory.getbasetemp())
         yield
@@ -128,9 +129,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     for technique in TECHNIQUES:
         if f"_{technique}" in item.path.stem:
             item.add_marker(technique)
-    if has_edge(item) or source_matches(item.path, STARTS_PROCESSES):
+    has_nodes = has_edge(item) or source_matches(item.path, STARTS_NODES)
+    if has_nodes or source_matches(item.path, "import subprocess"):
         item.add_marker("integration")
-    if any(map(is_extended, item.iter_markers())):
+    is_core = item.nodeid.partition("::")[0] in FEATURE_FILES or item.get_closest_marker("rfc")
+    if any(map(is_extended, item.iter_markers())) or (has_nodes and not is_core):
         item.add_marker("extended")
 
 

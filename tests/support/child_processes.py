@@ -20,7 +20,7 @@ from typing import Any, TextIO
 import pytest
 
 from tests.support.failure_report import TAIL_LINE_COUNT, describe_process, read_tail
-from tests.support.programs import BASE_PROGRAMS
+from tests.support.programs import BASE_PROGRAMS, is_extended
 from tests.support.repository import ROOT
 
 CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
@@ -92,7 +92,7 @@ def _find_faults(item: pytest.Item) -> Iterator[str]:
         ):
             yield line.replace('","', '",\n  "')
         _reported_crashes.add(line)
-    if not item.get_closest_marker("extended"):
+    if not any(map(is_extended, item.iter_markers())):
         for program in sorted(_undeclared_programs):
             yield f'the test runs a system program: add @pytest.mark.needs("{program}")'
 
