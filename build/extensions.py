@@ -111,9 +111,8 @@ class BuildExtensions(build_ext):
             if self.extensions:
                 protocol_libraries.library_folder()  # Both jobs would otherwise fetch it.
                 self.archive = beside.submit(zig_archive.build_archive)
-                if IS_DRAFT:
-                    # Zig takes longest, so it gets priority. On Linux, this affects one thread.
-                    os.nice(5)
+                # Zig takes longest, so it gets priority. On Linux, this affects one thread.
+                os.nice(10)
                 self.link_inputs = beside.submit(zig_archive.build_libraries)
                 translate(self.extensions)
             super().run()
@@ -128,7 +127,7 @@ class BuildExtensions(build_ext):
         """Compile one extension, and print the duration unless it was up to date."""
         built = Path(self.get_ext_fullpath(extension.name))
         if extension.name == f"{PACKAGE}.{NATIVE_OWNER}":
-            if IS_DRAFT and not built.exists():
+            if not built.exists():
                 self.compile_early(extension)
             link_archive(extension, self.archive.result(), self.link_inputs.result())
         draft_mark = zig_archive.OUT / f"{built.name}.draft"
@@ -147,12 +146,12 @@ class BuildExtensions(build_ext):
             print(f"  compiled {name} in {duration_s:.0f} s", file=sys.stderr, flush=True)
 
     def compile_early(self, extension: Extension) -> None:
-        """Replace the extension's C sources with draft objects, while Zig is still compiling."""
+        """Replace the extension's C sources with objects, while Zig is still compiling."""
         extension.extra_objects += self.compiler.compile(
             extension.sources,
             output_dir=self.build_temp,
             include_dirs=extension.include_dirs,
-            extra_postargs=[*extension.extra_compile_args, "-O0"],
+            extra_postargs=[*extension.extra_compile_args, *(["-O0"] if IS_DRAFT else [])],
         )
         extension.sources = []
 

@@ -31,7 +31,7 @@ class Step:
 
     Attributes:
         name: Label in the progress output and the summary.
-        targets: Make targets. Up to three run at a time.
+        targets: Make targets. Up to four run at a time.
     """
 
     name: str
@@ -94,7 +94,7 @@ def run_step(step: Step, directory: Path) -> Result:
     """Run one step. If it runs pytest, the JUnit report goes to the file named by `TEST_REPORT`."""
     report = directory / REPORTS / f"{step.targets[0]}.xml"
     report.unlink(missing_ok=True)
-    make = ["make", "--no-print-directory", "--jobs=3", "--keep-going"]
+    make = ["make", "--no-print-directory", "--jobs=4", "--keep-going"]
     command = [*make, *step.targets, f"TEST_REPORT={report}"]
     started_s = time.monotonic()
     code = subprocess.run(command, cwd=directory, check=False).returncode
