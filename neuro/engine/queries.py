@@ -1,4 +1,4 @@
-"""Queries and notifications from the engine's fetches (zig/src/fetch/control_plane.zig).
+"""Queries and notifications from the engine's fetches (zig/src/fetch/messages).
 
 A feature registers a handler for its topic. The engine waits for a reply only until the deadline of
 the query, and then applies a safe default.

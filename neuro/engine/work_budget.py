@@ -5,7 +5,7 @@ used the burst. Beyond that, it samples, and the sampled share halves for each `
 that it owes. The share therefore settles where the work equals the income, and returns to 1 when
 the load ends. Budgets count events rather than CPU time, so they behave the same on any machine.
 
-zig/src/fetch/learning/message_budgets.zig limits the engine's messages.
+zig/src/fetch/messages/message_budgets.zig limits the engine's messages.
 """
 
 from __future__ import annotations

@@ -18,15 +18,25 @@ ENTRY = "root.zig"
 """The library's root file. It collects the exports, so it is above every directory."""
 BASE = ""
 """The pseudo-directory of all other files directly in zig/src."""
-FEATURES = ("fetch/peers", "fetch/slices")
-"""Directories that return decisions, which fetch/drivers applies to a miss."""
+MISS = "fetch/miss.zig"
+BELOW_MISS = (
+    "fetch/peers",
+    "fetch/slices",
+    "fetch/storing",
+    "fetch/forwarding",
+    "fetch/learning",
+    "fetch/messages",
+    "fetch/state",
+)
+"""Top to bottom, the directories that take parts of a miss and return results."""
 
 LAYERS = (
     ({ENTRY},),
     ({"engine"},),
     ({"http3"},),
     ({"http2"},),
-    ({"fetch", "fetch/drivers", "fetch/learning", "fetch/state", "fetch/storing", *FEATURES},),
+    ({"fetch", "fetch/drivers"},),
+    *(({name},) for name in BELOW_MISS),
     ({"downstream"},),
     ({"upstream"},),
     ({"proxy", "dictionary"}, {"tls"}),
@@ -56,16 +66,19 @@ def directory_of(name: str) -> str:
     return ENTRY if name == ENTRY else posixpath.dirname(name)
 
 
+def imports_of(name: str, text: str) -> list[str]:
+    return [
+        posixpath.normpath(posixpath.join(posixpath.dirname(name), path))
+        for path in re.findall(r'@import\(\s*"([^"]+\.zig)"', text)
+    ]
+
+
 def forbidden_imports(name: str, text: str) -> list[str]:
     """Return the file's imports that are neither in a lower layer nor in its own set."""
     depth, own = POSITIONS[directory_of(name)]
-    imported = (
-        posixpath.normpath(posixpath.join(posixpath.dirname(name), path))
-        for path in re.findall(r'@import\(\s*"([^"]+\.zig)"', text)
-    )
     return [
         other
-        for other in imported
+        for other in imports_of(name, text)
         if directory_of(other) not in own and POSITIONS[directory_of(other)][0] <= depth
     ]
 
@@ -103,30 +116,46 @@ def test_upward_or_sideways_import_is_reported(name: str, path: str, is_allowed:
     assert (not forbidden_imports(name, f'const a = @import("{path}").A;')) == is_allowed
 
 
-def uses_miss(text: str) -> bool:
-    """Return whether code outside of tests names a miss or imports a driver."""
-    code = re.sub(r'^test "(?s:.*?)^}|//.*', "", text, flags=re.MULTILINE)
-    return bool(re.search(r"\b[Mm]iss\b(?!\.zig)|drivers/(?!transfer_io\.zig)", code))
+def find_importers(target: str, files: dict[str, str]) -> dict[str, str]:
+    """Map each file that imports `target`, directly or indirectly, to its first step toward it."""
+    imports = {name: imports_of(name, text) for name, text in files.items()}
+    steps: dict[str, str] = {}
+    pending = [target]
+    while pending:
+        imported = pending.pop(0)
+        found = [name for name in files if name not in steps and imported in imports[name]]
+        steps |= dict.fromkeys(found, imported)
+        pending += found
+    return steps
 
 
-def test_features_do_not_use_the_miss() -> None:
-    names = [name for name in FILES if directory_of(name) in FEATURES and uses_miss(FILES[name])]
-    assert not names, "return a decision, and apply it in fetch/drivers"
+def find_users_of_miss(files: dict[str, str]) -> dict[str, str]:
+    steps = find_importers(MISS, files)
+    return {name: step for name, step in steps.items() if directory_of(name) in BELOW_MISS}
+
+
+def test_lower_layers_of_fetch_do_not_import_the_miss() -> None:
+    assert not find_users_of_miss(FILES), "return a result, and act on it in fetch/drivers"
+
+
+def test_the_miss_is_in_no_import_cycle() -> None:
+    assert MISS not in find_importers(MISS, FILES), "move the state to a lower layer"
 
 
 @pytest.mark.parametrize(
-    ("text", "is_allowed"),
+    ("edited", "path", "reported"),
     [
-        ('const Error = @import("../miss.zig").Error; // Ends the miss.', True),
-        ('const TransferIo = @import("../drivers/transfer_io.zig").TransferIo;', True),
-        ('const Owner = @import("../miss.zig").Miss;', False),
-        ('const slicing = @import("../drivers/slicing.zig");', False),
-        ("const owner = io.client().?.miss;", False),
-        ('test "a" {\n}\nfn run(miss: anytype) void {\n}', False),
+        ("fetch/state/input.zig", "../miss.zig", "fetch/state/input.zig"),
+        ("fetch/slices/gaps.zig", "../drivers/slicing.zig", "fetch/slices/gaps.zig"),
+        ("fetch/peers/serving.zig", "../failure.zig", "fetch/peers/serving.zig"),
+        ("upstream/fetch.zig", "../fetch/miss.zig", "fetch/storing/cache_fill.zig"),
     ],
 )
-def test_use_of_the_miss_is_reported(text: str, is_allowed: bool) -> None:
-    assert uses_miss(text) != is_allowed
+def test_direct_or_indirect_import_of_the_miss_is_reported(
+    edited: str, path: str, reported: str
+) -> None:
+    text = f'{FILES[edited]}const a = @import("{path}");'
+    assert reported in find_users_of_miss(FILES | {edited: text})
 
 
 def test_directories_are_small() -> None:

@@ -662,7 +662,7 @@ enum { /* nc_event.kind */
     NC_EVENT_WRITABLE = 3, /* the write queue has drained to NC_WRITE_LOW_BYTES */
     NC_EVENT_CLOSED = 4,   /* request ended: status 0 finished, -1 disconnected or timed out */
     NC_EVENT_FETCH = 5,    /* origin-side event; status is an NC_FETCH_EVENT_* */
-    NC_EVENT_REPORT = 6,   /* a message about a request, with its copy (fetch/control_plane.zig) */
+    NC_EVENT_REPORT = 6,   /* a message about a request, with its copy (fetch/messages) */
 };
 enum { /* nc_event.flags */
     NC_EVENT_LAST = 1u << 0,
@@ -1110,7 +1110,7 @@ enum {
  * (shared/cache_lock.zig).
  */
 enum {
-    NC_CONTROL_REPLY,                /* number: a query of fetch/control_plane.zig; key: its reply */
+    NC_CONTROL_REPLY,                /* number: a query of fetch/miss.zig; key: its reply */
     /*
      * Add to the current site table; `key` is the encoded value (rules/site_table.zig). Returns -1
      * if it is invalid.

@@ -265,7 +265,7 @@ pub const ControlPlane = struct {
         _ = origins_abi.nc_fetch_command(self.engine, fetch, @backingInt(command), 0, null, "", 0);
     }
 
-    /// Handle a message of fetch/control_plane.zig.
+    /// Handle a message of fetch/messages/control_plane.zig.
     fn reply(self: *ControlPlane, message: []const u8) void {
         var reader = Reader{ .bytes = message, .at = @sizeOf(u64) };
         const query = must(reader.wide());

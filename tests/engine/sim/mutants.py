@@ -49,7 +49,7 @@ FORMER_BUGS = (
     ),
     Mutant(
         "header-outlives-its-manifest",
-        "fetch/origin_request.zig",
+        "fetch/forwarding/request_headers.zig",
         "try scratch.concat(&.{meta.vary_values[index] orelse return headers})",
         "if (PLANTED) (meta.vary_values[index] orelse return headers) else ORIGINAL",
     ),
@@ -74,9 +74,13 @@ LIFETIME_FAULTS = (
     Mutant(
         "finished-miss-keeps-its-timer",
         "fetch/miss.zig",
-        "self.cancelTimer();\n        _ = control_plane.takeQuery",
+        "self.cancelTimer();\n        _ = self.takeQuery",
     ),
-    Mutant("finished-miss-keeps-its-query", "fetch/miss.zig", "_ = control_plane.takeQuery(self);"),
+    Mutant(
+        "finished-miss-keeps-its-query",
+        "fetch/miss.zig",
+        "_ = self.takeQuery();\n        staleness_budget.finish",
+    ),
     Mutant(
         "freed-fetch-stays-scheduled",
         "upstream/fetch.zig",

@@ -16,7 +16,7 @@ const fetch_dry_run = @import("../fetch/dry_run.zig");
 const Engine = @import("engine.zig").Engine;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Location = @import("../net/geo_database.zig").Location;
-const MissContext = @import("../fetch/miss.zig").Context;
+const MissContext = @import("../fetch/state/context.zig").Context;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 

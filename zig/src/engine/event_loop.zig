@@ -29,10 +29,10 @@ const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const peer_connections = @import("peer_connections.zig");
-const miss_scratch_bytes = @import("../fetch/miss.zig").scratch_bytes;
+const miss_scratch_bytes = @import("../fetch/state/context.zig").scratch_bytes;
 const peer_client = @import("../fetch/drivers/peer_client.zig");
 const Engine = @import("engine.zig").Engine;
-const MissContext = @import("../fetch/miss.zig").Context;
+const Misses = @import("../fetch/miss.zig").Misses;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
@@ -82,7 +82,7 @@ pub const Thread = struct {
     budget: BudgetEnforcer = .{},
     worker: Worker,
     fetches: Fetches,
-    misses: MissContext,
+    misses: Misses,
 
     /// This and `serve` are not inlined, so that a backtrace names them.
     pub noinline fn run(self: *Thread) void {
@@ -352,12 +352,12 @@ pub const Thread = struct {
         const scratch = try anonymous_mappings.mapSparse(&failpoint, miss_scratch_bytes);
         errdefer anonymous_mappings.unmap(scratch);
         // A random start keeps the nonces of different threads and process runs far apart.
-        self.misses = .{
+        self.misses = .{ .context = .{
             .worker = &self.worker,
             .fetches = &self.fetches,
             .nonce = random >> 2,
             .scratch_buffer = scratch,
-        };
+        } };
         try self.watchQueue(&self.commands, .commands);
     }
 
@@ -371,7 +371,7 @@ pub const Thread = struct {
     /// Free the thread's resources. It must have exited or never started.
     pub fn deinit(self: *Thread) void {
         self.closeAll();
-        anonymous_mappings.unmap(self.misses.scratch_buffer);
+        anonymous_mappings.unmap(self.misses.context.scratch_buffer);
         self.worker.loop.completions.queue.deinit();
         self.worker.deinit();
         self.commands.deinit();

@@ -14,16 +14,14 @@ const origin_set = @import("../upstream/origin_set.zig");
 const challenge = @import("../rules/access/challenge.zig");
 const navigation_retry = @import("../rules/access/navigation_retry.zig");
 const collapsing = @import("collapsing.zig");
-const control_plane = @import("control_plane.zig");
+const control_plane = @import("messages/control_plane.zig");
 const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
-const request_events = @import("../proxy/request_events.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
-const peer_client = @import("drivers/peer_client.zig");
+const origin_slot = @import("forwarding/origin_slot.zig");
 const Limiter = @import("../rules/rate_limit.zig").Limiter;
-const Blob = @import("../proxy/request_events.zig").Blob;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Origin = @import("../upstream/origin_state.zig").Origin;
@@ -37,26 +35,6 @@ const poll_interval_ms = 250;
 const stalled_ms = 2000;
 
 const shed_text = "This site is temporarily overloaded. Please try again in a few seconds.";
-
-pub const Admission = struct {
-    /// Whether the client already has part of the response, so that it cannot get the waiting page.
-    is_continuation: bool = false,
-    is_from_peer: bool = false,
-    /// Whether overload protection has delayed the request.
-    was_queued: bool = false,
-    /// Whether the client has a valid pass within its rate limit. Null until that is checked.
-    has_pass: ?bool = null,
-
-    // The rest describes the latest attempt.
-    origin: *Origin = undefined,
-    slot: ?SlotKind = null,
-    /// Set while Python has a request and awaits its release. It is allocated in advance, because
-    /// losing it would leak Python's slot.
-    release_message: ?*Blob = null,
-    /// Whether Python has granted the slot. It then measures the latency itself.
-    is_granted: bool = false,
-    is_head_reported: bool = false,
-};
 
 /// Mirrors `ShedResponse` in neuro/overload/waiting_page.py.
 const ShedResponse = struct {
@@ -86,21 +64,6 @@ pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin) Error!void {
     try wait(miss, scratch);
 }
 
-/// Release the slot, or leave the queue. Idempotent.
-pub fn release(miss: *Miss) void {
-    const self = &miss.admission;
-    if (self.slot) |kind| {
-        self.slot = null;
-        self.origin.slots.release(kind);
-        self.origin.endRequest();
-        if (kind == .direct and self.origin.is_scarce.load(.seq_cst)) {
-            requestSynchronization(&miss.input, self.origin);
-        }
-    }
-    if (self.release_message) |message| control_plane.post(&miss.input, message);
-    self.release_message = null;
-}
-
 /// Report the response headers once they have arrived. Overload protection counts a request until
 /// then.
 pub fn recordHead(miss: *Miss) void {
@@ -126,18 +89,6 @@ pub fn describeDelay(
     return scratch.concat(&.{ parameters[0..end], "; detail=overload-queued" });
 }
 
-/// Let the queued fetch that this miss waits for inherit its priority.
-pub fn donatePriority(miss: *const Miss) void {
-    if (miss.input.is_background or miss.admission.is_from_peer) return;
-    const set: *const origin_set.OriginSet =
-        @ptrFromInt(origin_request.routeOf(&miss.input).origin_set);
-    for (set.members) |*member| {
-        if (member.origin.slots.load.load(.monotonic) != .normal) {
-            return control_plane.notify(&miss.input, "slot-donate", "");
-        }
-    }
-}
-
 /// Return the origins at which overload protection would queue a request.
 pub fn findFullMembers(input: *const Input, set: *const origin_set.OriginSet) origin_set.Mask {
     var full: origin_set.Mask = 0;
@@ -146,7 +97,7 @@ pub fn findFullMembers(input: *const Input, set: *const origin_set.OriginSet) or
             if (member.origin.slots.load.load(.monotonic) != .full) continue;
             full |= @as(origin_set.Mask, 1) << @intCast(index);
             // Nothing else updates the state of an origin that gets no requests.
-            requestSynchronization(input, member.origin);
+            origin_slot.requestSynchronization(input, member.origin);
         }
     }
     return full;
@@ -157,7 +108,7 @@ fn tryTakeSlot(miss: *Miss) bool {
     std.debug.assert(self.slot == null);
     const kind: SlotKind = if (self.is_granted) .granted else .direct;
     if (!self.origin.slots.tryAcquire(kind, self.origin.options.connections_max)) return false;
-    if (kind == .direct) release(miss);
+    if (kind == .direct) miss.releaseOriginSlot();
     self.slot = kind;
     self.origin.beginRequest();
     return true;
@@ -171,7 +122,7 @@ fn wait(miss: *Miss, scratch: *Scratch) Error!void {
             return error.OutOfMemory;
         if (sendRequest(miss, has_fallback)) self.release_message = message else message.destroy();
     }
-    try control_plane.awaitReply(miss, miss.stage.queued.query_id, poll_interval_ms, onReply);
+    try miss.awaitReply(miss.stage.queued.query_id, poll_interval_ms, onReply);
 }
 
 fn sendRequest(miss: *Miss, has_stale_fallback: bool) bool {
@@ -247,7 +198,7 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
             .busy => return rejectAsBusy(miss, scratch),
         }
     } else {
-        requestSynchronization(&miss.input, self.origin);
+        origin_slot.requestSynchronization(&miss.input, self.origin);
     }
 
     // Even a granted slot may be unavailable, if other misses took slots during a stall.
@@ -307,20 +258,8 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
     const puzzle = if (is_challenge) try issuePuzzle(miss, scratch) else "";
     synthetic.lines =
         try scratch.concat(&.{ try headers.serialize(scratch), retry_lines.written(), puzzle });
-    if (!miss.admission.is_from_peer) peer_client.setResult(miss, .plain);
+    if (!miss.admission.is_from_peer) miss.downstream.setPeerResult(.plain);
     try failure.send(miss, scratch, synthetic);
-}
-
-/// Make Python read the origin's slot counts. At most one such event per origin is pending.
-fn requestSynchronization(input: *const Input, origin: *Origin) void {
-    const now_ms = input.loop().now_ms;
-    if (origin.slots.requested_ms.cmpxchgStrong(0, now_ms, .seq_cst, .seq_cst) != null) {
-        return;
-    }
-    request_events.pushFetchEvent(input.loop(), .{
-        .fetch_event = .slot_freed,
-        .number = @intFromPtr(origin),
-    }) catch origin.slots.requested_ms.store(0, .seq_cst);
 }
 
 fn isPythonStalled(input: *const Input, origin: *const Origin) bool {

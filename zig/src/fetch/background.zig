@@ -11,7 +11,6 @@
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const binary_reader = @import("../shared/binary_reader.zig");
-const cache_control = @import("../http/caching/cache_control.zig");
 const request_semantics = @import("../http/request_semantics.zig");
 const request_parser = @import("../http/request_parser.zig");
 const response_parser = @import("../http/response_parser.zig");
@@ -21,83 +20,43 @@ const request_rules = @import("../rules/origin/request_rules.zig");
 const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const report = @import("report.zig");
+const classification = @import("../http/classification.zig");
+const state_background = @import("state/background.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Command = @import("../shared/python_command.zig").Command;
-const Context = @import("miss.zig").Context;
-const Input = @import("state/input.zig").Input;
-const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const EncodedResult = @import("state/background.zig").EncodedResult;
+const Kind = @import("state/background.zig").Kind;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Miss = @import("miss.zig").Miss;
+const Misses = @import("miss.zig").Misses;
 const Object = @import("../arena/object_layout.zig").Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
-
-pub const Kind = enum {
-    /// Revalidate a stale response that a client has been served.
-    revalidation,
-    /// Fetch a missing or stale response, for example after a HEAD has shown that it is cacheable.
-    fill,
-    /// Like `fill`, for a predicted request.
-    prefetch,
-    /// Revalidate a response before it expires.
-    refresh_ahead,
-    /// Like `prefetch`, but only from a peer's cache and never from an origin.
-    peer_copy,
-};
-
-/// The result of a command. Mirrored in neuro/engine/background_fetches.py.
-const Result = struct {
-    outcome: enum { skipped, failed, stored, revalidated } = .skipped,
-    /// The status of the response, or 0 if there was none.
-    status: u16 = 0,
-    retry_after_s: u32 = 0,
-    first_byte_us: u64 = 0,
-    was_awaited: bool = false,
-    body_bytes: u64 = 0,
-    handle: u64 = 0,
-};
-
-const EncodedResult = [7]u64;
-
-pub const State = struct {
-    kind: Kind = .revalidation,
-    /// The event for the result of Python's command, until it is sent.
-    result_event: ?*Blob = null,
-    /// The key of the variant to refresh, and later that of the stored response.
-    key: []const u8 = "",
-    has_slot: bool = false,
-    result: Result = .{},
-
-    /// Whether no client request has triggered the fetch.
-    pub fn isPrefetch(self: *const State) bool {
-        return self.kind != .revalidation and self.kind != .fill;
-    }
-};
 
 // ---------------------------------------------------------------- starting
 
 /// Create a background GET from the request of another miss. It first runs in a later step, so the
 /// caller may adjust it, and must release its own cache lock. Returns null if out of memory.
-pub fn start(parent: *const Input, kind: Kind) ?*Miss {
-    return create(parent.context, parent.event.copyWithSnapshot() orelse return null, kind);
+pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
+    return create(parent.misses, parent.input.event.copyWithSnapshot() orelse return null, kind);
 }
 
 /// Start revalidating the stale object that serves a request. If that is a browser prefetch, the
 /// object may be the one for normal requests, whose key is a prefix of the request's.
-pub fn revalidate(parent: *const Input, object: *const Object) void {
-    const copy = parent.event.copyWithSnapshot() orelse return;
+pub fn revalidate(parent: *const Miss, object: *const Object) void {
+    const copy = parent.input.event.copyWithSnapshot() orelse return;
     const key = purge.primaryOf(object.key());
     if (key.len < copy.event.key_length) {
         const hash = parent.loop().slab.hashKey(key);
         copy.event.key_length, copy.event.hash = .{ @intCast(key.len), .{ hash.lo, hash.hi } };
     }
-    _ = create(parent.context, copy, .revalidation);
+    _ = create(parent.misses, copy, .revalidation);
 }
 
-fn create(context: *Context, event: *Blob, kind: Kind) ?*Miss {
+fn create(misses: *Misses, event: *Blob, kind: Kind) ?*Miss {
     event.detach();
-    const miss = Miss.create(context, event) orelse {
+    const miss = Miss.create(misses, event) orelse {
         event.destroy();
         return null;
     };
@@ -123,9 +82,9 @@ pub fn createCommand(account: *MemoryAccount, id: u64, encoded: []const u8) ?*Co
 }
 
 /// Start a fetch for Python, which gets exactly one result.
-pub fn execute(context: *Context, result_event: *Blob, encoded: []const u8) void {
-    startCommand(context, result_event, encoded) catch
-        sendResult(&context.worker.loop, result_event, .{});
+pub fn execute(misses: *Misses, result_event: *Blob, encoded: []const u8) void {
+    startCommand(misses, result_event, encoded) catch
+        state_background.sendResult(misses.loop(), result_event, .{});
 }
 
 const Arguments = struct {
@@ -139,9 +98,9 @@ const Arguments = struct {
     skipped_tags: u8,
 };
 
-fn startCommand(context: *Context, result_event: *Blob, encoded: []const u8) !void {
-    const loop = &context.worker.loop;
-    var scratch = context.scratch();
+fn startCommand(misses: *Misses, result_event: *Blob, encoded: []const u8) !void {
+    const loop = misses.loop();
+    var scratch = misses.context.scratch();
     var reader = binary_reader.Reader{ .bytes = encoded };
     const command = try reader.value(Arguments, scratch.fixed.allocator());
     var request = request_semantics.Request{ .scheme = command.scheme };
@@ -162,7 +121,7 @@ fn startCommand(context: *Context, result_event: *Blob, encoded: []const u8) !vo
     if (std.mem.indexOfAny(u8, key, "\r\n") != null) return error.Invalid;
     const host = loop.sites.findHost(request.authority.slice());
     const settings = host.fetch_settings.load(.acquire) orelse return error.Invalid;
-    const address = anonymousAddress();
+    const address = Address.parse(request_rules.anonymous_address).?;
     try loop.evaluation.evaluate(
         host.site.rules,
         .{
@@ -189,13 +148,9 @@ fn startCommand(context: *Context, result_event: *Blob, encoded: []const u8) !vo
         event.destroy();
         return err;
     };
-    const miss = create(context, event, command.kind) orelse return error.OutOfMemory;
+    const miss = create(misses, event, command.kind) orelse return error.OutOfMemory;
     miss.background.result_event = result_event;
     miss.background.key = miss.input.arena.allocator().dupe(u8, command.key) catch "";
-}
-
-fn anonymousAddress() Address {
-    return Address.parse(request_rules.anonymous_address).?;
 }
 
 // ---------------------------------------------------------------- the request
@@ -251,29 +206,15 @@ pub fn tryAcquireSlot(miss: *Miss) bool {
 
 // ---------------------------------------------------------------- the response
 
-/// Whether this is a background request of this node or of a peer.
-pub fn isAnonymous(input: *const Input) bool {
-    const event = &input.event.event;
-    const address = anonymousAddress();
-    return input.is_background or
-        (event.client_family == address.family and
-            std.mem.eql(u8, &event.client_address, &address.bytes));
-}
-
 /// Whether a response with this status may change the cache.
 pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     const stored = if (miss.cache.stale) |stale| stale.status() else 200;
     const expected_status = if (stored == 206) 200 else stored;
-    if (status == expected_status or status == 304 or !isAnonymous(&miss.input)) {
+    if (status == expected_status or status == 304 or !miss.input.isAnonymous()) {
         return true;
     }
     return status == 206 and
         response_parser.Lines.find(miss.origin.head.headers, "range") != null;
-}
-
-/// Whether a status describes the URL, as opposed to a busy or failing origin.
-pub fn isSpecificToUrl(status: u16) bool {
-    return status < 500 and status != 408 and status != 429;
 }
 
 /// Discard a response that is not accepted, and finish. The stored response stays in the cache.
@@ -282,7 +223,7 @@ pub fn reject(miss: *Miss) void {
     report.recordFailure(miss, if (status < 500) .background_fetch_rejected else .origin_error, 0);
     // The page may be gone or private now, so the next client must wait for the origin.
     const ends_stale_window = miss.background.kind == .revalidation and
-        isSpecificToUrl(status) and
+        classification.isSpecificToUrl(status) and
         miss.cache.store_refusal == null;
     if (ends_stale_window) {
         if (miss.cache.stale) |stale| {
@@ -314,56 +255,4 @@ pub fn recordStored(miss: *Miss, object: *Object) void {
     state.key = miss.input.arena.allocator().dupe(u8, object.key()) catch return;
     state.result.outcome = .stored;
     state.result.was_awaited = miss.cache.hasWaiters();
-}
-
-/// Release the slot and send the result. Call while the miss has its fetch. Idempotent.
-pub fn finish(miss: *Miss) void {
-    const state = &miss.background;
-    if (state.has_slot) _ = miss.input.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
-    state.has_slot = false;
-    if (state.result_event) |event| sendResult(miss.loop(), event, completeResult(miss));
-    state.result_event = null;
-}
-
-fn completeResult(miss: *const Miss) Result {
-    var result = miss.background.result;
-    if (miss.fetch) |fetch| {
-        if (fetch.hasHead()) {
-            const head = &fetch.reading.head;
-            result.status, result.first_byte_us = .{ head.status, fetch.first_byte_us };
-            if (response_parser.Lines.find(head.lines, "retry-after")) |line| {
-                result.retry_after_s = cache_control.parseDeltaSeconds(line.value) orelse 0;
-            }
-        }
-    }
-    if (result.outcome != .stored) return result;
-    const slab = miss.loop().slab;
-    const key = miss.background.key;
-    result.outcome = .failed;
-    const object = slab.find(slab.hashKey(key), key) orelse return result;
-    result.handle = slab.handleOf(object);
-    if (result.status == 304) {
-        result.outcome = .revalidated;
-    } else if (object != miss.cache.stale) {
-        result.outcome = .stored;
-        result.body_bytes = if (SliceLayout.of(object)) |layout|
-            layout.slice_bytes
-        else
-            object.bodyLength();
-    }
-    return result;
-}
-
-fn sendResult(loop: *LoopContext, result_event: *Blob, result: Result) void {
-    const numbers = EncodedResult{
-        @backingInt(result.outcome),
-        result.status,
-        result.retry_after_s,
-        result.first_byte_us,
-        @intFromBool(result.was_awaited),
-        result.body_bytes,
-        result.handle,
-    };
-    @memcpy(result_event.tail(@sizeOf(EncodedResult)), std.mem.asBytes(&numbers));
-    request_events.sendToPython(loop, result_event);
 }

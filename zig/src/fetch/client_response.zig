@@ -24,7 +24,7 @@ const peer_client = @import("drivers/peer_client.zig");
 const slicing = @import("drivers/slicing.zig");
 const early_hints = @import("learning/early_hints.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -166,8 +166,8 @@ fn knownLength(length: u64) ?u64 {
 
 /// Send the response from the object that this miss has stored or is filling, and wake the waiters.
 pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reason) void {
-    if (command.response.outcome == abi_types.Outcome.revalidated) {
-        early_hints.recordRevalidation(miss, object);
+    if (command.response.outcome == abi_types.Outcome.revalidated and miss.mayLearnLinks()) {
+        early_hints.recordRevalidation(&miss.input, object);
     }
     const loop = miss.loop();
     attachBody(&miss.input, command, object);
@@ -262,12 +262,21 @@ fn attachBody(input: *const Input, command: *Command, object: *Object) void {
 fn sendWithBody(miss: *Miss, command: *Command) void {
     const object = command.object.?;
     if (SliceLayout.of(object) != null) return slicing.respond(miss, command);
-    if (miss.multipart.len == 0) return delta_response.send(miss, command);
+    if (miss.multipart.len == 0) {
+        const fill = if (miss.stage == .filling) miss.stage.filling else null;
+        return sendDelta(miss, delta_response.begin(&miss.downstream, fill, command));
+    }
     defer miss.loop().slab.unpin(object);
     command.object = null;
     command.response.flags |= abi_types.ResponseFlag.more;
     miss.execute(command);
     sendParts(miss, object) catch miss.abortResponse();
+}
+
+/// Execute what storing/delta_response.zig has returned.
+pub fn sendDelta(miss: *Miss, commands: delta_response.Commands) void {
+    if (commands.head) |command| miss.execute(command);
+    if (commands.delta) |command| miss.execute(command);
 }
 
 fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {

@@ -7,40 +7,14 @@
 
 const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
-const request_rules = @import("../rules/origin/request_rules.zig");
-const admission = @import("admission.zig");
-const CacheUse = @import("state/cache_use.zig").CacheUse;
-const Context = @import("miss.zig").Context;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
-const Scratch = @import("../http/scratch.zig").Scratch;
+const Misses = @import("miss.zig").Misses;
 
 /// A request waits a second time if the first response was another variant, or was purged.
 const waits_max = 2;
 /// How often a fetch whose client has left checks whether another request needs its connection.
 const poll_interval_ms = 250;
-
-pub const State = struct {
-    wait_count: u8 = 0,
-    /// How the latest wait ended.
-    result: cache_lock.Result = .retry_lookup,
-    /// Whether the fetch continues although its client has left.
-    is_orphaned: bool = false,
-};
-
-/// Set `cache.key`, and clear `cache.may_collapse` if the key is known to be uncacheable.
-pub fn setKey(input: *const Input, cache: *CacheUse, scratch: *Scratch) Scratch.Error!void {
-    const loop = input.loop();
-    const url_hash = input.event.event.hash[0];
-    const key = try request_rules.collapseKey(scratch, input.request);
-    cache.setKey(.{
-        .url = url_hash,
-        .collapse = if (key.len == input.primaryKey().len) url_hash else loop.slab.hashKey(key).lo,
-    });
-    if (loop.shared.cache_locks.uncacheableForMs(cache.key, loop.now_ms) > 0) {
-        cache.may_collapse = false;
-    }
-}
 
 /// Take the lock if it is free. Returns true if the miss now waits for another one instead.
 /// `is_cold` means that nothing is stored for the URL.
@@ -70,9 +44,9 @@ pub fn lockOrWait(miss: *Miss, is_cold: bool) error{OutOfMemory}!bool {
     self.wait_count += 1;
     const deadline_ms = loop.now_ms + miss.input.snapshot.settings.collapse_wait_ms;
     miss.enter(.{ .waiting = .{ .lock = lock, .deadline_ms = deadline_ms } });
-    miss.enqueue(&miss.input.context.waiting);
+    miss.enqueue(&miss.misses.waiting);
     miss.setTimer(@min(deadline_ms, lock.nextPromotionMs()) -| loop.now_ms);
-    admission.donatePriority(miss);
+    miss.admission.donatePriority(&miss.input);
     return true;
 }
 
@@ -97,12 +71,12 @@ pub fn keepsWaiting(miss: *Miss) bool {
 }
 
 /// Schedule the waiting misses whose lock has been released. Call once per iteration.
-pub fn wakeWaiters(context: *Context) void {
-    if (context.waiting.first == null) return;
-    const wake_count = context.worker.loop.shared.cache_locks.wake_count.load(.seq_cst);
-    if (wake_count == context.seen_wake_count) return;
-    context.seen_wake_count = wake_count;
-    var next = context.waiting.first;
+pub fn wakeWaiters(misses: *Misses) void {
+    if (misses.waiting.first == null) return;
+    const wake_count = misses.loop().shared.cache_locks.wake_count.load(.seq_cst);
+    if (wake_count == misses.seen_wake_count) return;
+    misses.seen_wake_count = wake_count;
+    var next = misses.waiting.first;
     while (next) |node| {
         next = node.next;
         const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));

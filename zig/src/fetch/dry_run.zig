@@ -2,7 +2,6 @@
 //! takes no lock, pin or slot. engine/dry_run.zig runs the earlier phases.
 
 const request_plan = @import("../http/caching/request_plan.zig");
-const collapsing = @import("collapsing.zig");
 const failure = @import("failure.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
@@ -13,7 +12,7 @@ const browser_prefetch = @import("../proxy/browser_prefetch.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const CacheRequest = @import("../rules/origin/request_rules.zig").CacheRequest;
 const CacheUse = @import("state/cache_use.zig").CacheUse;
-const Context = @import("miss.zig").Context;
+const Context = @import("state/context.zig").Context;
 const Headers = @import("../http/headers.zig").Headers;
 const Input = @import("state/input.zig").Input;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -61,7 +60,7 @@ pub fn run(
         .plan = plan,
     };
     if (is_direct_hit and plan.action.serves()) return result;
-    const headers = try origin_request.clientHeaders(&input, scratch);
+    const headers = try input.clientHeaders(scratch);
     if (routing.findLocalResponse(&input, headers)) |response| {
         result.plan = .{ .action = .reject, .reason = response.reason, .may_collapse = false };
         result.status = response.status;
@@ -103,7 +102,7 @@ fn planFetch(
             plan.action, plan.reason = .{ .serve_and_revalidate, fallback.reason };
         }
     }
-    try collapsing.setKey(input, &cache, scratch);
+    try cache.setCollapseKey(input, scratch);
     var slicing = slices.State{};
     try slices.plan(&slicing, input, &cache, scratch, stale, found.meta.vary_names);
     plan.may_collapse = cache.may_collapse;

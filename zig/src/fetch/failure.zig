@@ -9,16 +9,15 @@ const revalidation_rounds = @import("../slab/revalidation_rounds.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
-const control_plane = @import("control_plane.zig");
+const control_plane = @import("messages/control_plane.zig");
 const lookup = @import("lookup.zig");
 const passthrough = @import("passthrough.zig");
 const report = @import("report.zig");
-const origin_request = @import("origin_request.zig");
-const peer_client = @import("drivers/peer_client.zig");
 const slicing = @import("drivers/slicing.zig");
 const browser_prefetch = @import("../proxy/browser_prefetch.zig");
+const cache_entry = @import("storing/cache_entry.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
@@ -36,7 +35,7 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);
-    if (!cause.isUnreachable() and cause.status != 503) peer_client.setResult(miss, .failed);
+    if (!cause.isUnreachable() and cause.status != 503) miss.downstream.setPeerResult(.failed);
     const reason: Reason = if (cause.status == 504) .origin_timeout else .origin_failed;
     try send(miss, scratch, .{
         .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
@@ -55,7 +54,7 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
 
 fn share(miss: *Miss, cause: Cause) void {
     // An origin may fail only background requests, so one of the waiting clients tries again.
-    if (background.isAnonymous(&miss.input)) return;
+    if (miss.input.isAnonymous()) return;
     if (miss.cache.stale) |stale| revalidation_rounds.markRevalidated(miss.loop().slab, stale);
     miss.releaseLock(.{ .failed = cause });
 }
@@ -74,7 +73,7 @@ fn findFallback(
 ) Error!Fallback {
     const stale = object orelse return .none;
     const loop = input.loop();
-    const meta = try lookup.readMetadata(scratch, stale);
+    const meta = try cache_entry.readMetadata(scratch, stale);
     // The origin allows this response without revalidation, even with `must-revalidate`.
     const is_usable = loop.wall_s < @as(u64, stale.expires()) + stale.staleWhileRevalidate() and
         !meta.must_validate;
@@ -119,7 +118,7 @@ pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
 pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {
     const fallback = try findHungOriginFallback(&miss.input, &miss.cache, scratch, stale) orelse
         return false;
-    _ = background.start(&miss.input, .revalidation);
+    _ = background.start(miss, .revalidation);
     try client_response.sendCached(miss, scratch, stale, fallback);
     return true;
 }
@@ -131,7 +130,7 @@ pub fn findHungOriginFallback(
     scratch: *Scratch,
     stale: *Object,
 ) Error!?client_response.CachedOptions {
-    const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(input).origin_set);
+    const origins: *OriginSet = @ptrFromInt(input.route().origin_set);
     if (input.is_background or cache.forward != .stale or !cache.may_collapse) return null;
     if (!origins.isUnresponsive(input.loop().now_ms)) return null;
     const fallback = try findFallback(input, cache, scratch, stale, null);
@@ -142,7 +141,7 @@ pub fn findHungOriginFallback(
 /// allowed.
 pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
     const status = miss.fetch.?.reading.head.status;
-    if (!classification.isServerFailure(status) or background.isAnonymous(&miss.input)) {
+    if (!classification.isServerFailure(status) or miss.input.isAnonymous()) {
         return false;
     }
     const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, status);
@@ -202,7 +201,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     const exchange = miss.client() orelse return miss.finish();
     if (exchange.state != .dispatched) return passthrough.abort(miss);
     if (miss.fetch) |fetch| {
-        if (fetch.sent > 0 and !fetch.flags.is_repeatable) peer_client.setResult(miss, .failed);
+        if (fetch.sent > 0 and !fetch.flags.is_repeatable) miss.downstream.setPeerResult(.failed);
     }
     var pages = miss.input.snapshot.decision.actions(.error_page, .{
         .status = response.status,
@@ -249,7 +248,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     const head = try miss.command(.respond, lines);
     errdefer head.destroy();
     const rest = if (has_content and body.len > 0 and !exchange.is_head_method)
-        try if (page != null) miss.pageCommand(body) else miss.command(.write, body)
+        try if (page != null) miss.downstream.pageCommand(body) else miss.command(.write, body)
     else
         null;
     head.response = std.mem.zeroInit(abi_types.Response, .{ .status = response.status });

@@ -16,42 +16,13 @@ const upgrade = @import("../http/proxying/upgrade.zig");
 const client_limit = @import("client_limit.zig");
 const failure = @import("failure.zig");
 const report = @import("report.zig");
-const Error = @import("miss.zig").Error;
+const request_headers = @import("forwarding/request_headers.zig");
+const Error = @import("state/error.zig").Error;
 const Headers = http_headers.Headers;
-const Input = @import("state/input.zig").Input;
+const Lease = @import("state/lease.zig").Lease;
 const Miss = @import("miss.zig").Miss;
-const Origin = @import("../upstream/origin_state.zig").Origin;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
-
-/// A slot that a request holds until its client has gone.
-pub const Lease = struct {
-    pool: *fair_slots.FairSlots,
-    slot: fair_slots.Slot,
-    /// The origin toward whose load the request still counts.
-    origin: *Origin,
-
-    pub fn release(self: *Lease) void {
-        self.pool.release(&self.slot);
-        self.origin.endRequest();
-    }
-};
-
-/// Return the headers of a request to an origin or a peer, with the client's upgrade if it has one.
-pub fn addUpgrade(input: *const Input, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
-    const request = &input.snapshot.request;
-    if (!request.is_upgrade) return headers;
-    return withUpgrade(scratch, headers, request.value(.upgrade));
-}
-
-fn withUpgrade(scratch: *Scratch, headers: Headers, protocols: []const u8) Scratch.Error!Headers {
-    // Some applications compare this name in lowercase only.
-    const value = if (upgrade.isWebSocket(protocols)) "websocket" else protocols;
-    return headers.extend(scratch, &.{
-        .{ .name = "Connection", .value = "Upgrade" },
-        .{ .name = "Upgrade", .value = value },
-    });
-}
 
 /// Whether this is an upgrade that would get no slot, so that the origin need not see it.
 pub fn exceedsTunnelLimit(miss: *const Miss) bool {
@@ -81,7 +52,8 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const settings = miss.input.snapshot.settings;
     const accepted = try findAccepted(miss, scratch) orelse
         return failure.respond(miss, scratch, .invalid);
-    const own = try (try withUpgrade(scratch, headers, accepted)).serialize(scratch);
+    const upgraded = try request_headers.withUpgrade(scratch, headers, accepted);
+    const own = try upgraded.serialize(scratch);
     const lines = try scratch.concat(&.{ miss.authorization.cookies, own });
     if (lines.len > abi_types.response_headers_bytes_max) return error.OutOfMemory;
     const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch {
@@ -93,7 +65,7 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
         miss,
         &.{
             .kind = .respond,
-            .request = miss.request_id,
+            .request = miss.downstream.request_id,
             .response = std.mem.zeroInit(abi_types.Response, .{
                 .status = 101,
                 .outcome = abi_types.Outcome.bypass,
@@ -106,8 +78,8 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
         fetch.allocator(),
         &fetch.reading.body,
     );
-    client_limit.leave(miss);
-    response_commands.beginTunnel(miss.input.context.worker, miss.exchange.?, .{
+    client_limit.leave(&miss.client_shares, &miss.input);
+    response_commands.beginTunnel(miss.input.context.worker, miss.downstream.exchange.?, .{
         .origin = origin,
         .headers = lines,
         .early_bytes = fetch.reading.body.items,
@@ -125,7 +97,7 @@ fn findAccepted(miss: *const Miss, scratch: *Scratch) Scratch.Error!?[]const u8 
     if (!fetch.hasSentRequest()) return null;
     const response = try Headers.parse(scratch, fetch.reading.head.lines);
     // For HTTP/2 and HTTP/3, the node has made the key, so no client can check it.
-    if (miss.exchange.?.link.carrier == .stream) {
+    if (miss.downstream.exchange.?.link.carrier == .stream) {
         const key = request.valueNamed("sec-websocket-key") orelse return null;
         const accept = response.first("sec-websocket-accept") orelse return null;
         if (!std.mem.eql(u8, accept, &upgrade.computeAccept(key))) return null;
@@ -154,13 +126,13 @@ pub fn admitStream(miss: *Miss) bool {
     abi_types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
     const idle_ms = miss.input.snapshot.settings.tunnel_idle_ms;
     fetch.body_timeout_ms = @max(fetch.body_timeout_ms, idle_ms);
-    miss.exchange.?.on_half_close = .abort;
+    miss.downstream.exchange.?.on_half_close = .abort;
     return true;
 }
 
 fn slotFor(miss: *const Miss) fair_slots.Slot {
-    const exchange = miss.exchange.?;
-    return .init(miss.request_id, exchange.client.address, exchange.row);
+    const exchange = miss.downstream.exchange.?;
+    return .init(miss.downstream.request_id, exchange.client.address, exchange.row);
 }
 
 /// Acquire a slot, and return whether another request was aborted for it.

@@ -18,14 +18,14 @@ const credentialed_request_check = @import("../proxy/credentialed_request_check.
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
-const verification = @import("storing/verification.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
 const peers_writes = @import("peers/writes.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const browser_prefetch = @import("../proxy/browser_prefetch.zig");
-const Error = @import("miss.zig").Error;
+const verifying = @import("drivers/verifying.zig");
+const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -78,7 +78,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
 /// Returns null if the object has changed in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     const found, const decision = try findAndDecide(&miss.input, scratch);
-    if (peers_writes.isOutdated(&miss.input, &found)) {
+    if (peers_writes.isOutdated(&miss.input, found.object, &found.meta)) {
         if (try peer_client.declineIfCacheOnly(miss)) return .handled;
         peers_writes.adopt(&miss.input);
         const shared = miss.loop().shared;
@@ -90,7 +90,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     if (found.meta.slice_bytes > 0 and try peer_client.declineIfCacheOnly(miss)) return .handled;
     const stale = if (decision.action == .fetch) null else found.object;
     if (stale) |object| {
-        if (try verification.mustWait(miss, object)) return .handled;
+        if (try verifying.mustWait(miss, object)) return .handled;
     }
     if (miss.input.is_background) {
         if (found.isFilling() or !background.isNeeded(miss, stale)) return .skip;
@@ -127,7 +127,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
 /// Take the cache lock, or wait for the request that has it.
 fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Error!?Plan {
     const loop = miss.loop();
-    try collapsing.setKey(&miss.input, &miss.cache, scratch);
+    try miss.cache.setCollapseKey(&miss.input, scratch);
     try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed)
         miss.collapsing.result.failed
@@ -186,7 +186,7 @@ fn serve(
     if (decision.action == .serve_and_revalidate and
         miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms))
     {
-        background.revalidate(&miss.input, found.object.?);
+        background.revalidate(miss, found.object.?);
     }
     // Variants are unreachable without their marker.
     if (found.marker) |marker| miss.loop().slab.touch(marker);
@@ -206,9 +206,15 @@ fn serve(
 /// Whether the site's staleness budget has served the expired response, or is being queried about
 /// it.
 fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
-    const verdict = try staleness_budget.decide(miss, scratch, found.object.?);
+    const object = found.object.?;
+    const verdict =
+        try staleness_budget.decide(&miss.staleness, &miss.input, &miss.cache, scratch, object);
+    if (verdict == .query) {
+        const timeout_ms = staleness_budget.reply_timeout_ms;
+        try miss.sendQuery("serve-stale", object.key(), timeout_ms, onBudgetReply);
+    }
     if (verdict != .serve) return verdict == .query;
-    background.revalidate(&miss.input, found.object.?);
+    background.revalidate(miss, found.object.?);
     if (found.marker) |marker| miss.loop().slab.touch(marker);
     try client_response.sendCached(miss, scratch, found.object.?, .{
         .outcome = .STALE,
@@ -217,13 +223,18 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool
     return true;
 }
 
+fn onBudgetReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
+    miss.staleness.is_granted = reply != null and reply.?.len > 0;
+    miss.setTimer(0);
+}
+
 /// Like `serveByBudget`, for a browser prefetch and the expired response for normal requests.
 fn serveBrowserPrefetchByBudget(miss: *Miss, scratch: *Scratch) Error!bool {
     var temporary = scratch.*;
     const found, const decision =
         try findForBrowserPrefetch(&miss.input, &temporary) orelse return false;
     if (decision.action != .revalidate or decision.forward != .stale) return false;
-    return try verification.mustWait(miss, found.object.?) or
+    return try verifying.mustWait(miss, found.object.?) or
         try serveByBudget(miss, &temporary, &found);
 }
 
@@ -236,7 +247,7 @@ pub fn isSpeculative(input: *const Input) bool {
 /// Whether the cache has served a speculative request, or will look it up again.
 fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
     const found, const decision = try findSpeculative(&miss.input, scratch) orelse return false;
-    if (try verification.mustWait(miss, found.object.?)) return true;
+    if (try verifying.mustWait(miss, found.object.?)) return true;
     if (decision.action.serves()) {
         try serve(miss, scratch, &found, decision);
         return true;
@@ -467,9 +478,4 @@ pub fn findObject(input: *const Input, key: []const u8, scope: Scope) ?*Object {
     const pinned = fill orelse object_registration.acquire(slab, key, false) orelse return null;
     slab.unpin(pinned);
     return pinned;
-}
-
-/// Return the metadata of an object that a lookup has found.
-pub fn readMetadata(scratch: *Scratch, object: *const Object) Scratch.Error!Metadata {
-    return try metadata.decode(scratch, object.meta()) orelse .{};
 }

@@ -1,4 +1,4 @@
-//! State of one request that needs an origin, and the per-thread context. phases.zig has the steps.
+//! State of one request that needs an origin, and a thread's set of them. phases.zig has the steps.
 //!
 //! A miss consumes the same events and issues the same commands as Python does, so the client side
 //! treats its response like any other.
@@ -7,64 +7,54 @@
 //! after its client has left.
 
 const std = @import("std");
-const anonymous_mappings = @import("../anonymous_mappings.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
-const request_events = @import("../proxy/request_events.zig");
-const response_commands = @import("../downstream/response_commands.zig");
-const background = @import("background.zig");
-const fetch_admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
-const control_plane = @import("control_plane.zig");
-const report = @import("report.zig");
-const storing_image = @import("storing/image.zig");
-const collapsing = @import("collapsing.zig");
-const staleness_budget = @import("learning/staleness_budget.zig");
-const slices_module = @import("slices/slices.zig");
-const tracing = @import("tracing.zig");
-const peers_request = @import("peers/request.zig");
-const teardown = @import("../downstream/teardown.zig");
+const control_plane = @import("messages/control_plane.zig");
+const early_hints = @import("learning/early_hints.zig");
 const memory_account = @import("../memory_account.zig");
-const forward_auth = @import("drivers/forward_auth.zig");
-const peer_client = @import("drivers/peer_client.zig");
+const peers_request = @import("peers/request.zig");
+const request_events = @import("../proxy/request_events.zig");
+const slices_module = @import("slices/slices.zig");
+const staleness_budget = @import("learning/staleness_budget.zig");
+const storing_image = @import("storing/image.zig");
+const teardown = @import("../downstream/teardown.zig");
+const tracing = @import("tracing.zig");
+const Admission = @import("forwarding/origin_slot.zig").Admission;
+const Authorization = @import("state/authorization.zig").Authorization;
+const Background = @import("state/background.zig").Background;
+const BodyFilter = @import("forwarding/body_filter.zig").BodyFilter;
 const CacheUse = @import("state/cache_use.zig").CacheUse;
-const Input = @import("state/input.zig").Input;
-const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
-const OriginRequest = @import("origin_request.zig").OriginRequest;
-const BodyFilter = @import("body_filter.zig").BodyFilter;
+const Collapsing = @import("state/collapsing.zig").Collapsing;
 const Command = @import("../shared/python_command.zig").Command;
 const CommandKind = @import("../shared/python_command.zig").Kind;
+const Context = @import("state/context.zig").Context;
+const Downstream = @import("state/downstream.zig").Downstream;
+const Error = @import("state/error.zig").Error;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Fetches = @import("../upstream/fetch.zig").Fetches;
-const Lease = @import("long_lived.zig").Lease;
+const Input = @import("state/input.zig").Input;
+const Job = @import("../shared/thread_pool.zig").Job;
+const Lease = @import("state/lease.zig").Lease;
+const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
+const OriginRequest = @import("state/origin_attempts.zig").OriginRequest;
 const List = std.DoublyLinkedList;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Part = @import("../http/caching/reply.zig").Part;
-const ReportBatch = @import("learning/report_batch.zig").ReportBatch;
 const Scratch = @import("../http/scratch.zig").Scratch;
-const Stage = @import("state/stage.zig").Stage;
-const Upload = @import("upload.zig").Upload;
-const Worker = @import("../downstream/thread_state.zig").Worker;
+const Stage = @import("stage.zig").Stage;
+const Upload = @import("forwarding/request_body.zig").Upload;
+const Upstream = @import("forwarding/body_filter.zig").Upstream;
 
 const assert = std.debug.assert;
-
-/// A step fails only if it runs out of working memory or heap; see `failure.abort`.
-pub const Error = error{OutOfMemory};
-
-/// Working memory for one step. A typical request needs about 10 KiB, and untouched pages cost
-/// nothing. A response with thousands of tags needs about 1 MiB.
-pub const scratch_bytes = 4 << 20;
 
 /// Timers, ordered by deadline in milliseconds (high half) and miss ID (low half).
 const Timers = std.Treap(u128, std.math.order);
 
-pub const Context = struct {
-    worker: *Worker,
-    fetches: *Fetches,
-    /// Nonce of the newest Vary marker.
-    nonce: u64,
+/// The misses of one thread, and the queues in which they wait.
+pub const Misses = struct {
+    context: Context,
     all: List = .{},
-    last_id: u56 = 0,
     timers: Timers = .{},
     /// Misses that wait for Python, by query ID.
     queries: std.AutoArrayHashMapUnmanaged(u64, *Miss) = .empty,
@@ -80,29 +70,36 @@ pub const Context = struct {
     /// checked.
     slice_waiting: List = .{},
     seen_slice_wake_count: u64 = 0,
-    has_warned_of_proxy: bool = false,
-    samplers: report.Samplers = .{},
-    report_batch: ReportBatch = .{},
-    scratch_buffer: anonymous_mappings.Region,
 
-    /// Return a new ID. As in a request ID, its top byte is the number of the thread.
-    pub fn nextId(self: *Context) u64 {
-        self.last_id += 1;
-        return @as(u64, self.worker.loop.number) << 56 | self.last_id;
+    pub fn loop(self: *const Misses) *LoopContext {
+        return &self.context.worker.loop;
     }
 
     /// Return the miss whose timer expires first.
-    pub fn nextTimer(self: *const Context) ?*Miss {
+    pub fn nextTimer(self: *const Misses) ?*Miss {
         return @alignCast(@fieldParentPtr("timer", self.timers.getMin() orelse return null));
     }
 
-    /// Return empty working memory. Earlier results in it become invalid.
-    pub fn scratch(self: *Context) Scratch {
-        return .init(self.scratch_buffer);
+    fn updateOldestWrite(self: *Misses) void {
+        const oldest = Miss.firstIn(&self.writing);
+        self.context.oldest_write_ms = if (oldest) |miss| miss.queued_ms else null;
     }
 };
 
+/// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the
+/// call.
+pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void;
+
+/// The query that a miss waits for.
+pub const Query = struct {
+    id: u64,
+    on_reply: OnReply,
+    /// Whether the fetch or the client made progress in the meantime.
+    has_deferred_work: bool = false,
+};
+
 pub const Miss = struct {
+    misses: *Misses,
     input: Input,
     /// Counts toward the client's connection while there is one.
     memory: MemoryOwner = .{},
@@ -111,17 +108,17 @@ pub const Miss = struct {
     /// Only `enter` changes the stage.
     stage: Stage = .{ .routing = .{} },
     in_all: List.Node = .{},
-    /// One of the context's queues, and when the miss entered it.
+    /// One of the queues of `Misses`, and when the miss entered it.
     queue: ?*List = null,
     in_queue: List.Node = .{},
     queued_ms: u64 = 0,
     timer: Timers.Node = undefined,
     deadline_ms: ?u64 = null,
-    query: ?control_plane.Query = null,
+    query: ?Query = null,
+    /// Valid while `isInThreadPool`.
+    job: Job = undefined,
 
-    /// The client's exchange, until its CLOSED event has been consumed.
-    exchange: ?*Exchange,
-    request_id: u64,
+    downstream: Downstream,
     /// The layout of the response body, if the client gets several ranges.
     multipart: []const Part = &.{},
     /// The slot of a tunnel or a live stream.
@@ -137,21 +134,23 @@ pub const Miss = struct {
     body: BodyFilter = .{},
 
     // The state of the features that span several stages.
-    authorization: forward_auth.State = .{},
+    authorization: Authorization = .{},
     upload: Upload = .{},
-    collapsing: collapsing.State = .{},
-    admission: fetch_admission.Admission = .{},
-    background: background.State = .{},
+    collapsing: Collapsing = .{},
+    admission: Admission = .{},
+    background: Background = .{},
     staleness: staleness_budget.State = .{},
     image: storing_image.Image = .{},
     peer: peers_request.State = .{},
     slices: slices_module.State = .{},
     trace: ?*tracing.Trace = null,
 
-    pub fn create(context: *Context, event: *request_events.Blob) ?*Miss {
-        const thread_memory = &context.worker.loop.memory;
+    pub fn create(misses: *Misses, event: *request_events.Blob) ?*Miss {
+        const context = &misses.context;
+        const thread_memory = &misses.loop().memory;
         const self = thread_memory.allocator().create(Miss) catch return null;
         self.* = .{
+            .misses = misses,
             .memory = .{ .account = .{ .parent = thread_memory } },
             .input = .{
                 .context = context,
@@ -161,20 +160,32 @@ pub const Miss = struct {
                 .snapshot = event.snapshot.?,
                 .is_background = event.exchange == null,
             },
-            .exchange = event.exchange,
-            .request_id = event.event.request,
+            .downstream = .{
+                .input = &self.input,
+                .account = &self.memory.account,
+                .exchange = event.exchange,
+                .request_id = event.event.request,
+            },
         };
         self.memory.account.adopt(self);
         event.moveTo(&self.memory.account);
         if (event.exchange) |exchange| exchange.miss = self;
-        peer_client.init(self);
-        context.all.append(&self.in_all);
+        self.adoptPeerRequest();
+        misses.all.append(&self.in_all);
         return self;
+    }
+
+    fn adoptPeerRequest(self: *Miss) void {
+        self.input.from_peer = (self.downstream.exchange orelse return).from_peer;
+        const operation = self.input.from_peer.operation orelse return;
+        // A sender that can reach the origin has a queue of its own. Any other one queues here.
+        self.admission.is_from_peer = operation == .fetch;
+        if (operation != .fetch) self.collapsing.result = .fetch_separately;
     }
 
     /// Free the miss if it has finished and no event can refer to it any more.
     pub fn destroyIfDone(self: *Miss) void {
-        if (self.stage != .finished or self.exchange != null) return;
+        if (self.stage != .finished or self.downstream.exchange != null) return;
         if (self.input.is_background) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         if (self.collapsing.is_orphaned) {
             _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
@@ -182,8 +193,8 @@ pub const Miss = struct {
         assert(Stage.allowsResources(.finished, self.resources()));
         assert(self.queue == null and self.deadline_ms == null and self.query == null);
         assert(!self.cache.is_used and self.client_shares.len == 0 and self.slices.lock == null);
-        tracing.end(self);
-        self.input.context.all.remove(&self.in_all);
+        tracing.end(self.trace);
+        self.misses.all.remove(&self.in_all);
         self.input.event.destroy();
         if (self.lease) |lease| lease.release();
         self.input.arena.deinit();
@@ -205,9 +216,11 @@ pub const Miss = struct {
         assert(!self.isInThreadPool());
         self.stage = next;
         switch (previous) {
-            .verifying => |task| task.miss = null,
-            .invalidating => |flush| flush.miss = null,
-            .filling => |fill| fill.deinit(),
+            .verifying, .invalidating => |wait| wait.is_active = false,
+            .filling => |fill| {
+                tracing.endStore(self.trace, !fill.is_discarded);
+                fill.deinit();
+            },
             .waiting => |wait| {
                 // A promotion has already turned the waiter into a holder.
                 if (self.cache.lock != wait.lock) wait.lock.leave();
@@ -238,13 +251,18 @@ pub const Miss = struct {
     fn releaseAll(self: *Miss) void {
         self.dequeue();
         self.cancelTimer();
-        _ = control_plane.takeQuery(self);
-        staleness_budget.finish(self);
-        background.finish(self);
+        _ = self.takeQuery();
+        staleness_budget.finish(&self.staleness, .{
+            .input = &self.input,
+            .cache = &self.cache,
+            .fetch = self.fetch,
+            .is_from_peer = self.peer.source != null,
+        });
+        self.background.finish(&self.input, &self.cache, self.fetch);
         self.slices.reset();
         self.releaseLock(.cancelled);
         self.endFetch();
-        client_limit.leave(self);
+        client_limit.leave(&self.client_shares, &self.input);
         self.image.reset(self.loop());
         self.body.deinit();
         self.upload.deinit();
@@ -252,9 +270,29 @@ pub const Miss = struct {
         self.cache.end(self.loop());
     }
 
+    /// Suspend the miss while `run` is called in the thread pool. `done` must then call
+    /// `leaveThreadPool`.
+    pub fn submit(self: *Miss, run: *const fn (*Job) void, done: *const fn (*Job) void) void {
+        assert(!self.isInThreadPool());
+        self.job = .{ .run = run, .done = done };
+        self.enqueue(&self.misses.writing);
+        self.misses.updateOldestWrite();
+        self.loop().submit(&self.job);
+    }
+
+    pub fn ofJob(job: *Job) *Miss {
+        return @alignCast(@fieldParentPtr("job", job));
+    }
+
+    pub fn leaveThreadPool(self: *Miss) void {
+        assert(self.isInThreadPool());
+        self.dequeue();
+        self.misses.updateOldestWrite();
+    }
+
     /// Whether a job in the thread pool uses the miss. Nothing may change it until the job ends.
     pub fn isInThreadPool(self: *const Miss) bool {
-        return self.queue == &self.input.context.writing;
+        return self.queue == &self.misses.writing;
     }
 
     /// Finish after a complete object has been sent, unless it was a manifest whose slices follow.
@@ -282,17 +320,39 @@ pub const Miss = struct {
         return ((self.client() orelse return null).tunnel orelse return null).origin_fd;
     }
 
+    /// Return the response that is arriving, if there is a fetch.
+    pub fn upstream(self: *Miss) ?Upstream {
+        const peer_check = if (self.peer.source != null) &self.peer.progress.check else null;
+        return .{ .fetch = self.fetch orelse return null, .peer_check = peer_check };
+    }
+
+    /// Pass the bytes that have arrived through `body`, and queue for compression if needed.
+    pub fn readBody(self: *Miss) void {
+        if (self.body.read(&self.input, self.upstream().?)) self.enqueue(&self.misses.compressing);
+    }
+
+    /// Whether preload links may be learned from the response.
+    pub fn mayLearnLinks(self: *const Miss) bool {
+        return early_hints.mayLearn(&self.input, &self.cache) and self.slices.layout == null;
+    }
+
+    /// Start collecting the response for its preload links. Call after `body.open`.
+    pub fn samplePage(self: *Miss, kind: early_hints.Sample.Kind) void {
+        if (!self.mayLearnLinks()) return;
+        self.body.sample.begin(&self.input, self.fetch.?, kind, self.body.complete != null);
+    }
+
     /// Destroy the fetch and release its slot at the origin.
     pub fn endFetch(self: *Miss) void {
         peers_request.endAttempt(&self.peer, &self.input, self.fetch);
-        tracing.endAttempt(self);
+        tracing.endAttempt(self.trace, self.fetch);
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;
         self.releaseOriginSlot();
     }
 
     pub fn releaseOriginSlot(self: *Miss) void {
-        fetch_admission.release(self);
+        self.admission.release(&self.input);
     }
 
     pub fn releaseLock(self: *Miss, result: cache_lock.Result) void {
@@ -303,7 +363,7 @@ pub const Miss = struct {
     pub fn setTimer(self: *Miss, after_ms: u64) void {
         self.cancelTimer();
         self.deadline_ms = self.loop().now_ms +| after_ms;
-        var entry = self.input.context.timers.getEntryFor(
+        var entry = self.misses.timers.getEntryFor(
             @as(u128, self.deadline_ms.?) << 64 | self.input.id,
         );
         entry.set(&self.timer);
@@ -312,8 +372,52 @@ pub const Miss = struct {
     pub fn cancelTimer(self: *Miss) void {
         if (self.deadline_ms == null) return;
         self.deadline_ms = null;
-        var entry = self.input.context.timers.getEntryForExisting(&self.timer);
+        var entry = self.misses.timers.getEntryForExisting(&self.timer);
         entry.set(null);
+    }
+
+    /// Send a query to Python and suspend the miss. `on_reply` runs in a later step, unless the
+    /// miss finishes first. The query uses the miss's timer.
+    pub fn sendQuery(
+        self: *Miss,
+        topic: []const u8,
+        payload: []const u8,
+        timeout_ms: u64,
+        on_reply: OnReply,
+    ) error{OutOfMemory}!void {
+        _ = self.takeQuery();
+        const id = self.input.context.nextId();
+        const is_sent = control_plane.isResponsive(&self.input) and
+            control_plane.send(&self.input, topic, id, &.{payload});
+        try self.awaitReply(id, if (is_sent) timeout_ms else 0, on_reply);
+    }
+
+    /// Suspend the miss until the reply to a query from `control_plane.send`. After a timeout,
+    /// `on_reply` may call this again.
+    pub fn awaitReply(
+        self: *Miss,
+        query_id: u64,
+        timeout_ms: u64,
+        on_reply: OnReply,
+    ) error{OutOfMemory}!void {
+        try self.misses.queries.put(self.loop().memory.allocator(), query_id, self);
+        self.memory.account.charge(estimatePythonBytes(&self.input));
+        if (!self.input.is_background and !self.counted.query) {
+            abi_types.bump(&self.loop().stats.slow_path, 1);
+        }
+        self.counted.query = true;
+        self.query = .{ .id = query_id, .on_reply = on_reply };
+        self.setTimer(timeout_ms);
+    }
+
+    /// Stop waiting for the pending query, if there is one. A later reply is ignored.
+    pub fn takeQuery(self: *Miss) ?Query {
+        const pending = self.query orelse return null;
+        _ = self.misses.queries.swapRemove(pending.id);
+        self.memory.account.refund(estimatePythonBytes(&self.input));
+        self.query = null;
+        self.cancelTimer();
+        return pending;
     }
 
     pub fn enqueue(self: *Miss, queue: *List) void {
@@ -329,7 +433,7 @@ pub const Miss = struct {
         self.queue = null;
     }
 
-    /// Return the first miss in one of the context's queues.
+    /// Return the first miss in one of the queues of `Misses`.
     pub fn firstIn(queue: *const List) ?*Miss {
         return @alignCast(@fieldParentPtr("in_queue", queue.first orelse return null));
     }
@@ -338,43 +442,40 @@ pub const Miss = struct {
         return &self.input.context.worker.loop;
     }
 
-    /// Return the exchange of the client that is waiting for the response or receiving it.
     pub fn client(self: *const Miss) ?*Exchange {
-        const exchange = self.exchange orelse return null;
-        return if (exchange.request == self.request_id) exchange else null;
+        return self.downstream.client();
     }
 
     pub fn hasClient(self: *const Miss) bool {
         return self.client() != null;
     }
 
-    pub fn command(
-        self: *const Miss,
-        kind: CommandKind,
-        bytes: []const u8,
-    ) error{OutOfMemory}!*Command {
-        return Command.create(.of(self), kind, self.request_id, bytes) orelse error.OutOfMemory;
-    }
-
-    /// Create a write that refers to a page of the site's configuration.
-    pub fn pageCommand(self: *const Miss, page: []const u8) error{OutOfMemory}!*Command {
-        const table = self.input.snapshot.table;
-        return Command.createPage(.of(self), self.request_id, table, page) orelse error.OutOfMemory;
+    pub fn command(self: *const Miss, kind: CommandKind, bytes: []const u8) Error!*Command {
+        return self.downstream.command(kind, bytes);
     }
 
     /// Abort the response, so that the client does not mistake a partial body for a complete one.
     pub fn abortResponse(self: *Miss) void {
         const exchange = self.client() orelse return;
-        client_limit.leaveIfFetched(self);
+        self.leaveClientLimitIfFetched();
         if (exchange.isOpen()) teardown.close(self.input.context.worker, exchange.link);
     }
 
     /// Execute a response command, or discard it if there is no client.
     pub fn execute(self: *Miss, made: *Command) void {
-        client_limit.leaveIfFetched(self);
-        if (self.exchange == null) {
-            return response_commands.discard(self.input.context.worker, made);
-        }
-        response_commands.execute(self.input.context.worker, made);
+        self.leaveClientLimitIfFetched();
+        self.downstream.execute(made);
+    }
+
+    /// Call this before sending to the client. Once it has the whole response, its next request may
+    /// reach another thread before this miss has finished.
+    fn leaveClientLimitIfFetched(self: *Miss) void {
+        if ((self.fetch orelse return).phase != .done or self.slices.transfer != null) return;
+        client_limit.leave(&self.client_shares, &self.input);
     }
 };
+
+/// Python keeps a copy of the request, and a few objects, until it replies.
+fn estimatePythonBytes(input: *const Input) u64 {
+    return input.event.event.data_length + (4 << 10);
+}

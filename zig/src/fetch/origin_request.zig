@@ -1,63 +1,45 @@
 //! Builds the origin request of a miss, sends it, and fails over to another origin.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const classification = @import("../http/classification.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const http_headers = @import("../http/headers.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
-const vary = @import("../http/caching/vary.zig");
 const content_coding = @import("../rules/origin/content_coding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
 const image = @import("storing/image.zig");
-const lookup = @import("lookup.zig");
-const long_lived = @import("long_lived.zig");
-const upload = @import("upload.zig");
 const slices = @import("slices/slices.zig");
 const tracing = @import("tracing.zig");
 const failure = @import("failure.zig");
 const phases = @import("phases.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const peering = @import("drivers/peering.zig");
+const cache_entry = @import("storing/cache_entry.zig");
+const request_body = @import("forwarding/request_body.zig");
+const request_headers = @import("forwarding/request_headers.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Input = @import("state/input.zig").Input;
 const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
-const Route = @import("../rules/fetch_settings.zig").Route;
+const OriginRequest = @import("state/origin_attempts.zig").OriginRequest;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// RFC 9110 section 9.2.2.
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
-pub const client_conditionals =
-    http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
-
-/// The request of a miss to its origins, over all attempts. `send` sets it.
-pub const OriginRequest = struct {
-    /// Has no Host header, which depends on the origin.
-    head: struct {
-        method: []const u8 = "",
-        line: []const u8 = "",
-        headers: []const u8 = "",
-        authenticates_connection: bool = false,
-    } = .{},
-    attempts: ?origin_set.Attempts = null,
-    /// The origin of the latest attempt.
-    member: *const origin_set.Member = undefined,
-};
 
 /// Set `input.request` to the client's request as the cache and the origin see it.
 pub fn prepare(input: *Input, scratch: *Scratch) Error!void {
     const snapshot = input.snapshot;
     const request = &snapshot.request;
     const head = &request.head;
-    const headers = try clientHeaders(input, scratch);
+    const headers = try input.clientHeaders(scratch);
     input.request = try request_rules.prepare(
         scratch,
         snapshot.site,
@@ -75,7 +57,7 @@ pub fn describeHop(input: *const Input, scratch: *Scratch) Scratch.Error!forward
     const request = &snapshot.request;
     return .{
         .cdn_id = snapshot.settings.cdn_id,
-        .client_address = try clientAddress(input, scratch),
+        .client_address = try input.clientAddress(scratch),
         .scheme = @tagName(request.scheme),
         .authority = request.authority.slice(),
         .is_relayed = input.event.event.flags & abi_types.EventFlag.relayed != 0,
@@ -84,24 +66,15 @@ pub fn describeHop(input: *const Input, scratch: *Scratch) Scratch.Error!forward
     };
 }
 
-pub fn clientHeaders(input: *const Input, scratch: *Scratch) Scratch.Error!Headers {
-    const head = &input.snapshot.request.head;
-    const lines = try scratch.alloc(http_headers.Header, head.headers.len);
-    for (head.headers, lines) |header, *line| {
-        line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
-    }
-    return .{ .lines = lines };
-}
-
 /// Remove Range from `input.request` if a part of `response` could corrupt the client's download.
 /// Returns whether it was removed.
 pub fn dropUnsafeRange(input: *Input, scratch: *Scratch, response: Headers) Error!bool {
     const headers = &input.request.message.headers;
     if (!input.snapshot.request.has(.if_range) or !headers.has("range")) return false;
-    if (!content_coding.mayMixCodings(try clientHeaders(input, scratch), response)) return false;
+    if (!content_coding.mayMixCodings(try input.clientHeaders(scratch), response)) return false;
     const names = http_headers.staticNames(&.{ "range", "if-range" });
     headers.* = try headers.without(scratch, .{names});
-    try keepRequest(input);
+    try input.keepRequest();
     return true;
 }
 
@@ -109,10 +82,10 @@ pub fn dropUnsafeRange(input: *Input, scratch: *Scratch, response: Headers) Erro
 pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const snapshot = miss.input.snapshot;
     const now_ms = miss.loop().now_ms;
-    const set: *origin_set.OriginSet = @ptrFromInt(routeOf(&miss.input).origin_set);
+    const set: *origin_set.OriginSet = @ptrFromInt(miss.input.route().origin_set);
     if (miss.background.kind == .peer_copy) return miss.finish();
     try serialize(miss, scratch, try planHeaders(miss, scratch));
-    try keepRequest(&miss.input);
+    try miss.input.keepRequest();
     const method = miss.origin.head.method;
     // Two nodes may be each other's shield.
     const is_direct = miss.input.has_passed_before or snapshot.decision.isForOneUser();
@@ -152,10 +125,6 @@ pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     try sendTo(miss, scratch, member);
 }
 
-pub fn routeOf(input: *const Input) Route {
-    return input.snapshot.settings.routes[request_rules.routeIndex(input.snapshot.decision)];
-}
-
 fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Error!void {
     miss.origin.member = member;
     // A shield is the last choice for such a request, and might share its response.
@@ -182,7 +151,7 @@ pub fn startFetch(miss: *Miss) Error!void {
     // An HTTP/1.0 request may have no Host.
     const authority = miss.input.snapshot.request.authority.slice();
     const host = if (member.host.len > 0 or authority.len == 0) member.authority else authority;
-    const trace_header = try tracing.beginAttempt(miss);
+    const trace_header = try tracing.beginAttempt(miss.trace);
     const request_bytes = try std.mem.concat(miss.allocator(), u8, &.{
         request.line,
         "Host: ",
@@ -215,7 +184,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
         .may_upgrade = miss.input.snapshot.request.is_upgrade,
         .reports_silence = true,
         .authenticates_connection = authenticates_connection,
-        .has_content = upload.hasContent(method),
+        .has_content = request_body.hasContent(method),
         .is_withdrawn = miss.input.from_peer.is_withdrawn,
     });
     miss.fetch = fetch;
@@ -229,13 +198,13 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var headers = miss.input.request.message.headers;
     var validators = Headers{};
     if (miss.cache.stale) |stale| {
-        const meta = try lookup.readMetadata(scratch, stale);
+        const meta = try cache_entry.readMetadata(scratch, stale);
         validators = try listValidators(&miss.input, scratch, stale, &meta);
         miss.cache.is_conditional = validators.lines.len > 0;
-        headers = try withStoredCoding(scratch, headers, &meta);
+        headers = try request_headers.withStoredCoding(scratch, headers, &meta);
     }
     if (miss.cache.replacesPreconditions()) {
-        headers = try headers.without(scratch, .{client_conditionals});
+        headers = try headers.without(scratch, .{request_headers.client_conditionals});
     }
     return slices.addRange(
         &miss.slices,
@@ -256,22 +225,6 @@ pub fn listValidators(
     if (!request_plan.maySendValidators(meta, input.snapshot.settings.rules_digest)) return .{};
     const stored = try Headers.parse(scratch, stale.headers());
     return validation.preconditions(scratch, stored, @intCast(input.loop().wall_s));
-}
-
-/// Request the content coding of a stored response, or the origin would select another
-/// representation.
-pub fn withStoredCoding(
-    scratch: *Scratch,
-    headers: Headers,
-    meta: *const Metadata,
-) Scratch.Error!Headers {
-    const index = http_headers.indexOf(
-        meta.vary_names[0..meta.vary_values.len],
-        vary.accept_encoding,
-    ) orelse return headers;
-    // The request may outlive the stored object that `meta` points into.
-    const value = try scratch.concat(&.{meta.vary_values[index] orelse return headers});
-    return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value });
 }
 
 /// Whether the origin gets only what is in the cache key, instead of the client's whole request.
@@ -297,15 +250,15 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
             .client_address = if (miss.input.is_background)
                 request_rules.anonymous_address
             else
-                try clientAddress(&miss.input, scratch),
+                try miss.input.clientAddress(scratch),
             .is_cached = is_cached,
             .is_behind_proxies = snapshot.settings.is_behind_proxies,
         },
     );
     headers = try headers.without(scratch, .{http_headers.staticNames(&.{"host"})});
     headers = try forward_auth.addIdentity(miss, scratch, headers);
-    headers = try upload.addFraming(&miss.input, scratch, method, headers);
-    headers = try long_lived.addUpgrade(&miss.input, scratch, headers);
+    headers = try request_body.addFraming(&miss.input, scratch, method, headers);
+    headers = try request_headers.addUpgrade(&miss.input, scratch, headers);
     if (miss.trace != null) {
         headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     }
@@ -334,40 +287,4 @@ pub fn authenticatesConnection(values: anytype) bool {
         if (http_headers.startsWithAny(value, &.{ "ntlm", "negotiate" })) return true;
     }
     return false;
-}
-
-/// Move `input.request` out of the working memory, because the response is evaluated in a later
-/// step.
-pub fn keepRequest(input: *Input) error{OutOfMemory}!void {
-    const request = &input.request;
-    const lines = try input.arena.allocator().dupe(
-        http_headers.Header,
-        request.message.headers.lines,
-    );
-    for (lines) |*line| {
-        line.* = .{ .name = try input.keep(line.name), .value = try input.keep(line.value) };
-    }
-    request.message.headers.lines = lines;
-    request.unkeyed = try input.keepAll(request.unkeyed);
-}
-
-pub fn clientAddress(input: *const Input, scratch: *Scratch) Scratch.Error![]const u8 {
-    const event = &input.event.event;
-    return sys.writeAddress(
-        event.client_family,
-        &event.client_address,
-        (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes],
-    );
-}
-
-test "slices: the requested coding stays valid after its manifest is freed" {
-    var buffer: [256]u8 = undefined;
-    var scratch = Scratch.init(&buffer);
-    var manifest = "gzip".*;
-    const headers = try withStoredCoding(&scratch, .{}, &.{
-        .vary_names = &.{vary.accept_encoding},
-        .vary_values = &.{&manifest},
-    });
-    @memset(&manifest, 'x');
-    try std.testing.expectEqualStrings("gzip", headers.first(vary.accept_encoding).?);
 }

@@ -24,21 +24,21 @@ const failure = @import("failure.zig");
 const early_hints = @import("learning/early_hints.zig");
 const long_lived = @import("long_lived.zig");
 const image = @import("storing/image.zig");
-const invalidation = @import("storing/invalidation.zig");
-const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
 const slices = @import("slices/slices.zig");
-const control_plane = @import("control_plane.zig");
 const slicing = @import("drivers/slicing.zig");
 const speculation_rules = @import("learning/speculation_rules.zig");
+const filling = @import("drivers/filling.zig");
+const invalidating = @import("drivers/invalidating.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Command = @import("../shared/python_command.zig").Command;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Input = @import("state/input.zig").Input;
 const Lines = @import("../http/response_parser.zig").Lines;
+const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
 const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -142,7 +142,7 @@ pub fn endToEndHeaders(
     received: Headers,
 ) Error!Headers {
     const snapshot = miss.input.snapshot;
-    const origin_host = origin_request.routeOf(&miss.input).origin_host;
+    const origin_host = miss.input.route().origin_host;
     const headers = if (miss.origin.member.is_shield)
         try browser_prefetch.withoutShieldEdits(scratch, &snapshot.request, snapshot.site, received)
     else
@@ -250,7 +250,7 @@ fn convertImage(
         .receiving => miss.enter(.buffering),
         .submitted => |query| {
             miss.releaseOriginSlot();
-            try control_plane.awaitReply(miss, query.id, query.timeout_ms, onImageConverted);
+            try miss.awaitReply(query.id, query.timeout_ms, onImageConverted);
             miss.enter(.converting);
         },
     }
@@ -318,7 +318,7 @@ fn passUncacheable(
     reason: Reason,
 ) Error!void {
     const request = miss.input.request.message;
-    const is_particular = background.isAnonymous(&miss.input) or
+    const is_particular = miss.input.isAnonymous() or
         request.headers.has("authorization") or
         Lines.find(miss.origin.head.headers, "range") != null or
         reason == .request_no_store;
@@ -327,7 +327,7 @@ fn passUncacheable(
             fetch.reading.head.status,
             miss.cache.forward == .request,
         );
-    miss.input.from_peer.is_uncacheable = background.isAnonymous(&miss.input);
+    miss.input.from_peer.is_uncacheable = miss.input.isAnonymous();
     if (is_definite and !request.isPersonal()) deleteStale(&miss.input, &miss.cache);
     try pass(miss, scratch, response, reason, is_definite);
 }
@@ -362,14 +362,18 @@ fn store(
     )).lines;
     var hinted = entry.*;
     hinted.headers = try entry.headers.extend(scratch, hint_lines);
-    var objects = try cache_entry.create(miss, scratch, describe(miss, fetch, response), &hinted);
+    var meta = Metadata{};
+    miss.slices.describe(&meta);
+    const described = describe(miss, fetch, response);
+    var objects =
+        try cache_entry.create(&miss.input, &miss.cache, scratch, described, &hinted, meta);
     if (objects.rejection) |rejection| {
         return passUncacheable(miss, fetch, scratch, response, rejection);
     }
     const is_sliced = miss.slices.layout != null;
-    try miss.body.open(miss, if (is_sliced) .{ .replaced = "" } else response.body);
+    try miss.body.open(&miss.input, fetch, if (is_sliced) .{ .replaced = "" } else response.body);
     if (response.body != .replaced and miss.slices.layout == null) {
-        try miss.body.verifyDigest(miss, scratch);
+        try miss.body.verifyDigest(&miss.input, fetch, scratch);
     }
     objects.response.body_length = miss.body.length orelse abi_types.length_unknown;
     if ((miss.body.length orelse 0) > miss.input.snapshot.settings.policy.object_bytes_max) {
@@ -385,7 +389,7 @@ fn store(
         file_headers,
         &objects.response,
     );
-    try cache_fill.begin(miss, &objects, null, head, reason);
+    try filling.begin(miss, &objects, null, head, reason);
 }
 
 // ---------------------------------------------------------------- updates of a stored response
@@ -399,7 +403,7 @@ fn applyNotModified(
     stored: Headers,
 ) Error!void {
     const now_s: i64 = @intCast(miss.loop().wall_s);
-    const meta = try lookup.readMetadata(scratch, miss.cache.stale.?);
+    const meta = try cache_entry.readMetadata(scratch, miss.cache.stale.?);
     const match = validation.mayUpdate(.of(stored, now_s), .of(response.evaluated, now_s));
     const is_for_one =
         try isForOneClient(miss, scratch, response.evaluated, meta.vary_names);
@@ -430,7 +434,7 @@ fn applyHead(
     const stale = miss.cache.stale orelse {
         const outcome = try evaluate(miss, fetch, scratch, response);
         if (outcome == .store and is_ok and miss.cache.wants_fill) {
-            _ = background.start(&miss.input, .fill);
+            _ = background.start(miss, .fill);
         }
         if (outcome == .pass) return pass(miss, scratch, response, outcome.pass, false);
         return pass(miss, scratch, &try response.withStorageVary(scratch), .head_miss, false);
@@ -455,7 +459,7 @@ fn update(
     const stale = miss.cache.stale.?;
     const slab = miss.loop().slab;
     const described = describe(miss, fetch, response);
-    const meta = try lookup.readMetadata(scratch, stale);
+    const meta = try cache_entry.readMetadata(scratch, stale);
     const previous = evaluation.Stored{
         .status = stale.status(),
         .headers = stored,
@@ -483,8 +487,8 @@ fn update(
         .request_no_store, .cookie_without_freshness => false,
         // Only if the origin has withdrawn its permission to share the response.
         .authorization => !updated.entry.audience.allows_authorized and
-            !background.isAnonymous(&miss.input),
-        else => !background.isAnonymous(&miss.input),
+            !miss.input.isAnonymous(),
+        else => !miss.input.isAnonymous(),
     };
     if (is_superseded and miss.cache.store_attempts == 0) deleteStale(&miss.input, &miss.cache);
 
@@ -507,7 +511,7 @@ fn update(
             spec.stale_if_error,
         );
     } else if (miss.cache.store_refusal == null and condition.holds(slab, stale)) {
-        return cache_fill.begin(miss, &objects, stale, head, reason);
+        return filling.begin(miss, &objects, stale, head, reason);
     }
     sendRevalidated(miss, head, miss.cache.store_refusal orelse reason);
 }
@@ -556,7 +560,7 @@ fn invalidateAndPass(
     if (!miss.cache.has_invalidated) {
         const loop = miss.loop();
         const history = &loop.shared.purge_history;
-        try invalidation.start(miss, scratch, response.evaluated);
+        try invalidating.begin(miss, scratch, response.evaluated);
         if (outcome == .store and
             !history.matchesKey(loop.slab, miss.input.primaryKey(), miss.cache.purge_sequence))
         {

@@ -9,7 +9,7 @@ const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
 const report = @import("report.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -52,8 +52,8 @@ pub fn begin(
         miss.hasClient() and
         content_type.isLiveStream(response.headers);
     if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
-    if (has_body) try miss.body.open(miss, response.body);
-    if (has_body) miss.body.sample.begin(miss, .passed);
+    if (has_body) try miss.body.open(&miss.input, miss.fetch.?, response.body);
+    if (has_body) miss.samplePage(.passed);
     const detail = if (miss.cache.forward == .method)
         ""
     else
@@ -114,7 +114,7 @@ pub fn advance(miss: *Miss) void {
     const body = &miss.body;
     // After an aborted fill, the client first gets the bytes that were stored.
     if (exchange.source.kind != .object) {
-        body.read(miss);
+        miss.readBody();
         fetch.unforwarded_bytes += body.output.items.len;
         if (body.output.items.len > 0 or body.state == .ended) {
             write(miss, body.output.items, body.state == .ended);
@@ -165,7 +165,7 @@ fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
 }
 
 fn writePage(miss: *Miss, page: []const u8) void {
-    const command = miss.pageCommand(page) catch return miss.abortResponse();
+    const command = miss.downstream.pageCommand(page) catch return miss.abortResponse();
     command.is_last = true;
     miss.execute(command);
 }

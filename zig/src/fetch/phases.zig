@@ -2,6 +2,20 @@
 //!
 //! This directory contains no caching rules and no site rules. It calls those in http/caching and
 //! rules/origin.
+//!
+//! The directory has layers, and a file imports only its own layer and those below it:
+//!
+//! - This directory and drivers/ run the stages. Only they use `Miss` and change its stage.
+//! - peers/ chooses the peers to try, and verifies their responses.
+//! - slices/ decides which parts of a large file to request, and sends and stores them.
+//! - storing/ writes responses to the slab, and removes those that a request has changed.
+//! - forwarding/ has the parts of a request and of a body that origins and peers have in common.
+//! - learning/ applies what Python has learned, and collects its input.
+//! - messages/ sends messages to Python, within budgets.
+//! - state/ has the data of a miss that the layers above share.
+//!
+//! Code below the top layer takes the parts of a miss that it needs, and returns a result that says
+//! what must happen next. See docs/development/internals/fetch.md.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -10,11 +24,9 @@ const adaptive_ttl = @import("learning/adaptive_ttl.zig");
 const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
-const control_plane = @import("control_plane.zig");
 const early_hints = @import("learning/early_hints.zig");
 const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
-const fetch_miss = @import("miss.zig");
 const origin_request = @import("origin_request.zig");
 const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
@@ -24,7 +36,6 @@ const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
 const routing = @import("routing.zig");
 const peers_serving = @import("peers/serving.zig");
-const Context = fetch_miss.Context;
 const proxy_exchange = @import("../proxy/exchange.zig");
 const response_commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -32,9 +43,12 @@ const forward_auth = @import("drivers/forward_auth.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const peering = @import("drivers/peering.zig");
 const slicing = @import("drivers/slicing.zig");
+const filling = @import("drivers/filling.zig");
+const Error = @import("state/error.zig").Error;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Error = fetch_miss.Error;
-const Miss = fetch_miss.Miss;
+const Job = @import("../shared/thread_pool.zig").Job;
+const Miss = @import("miss.zig").Miss;
+const Misses = @import("miss.zig").Misses;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// Compression steps per round of the event loop, which bounds the delay to cache hits.
@@ -52,7 +66,7 @@ fn runPhase(miss: *Miss) Error!void {
         .looking_up => try checkRequest(miss, &scratch),
         .peering => try peering.advance(miss, &scratch),
         .fetching, .buffering => try receiveResponse(miss, &scratch),
-        .filling => |fill| try fill.advance(),
+        .filling => |fill| try filling.advance(miss, fill),
         .passing => passthrough.advance(miss),
         .slicing => try slicing.advance(miss, miss.slices.transfer.?),
         // The end of a job or a reply from Python continues these.
@@ -75,7 +89,7 @@ fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
     try origin_request.prepare(&miss.input, scratch);
     if (slicing.tryResumeHit(miss)) return;
     const plan = try lookup.plan(miss, scratch);
-    if (plan != .handled and !try client_limit.tryEnter(miss)) {
+    if (plan != .handled and !try client_limit.tryEnter(&miss.client_shares, &miss.input)) {
         return failure.reject(miss, scratch, .rate_limited);
     }
     switch (plan) {
@@ -90,8 +104,17 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.input.request.message.requests_per_s =
         try adaptive_ttl.findRequestRate(&miss.input, &miss.cache, scratch);
     try staleness_budget.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
-    try early_hints.send(miss, scratch);
+    try sendEarlyHints(miss, scratch);
     try peering.begin(miss, scratch);
+}
+
+fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Error!void {
+    if (!miss.hasClient()) return;
+    const lines = try early_hints.findHints(&miss.input, &miss.cache, scratch) orelse return;
+    const command = try miss.command(.inform, lines);
+    command.status = 103;
+    miss.execute(command);
+    _ = miss.loop().shared.learned.early_hints_sent.fetchAdd(1, .monotonic);
 }
 
 /// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.
@@ -130,25 +153,32 @@ pub fn cancel(miss: *Miss) void {
         const fetch = miss.fetch orelse return;
         return if (fetch.phase == .exchanging) fetch.fail(.closed);
     }
-    if (miss.stage == .filling) miss.stage.filling.abort() else miss.finish();
+    if (miss.stage == .filling) filling.abort(miss, miss.stage.filling) else miss.finish();
     miss.destroyIfDone();
 }
 
 /// Whether the client has just left. Then its CLOSED event decides what happens.
 fn isClosing(miss: *const Miss) bool {
-    return miss.exchange != null and !miss.hasClient() and !miss.isStoring();
+    return miss.downstream.exchange != null and !miss.hasClient() and !miss.isStoring();
 }
 
 /// Continue the miss that waits for this query, if it still does. It may be freed.
-pub fn onReply(context: *Context, query_id: u64, reply: ?[]const u8) void {
-    if (isClosing(context.queries.get(query_id) orelse return)) processEvents(context);
-    const miss = context.queries.get(query_id) orelse return;
-    const query = control_plane.takeQuery(miss).?;
+pub fn onReply(misses: *Misses, query_id: u64, reply: ?[]const u8) void {
+    if (isClosing(misses.queries.get(query_id) orelse return)) processEvents(misses);
+    const miss = misses.queries.get(query_id) orelse return;
+    const query = miss.takeQuery().?;
     if (query.has_deferred_work and miss.fetch != null) miss.setTimer(0);
-    var scratch = context.scratch();
+    var scratch = misses.context.scratch();
     query.on_reply(miss, &scratch, reply) catch failure.abort(miss);
     collapsing.checkOrphan(miss);
     miss.destroyIfDone();
+}
+
+/// Continue a miss after the job from `Miss.submit`. It may be freed.
+pub fn onJobDone(job: *Job) void {
+    const miss = Miss.ofJob(job);
+    miss.leaveThreadPool();
+    advance(miss);
 }
 
 pub fn onFetchProgress(fetch: *Fetch) void {
@@ -158,22 +188,22 @@ pub fn onFetchProgress(fetch: *Fetch) void {
 // ---------------------------------------------------------------- events of the client side
 
 /// Process the thread's request events, in order.
-pub fn processEvents(context: *Context) void {
-    while (processEvent(context)) {}
+pub fn processEvents(misses: *Misses) void {
+    while (processEvent(misses)) {}
 }
 
 /// Process the oldest event, or return false if there is none.
-pub fn processEvent(context: *Context) bool {
-    const blob = request_events.popLocal(&context.worker.loop) orelse return false;
+pub fn processEvent(misses: *Misses) bool {
+    const blob = request_events.popLocal(misses.loop()) orelse return false;
     if (blob.event.kind == abi_types.EventKind.request) {
-        start(context, blob);
+        start(misses, blob);
         return true;
     }
     const exchange = blob.exchange.?;
     if (blob.event.kind == abi_types.EventKind.body and
         exchange.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max)
     {
-        response_commands.resumeBody(context.worker, exchange);
+        response_commands.resumeBody(misses.context.worker, exchange);
     }
     const owner = if (exchange.request == blob.event.request) exchange.miss else blob.miss;
     if (owner) |miss| consume(@ptrCast(@alignCast(miss)), blob);
@@ -183,15 +213,15 @@ pub fn processEvent(context: *Context) bool {
 }
 
 /// Create the miss for a REQUEST event, unless its client has already left.
-fn start(context: *Context, blob: *request_events.Blob) void {
+fn start(misses: *Misses, blob: *request_events.Blob) void {
     if (blob.exchange) |exchange| {
         if (exchange.request != blob.event.request) return blob.destroy();
     }
-    if (Miss.create(context, blob)) |miss| return advance(miss);
+    if (Miss.create(misses, blob)) |miss| return advance(miss);
     if (blob.exchange) |exchange| {
-        teardown.close(context.worker, exchange.link);
+        teardown.close(misses.context.worker, exchange.link);
     } else {
-        _ = context.worker.loop.shared.background_count.fetchSub(1, .seq_cst);
+        _ = misses.loop().shared.background_count.fetchSub(1, .seq_cst);
     }
     blob.destroy();
 }
@@ -209,7 +239,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
             if (!miss.isStoring()) {
                 if (miss.cache.lock != null) collapsing.orphan(miss) else miss.finish();
             }
-            miss.exchange = null;
+            miss.downstream.exchange = null;
             if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();
         },
     }
@@ -218,47 +248,47 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
 // ---------------------------------------------------------------- queues
 
 /// Resume waiting requests and do a bounded amount of compression. Call once per round.
-pub fn runQueues(context: *Context) void {
-    collapsing.wakeWaiters(context);
-    slicing.resumeWaiting(context);
-    runTimers(context);
-    const loop = &context.worker.loop;
-    if (context.report_batch.remainingMs(loop.now_ms) == 0) context.report_batch.flush(loop);
+pub fn runQueues(misses: *Misses) void {
+    collapsing.wakeWaiters(misses);
+    slicing.resumeWaiting(misses);
+    runTimers(misses);
+    const loop, const batch = .{ misses.loop(), &misses.context.report_batch };
+    if (batch.remainingMs(loop.now_ms) == 0) batch.flush(loop);
     for (0..compression_steps_max) |_| {
-        const miss = Miss.firstIn(&context.compressing) orelse break;
+        const miss = Miss.firstIn(&misses.compressing) orelse break;
         miss.dequeue();
         miss.body.may_compress = true;
         advance(miss);
     }
 }
 
-fn runTimers(context: *Context) void {
+fn runTimers(misses: *Misses) void {
     for (0..timers_per_iteration_max) |_| {
-        const miss = context.nextTimer() orelse return;
-        if (miss.deadline_ms.? > context.worker.loop.now_ms) return;
+        const miss = misses.nextTimer() orelse return;
+        if (miss.deadline_ms.? > misses.loop().now_ms) return;
         miss.cancelTimer();
-        if (miss.query) |query| onReply(context, query.id, null) else advance(miss);
+        if (miss.query) |query| onReply(misses, query.id, null) else advance(miss);
     }
 }
 
 /// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
-pub fn sleepMs(context: *const Context) ?u64 {
-    if (context.compressing.first != null) return 0;
-    const now_ms = context.worker.loop.now_ms;
-    const batch_ms = context.report_batch.remainingMs(now_ms);
-    const timer_ms = (context.nextTimer() orelse return batch_ms).deadline_ms.? -| now_ms;
+pub fn sleepMs(misses: *const Misses) ?u64 {
+    if (misses.compressing.first != null) return 0;
+    const now_ms = misses.loop().now_ms;
+    const batch_ms = misses.context.report_batch.remainingMs(now_ms);
+    const timer_ms = (misses.nextTimer() orelse return batch_ms).deadline_ms.? -| now_ms;
     return @min(timer_ms, batch_ms orelse timer_ms);
 }
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.
-pub fn closeAll(context: *Context) void {
-    defer context.report_batch.flush(&context.worker.loop);
-    defer context.queries.clearAndFree(context.worker.loop.memory.allocator());
-    processEvents(context);
-    while (context.all.first) |node| {
+pub fn closeAll(misses: *Misses) void {
+    defer misses.context.report_batch.flush(misses.loop());
+    defer misses.queries.clearAndFree(misses.loop().memory.allocator());
+    processEvents(misses);
+    while (misses.all.first) |node| {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
         miss.finish();
-        miss.exchange = null;
+        miss.downstream.exchange = null;
         miss.destroyIfDone();
     }
 }

@@ -5,8 +5,8 @@
 //! number of fetches that it represents.
 
 const abi_types = @import("../shared/abi_types.zig");
-const message_budgets = @import("learning/message_budgets.zig");
-const control_plane = @import("control_plane.zig");
+const message_budgets = @import("messages/message_budgets.zig");
+const control_plane = @import("messages/control_plane.zig");
 const tracing = @import("tracing.zig");
 const request_events = @import("../proxy/request_events.zig");
 const request_history = @import("../shared/request_history.zig");
@@ -15,61 +15,36 @@ const Address = @import("../net/remote_address.zig").Address;
 const Causes = @import("../rules/origin/miss_causes.zig").Causes;
 const CauseList = @import("../access_log/causes.zig").List;
 const Command = @import("../shared/python_command.zig").Command;
+const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Input = @import("state/input.zig").Input;
-const Limit = @import("../rules/rate_limit.zig").Limit;
 const Miss = @import("miss.zig").Miss;
 const Reason = @import("../http/caching/types.zig").Reason;
-const Text = @import("../proxy/head_writer.zig").Text;
 
 /// Only slower responses can indicate overload: `SLOWDOWN_S_MIN` in concurrency_limit.py.
 const slow_first_byte_us = 250_000;
 /// How long the higher report rate lasts after a slow response.
 const slow_period_ms = 2000;
 
-/// One thread's count of the events of one kind since its last report.
-const Sampler = struct {
-    limits: []const Limit,
-    unreported: u32 = 0,
-
-    /// Count an event. Returns how many events its report represents, or 0 if it is not sampled.
-    pub fn sample(self: *Sampler, input: *const Input) u32 {
-        self.unreported +|= 1;
-        if (!control_plane.admit(input, self.limits)) return 0;
-        defer self.unreported = 0;
-        return self.unreported;
-    }
-};
-
-pub const Samplers = struct {
-    fetches: Sampler = .{ .limits = &message_budgets.fetches },
-    failures: Sampler = .{ .limits = &message_budgets.failures },
-    local_responses: Sampler = .{ .limits = &message_budgets.local_responses },
-    peer_responses: Sampler = .{ .limits = &message_budgets.peer_responses },
-    staleness: Sampler = .{ .limits = &message_budgets.stale_projections },
-    slow_until_ms: u64 = 0,
-
-    /// Fast and slow fetches share one rate, so that the sampled response times are not biased.
-    fn ofFetch(self: *Samplers, miss: *Miss) *Sampler {
-        const now_ms = miss.loop().now_ms;
-        const is_slow = now_ms < self.slow_until_ms;
-        if (miss.fetch.?.first_byte_us >= slow_first_byte_us) {
-            self.slow_until_ms = now_ms + slow_period_ms;
-        }
-        self.fetches.limits =
-            if (is_slow) &message_budgets.slow_fetches else &message_budgets.fetches;
-        return &self.fetches;
-    }
-};
+/// Fast and slow fetches share one rate, so that the sampled response times are not biased.
+fn sampleFetch(input: *const Input, fetch: *const Fetch) u32 {
+    const context, const now_ms = .{ input.context, input.loop().now_ms };
+    const is_slow = now_ms < context.slow_until_ms;
+    if (fetch.first_byte_us >= slow_first_byte_us) context.slow_until_ms = now_ms + slow_period_ms;
+    const limits = if (is_slow) &message_budgets.slow_fetches else &message_budgets.fetches;
+    return control_plane.sample(input, &context.unreported.fetches, limits);
+}
 
 /// Record that `command` is about to be sent, with a cached, a synthetic or a peer's response.
 pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason) void {
     if (miss.input.isForPeer() or miss.input.is_background) return;
-    tracing.recordResponse(miss, &command.response, codeOf(miss, reason));
+    const is_filling = miss.stage == .filling;
+    tracing.recordResponse(miss.trace, &command.response, codeOf(miss, reason), is_filling);
     sampleForHistory(miss, command, reason, "");
-    const weight = miss.input.context.samplers.local_responses.sample(&miss.input);
+    const unreported = &miss.input.context.unreported.local_responses;
+    const weight = control_plane.sample(&miss.input, unreported, &message_budgets.local_responses);
     logReason(&miss.input, codeOf(miss, reason), miss.peer.progress.refusal);
     if (weight > 0) {
-        send(
+        control_plane.notifyPacked(
             &miss.input,
             .routine,
             "response",
@@ -98,7 +73,7 @@ fn sampleForHistory(miss: *Miss, command: *const Command, reason: Reason, lines:
     if (weight == 0) return;
     // Without a response from the origin, `input.request` may not be set.
     var causes = Causes{};
-    if (lines.len > 0) causes = findCauses(input, reason, miss.cache.unshared_by);
+    if (lines.len > 0) causes = input.findCauses(reason, miss.cache.unshared_by);
     if (!is_peers) response.causes = causes.text();
     const client = Address{ .family = event.client_family, .bytes = event.client_address };
     history.write(request, client, response, weight, loop.wallUs());
@@ -112,10 +87,11 @@ pub fn recordFailure(miss: *Miss, reason: Reason, status: u16) void {
     if (miss.fetch) |fetch| {
         if (fetch.hasHead() and !fetch.isRefused()) attempts.succeed(miss.loop().now_ms);
     }
-    const weight = miss.input.context.samplers.failures.sample(&miss.input);
+    const unreported = &miss.input.context.unreported.failures;
+    const weight = control_plane.sample(&miss.input, unreported, &message_budgets.failures);
     if (weight > 0) {
         flushEarlier(&miss.input);
-        send(
+        control_plane.notifyPacked(
             &miss.input,
             .immediate,
             "fetch-failed",
@@ -144,15 +120,6 @@ pub fn codeOf(miss: *const Miss, reason: Reason) []const u8 {
     return if (reason == .peer) miss.peer.name else reason.code();
 }
 
-/// Return the request headers and cookies behind `reason`, starting with the `unkeyed` headers.
-pub fn findCauses(input: *const Input, reason: Reason, unkeyed: []const []const u8) Causes {
-    var causes = Causes{};
-    for (unkeyed) |name| causes.add(.header, name);
-    const snapshot = input.snapshot;
-    causes.addForReason(snapshot.site, snapshot.decision, input.request.message.headers, reason);
-    return causes;
-}
-
 /// Whether the access log needs the request's reason code.
 fn isLogged(input: *const Input) bool {
     return input.event.event.serial != abi_types.serial_unlogged;
@@ -176,50 +143,28 @@ fn flushEarlier(input: *const Input) void {
     input.context.report_batch.flush(input.loop());
 }
 
-/// Whether a notification may be delayed; see `control_plane.notifyRoutine`.
-pub const Priority = enum { immediate, routine };
-
-/// Send a notification that Python reads with a `PackedReader`.
-pub fn send(
-    input: *const Input,
-    priority: Priority,
-    topic: []const u8,
-    numbers: []const u64,
-    texts: []const []const u8,
-) void {
-    var length = numbers.len * @sizeOf(u64);
-    for (texts) |text| length += @sizeOf(u32) + text.len;
-    const allocator = input.loop().memory.allocator();
-    var payload = Text{ .out = allocator.alloc(u8, length) catch return };
-    defer allocator.free(payload.out);
-    for (numbers) |number| payload.putWide(number) catch unreachable;
-    for (texts) |text| payload.putText(text) catch unreachable;
-    switch (priority) {
-        .immediate => control_plane.notify(input, topic, payload.out),
-        .routine => control_plane.notifyRoutine(input, topic, payload.out),
-    }
-}
-
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
 /// response is or is not stored.
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void {
     if (miss.peer.source != null) return recordLocalResponse(miss, command, reason);
     endAttempt(miss);
     const traced_reason = if (command.object != null) miss.cache.reason else reason;
-    tracing.recordResponse(miss, &command.response, traced_reason.code());
+    const is_filling = miss.stage == .filling;
+    tracing.recordResponse(miss.trace, &command.response, traced_reason.code(), is_filling);
     const lines = if (command.object != null) "" else miss.fetch.?.reading.head.lines;
     sampleForHistory(miss, command, traced_reason, lines);
-    const weight = miss.input.context.samplers.ofFetch(miss).sample(&miss.input);
+    const weight = sampleFetch(&miss.input, miss.fetch.?);
     if (weight == 0 and !isLogged(&miss.input)) return;
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
-    const causes = findCauses(&miss.input, reason, miss.cache.unshared_by);
+    const causes = miss.input.findCauses(reason, miss.cache.unshared_by);
     const code = if (miss.admission.was_queued) "overload-queued" else traced_reason.code();
     logReason(&miss.input, code, .{ traced_reason.code(), causes.text(), head.lines });
     if (weight == 0) return;
-    const may_show_overload = miss.loop().now_ms < miss.input.context.samplers.slow_until_ms;
+    const may_show_overload = miss.loop().now_ms < miss.input.context.slow_until_ms;
     if (may_show_overload) flushEarlier(&miss.input);
-    send(&miss.input, if (may_show_overload) .immediate else .routine, "fetch", &.{
+    const priority: control_plane.Priority = if (may_show_overload) .immediate else .routine;
+    control_plane.notifyPacked(&miss.input, priority, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
         fetch.first_byte_us,
@@ -236,7 +181,7 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
 /// Record that a body has failed after its response had started, or that the fill for `primary_key`
 /// has ended without being stored.
 pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
-    tracing.endStore(miss, false);
+    tracing.endStore(miss.trace, false);
     // Starting the response may have failed, which has finished the miss.
     const fetch = miss.fetch orelse return;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";

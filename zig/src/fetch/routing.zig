@@ -6,14 +6,13 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const browser_prefetch = @import("../proxy/browser_prefetch.zig");
-const control_plane = @import("control_plane.zig");
+const control_plane = @import("messages/control_plane.zig");
 const failure = @import("failure.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
-const origin_request = @import("origin_request.zig");
 const tracing = @import("tracing.zig");
 const speculation_rules = @import("learning/speculation_rules.zig");
 const Address = @import("../net/remote_address.zig").Address;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Headers = @import("../http/headers.zig").Headers;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -22,20 +21,21 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 const open_timeout_ms = 60_000;
 /// Each reload during the wait can make another query necessary.
 const open_queries_max = 8;
+const rules_timeout_ms = 5000;
 const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 
 /// Return whether the miss may go on. If not, it has finished or continues in a later step.
 pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     if (!miss.input.snapshot.has_settings) {
         miss.stage.routing.query_count += 1;
-        try control_plane.query(miss, "open-site", "", open_timeout_ms, onSiteOpened);
+        try miss.sendQuery("open-site", "", open_timeout_ms, onSiteOpened);
         return false;
     }
     if (!try forward_auth.authorize(miss, scratch)) return false;
     miss.enter(.looking_up);
     if (miss.input.is_background) return true;
-    const headers = try origin_request.clientHeaders(&miss.input, scratch);
-    try tracing.begin(miss, headers);
+    const headers = try miss.input.clientHeaders(scratch);
+    miss.trace = try tracing.begin(&miss.input, headers);
     warnOfUntrustedProxy(&miss.input);
     if (forwarding.countPasses(headers, miss.input.snapshot.settings.cdn_id) > 0) {
         miss.input.has_passed_before = true;
@@ -44,7 +44,7 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     }
     const response = findLocalResponse(&miss.input, headers) orelse return true;
     if (response.reason == .speculation_rules) {
-        try speculation_rules.serve(miss, scratch, headers);
+        try serveRules(miss, scratch, headers);
     } else {
         try failure.send(miss, scratch, response);
     }
@@ -84,7 +84,7 @@ pub fn findLocalResponse(input: *const Input, headers: Headers) ?failure.Synthet
         };
     }
     const is_for_rules = browser_prefetch.isForRules(&input.snapshot.request, input.snapshot.site);
-    return if (is_for_rules) speculation_rules.empty_response else null;
+    return if (is_for_rules) empty_rules else null;
 }
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
@@ -100,6 +100,30 @@ fn warnOfUntrustedProxy(input: *const Input) void {
     }
     input.context.has_warned_of_proxy = true;
     control_plane.notifyAlways(input, "untrusted-proxy", "");
+}
+
+// ---------------------------------------------------------------- speculation rules
+
+const empty_rules = failure.Synthetic{
+    .status = 200,
+    .reason = .speculation_rules,
+    .text = browser_prefetch.empty_rules.content.body,
+    .media_type = browser_prefetch.empty_rules.content.media_type,
+};
+
+fn serveRules(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
+    const access = &(miss.client() orelse return miss.finish()).account.access;
+    if (!speculation_rules.admitQuery(&miss.input, access, headers)) {
+        return sendRules(miss, scratch, null);
+    }
+    const client = std.mem.toBytes(access.client_hash);
+    try miss.sendQuery("speculation-rules", &client, rules_timeout_ms, sendRules);
+}
+
+fn sendRules(miss: *Miss, scratch: *Scratch, rules: ?[]const u8) Error!void {
+    var response = empty_rules;
+    response.text = rules orelse response.text;
+    try failure.send(miss, scratch, response);
 }
 
 // ---------------------------------------------------------------- sites that are not open yet

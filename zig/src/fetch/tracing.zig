@@ -5,9 +5,10 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const trace_context = @import("../http/trace_context.zig");
-const report = @import("report.zig");
+const control_plane = @import("messages/control_plane.zig");
+const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Headers = @import("../http/headers.zig").Headers;
-const Miss = @import("miss.zig").Miss;
+const Input = @import("state/input.zig").Input;
 
 /// The status of a request whose client has left, as in the access log.
 const client_closed_request = 499;
@@ -15,6 +16,7 @@ const client_closed_request = 499;
 const Span = struct { id: [16]u8, started_us: u64 };
 
 pub const Trace = struct {
+    input: *Input,
     id: [32]u8,
     /// Empty if the trace starts here.
     parent_id: []const u8,
@@ -26,39 +28,42 @@ pub const Trace = struct {
     outcome: u8 = abi_types.Outcome.err,
     reason: []const u8 = "",
 
-    fn startSpan(self: *Trace, miss: *const Miss) Span {
-        return .{ .id = std.fmt.hex(self.random.next() | 1), .started_us = miss.loop().wallUs() };
+    fn startSpan(self: *Trace) Span {
+        const now_us = self.input.loop().wallUs();
+        return .{ .id = std.fmt.hex(self.random.next() | 1), .started_us = now_us };
     }
 };
 
-/// Start to trace the request if its `traceparent` says so, or else by random sampling.
-pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
-    const every = miss.input.snapshot.settings.trace_every orelse return;
+/// Start to trace the request if its `traceparent` says so, or else by random sampling. The other
+/// functions take the result, and do nothing if it is null.
+pub fn begin(input: *Input, headers: Headers) error{OutOfMemory}!?*Trace {
+    const every = input.snapshot.settings.trace_every orelse return null;
     const parent = trace_context.findParent(headers);
     const is_skipped = if (parent) |span| !span.is_sampled else every == 0;
-    if (is_skipped) return;
+    if (is_skipped) return null;
     var random: extern struct { id: [16]u8, seed: u64, sample: u64 } = undefined;
     if (!sys.fillRandom(std.mem.asBytes(&random)) or
         (parent == null and random.sample % every != 0))
     {
-        return;
+        return null;
     }
-    const trace = try miss.input.arena.allocator().create(Trace);
+    const trace = try input.arena.allocator().create(Trace);
     trace.* = .{
+        .input = input,
         .id = if (parent) |span| span.trace_id[0..32].* else std.fmt.bytesToHex(random.id, .lower),
         .parent_id = if (parent) |span| span.span_id else "",
         .random = .init(random.seed),
     };
-    trace.request = trace.startSpan(miss);
-    miss.trace = trace;
+    trace.request = trace.startSpan();
+    return trace;
 }
 
 /// Start the span of an upstream request, and return its `traceparent` line; empty if it is not
 /// traced.
-pub fn beginAttempt(miss: *Miss) error{OutOfMemory}![]const u8 {
-    const trace = miss.trace orelse return "";
-    trace.attempt = trace.startSpan(miss);
-    return std.mem.concat(miss.input.arena.allocator(), u8, &.{
+pub fn beginAttempt(traced: ?*Trace) error{OutOfMemory}![]const u8 {
+    const trace = traced orelse return "";
+    trace.attempt = trace.startSpan();
+    return std.mem.concat(trace.input.arena.allocator(), u8, &.{
         "traceparent: 00-",
         &trace.id,
         "-",
@@ -68,15 +73,15 @@ pub fn beginAttempt(miss: *Miss) error{OutOfMemory}![]const u8 {
 }
 
 /// End that span, which lasts until the response headers. Call before the fetch is destroyed.
-pub fn endAttempt(miss: *const Miss) void {
-    const trace = miss.trace orelse return;
-    const fetch = miss.fetch orelse return;
+pub fn endAttempt(traced: ?*Trace, last_fetch: ?*const Fetch) void {
+    const trace = traced orelse return;
+    const fetch = last_fetch orelse return;
     const span = trace.attempt orelse return;
     trace.attempt = null;
     const origin = @intFromPtr(fetch.origin);
     if (fetch.hasHead()) {
         return send(
-            miss,
+            trace,
             "upstream",
             span,
             span.started_us + fetch.first_byte_us,
@@ -85,45 +90,50 @@ pub fn endAttempt(miss: *const Miss) void {
         );
     }
     const error_code = if (fetch.phase == .failed) fetch.cause().reason.code() else "cancelled";
-    send(miss, "upstream", span, null, .{ origin, 0 }, error_code);
+    send(trace, "upstream", span, null, .{ origin, 0 }, error_code);
 }
 
-pub fn recordResponse(miss: *Miss, response: *const abi_types.Response, code: []const u8) void {
-    const trace = miss.trace orelse return;
+/// `is_filling` starts the span for storing the response.
+pub fn recordResponse(
+    traced: ?*Trace,
+    response: *const abi_types.Response,
+    code: []const u8,
+    is_filling: bool,
+) void {
+    const trace = traced orelse return;
     trace.status, trace.outcome = .{ response.status, response.outcome };
     trace.reason = code;
-    if (miss.stage == .filling) trace.store = trace.startSpan(miss);
+    if (is_filling) trace.store = trace.startSpan();
 }
 
-pub fn endStore(miss: *const Miss, is_stored: bool) void {
-    const trace = miss.trace orelse return;
-    send(miss, "store", trace.store orelse return, null, .{ @intFromBool(is_stored), 0 }, "");
+pub fn endStore(traced: ?*Trace, is_stored: bool) void {
+    const trace = traced orelse return;
+    send(trace, "store", trace.store orelse return, null, .{ @intFromBool(is_stored), 0 }, "");
     trace.store = null;
 }
 
-pub fn end(miss: *const Miss) void {
-    const trace = miss.trace orelse return;
-    send(miss, "request", trace.request, null, .{ trace.outcome, trace.status }, trace.reason);
+pub fn end(traced: ?*Trace) void {
+    const trace = traced orelse return;
+    send(trace, "request", trace.request, null, .{ trace.outcome, trace.status }, trace.reason);
 }
 
 fn send(
-    miss: *const Miss,
+    trace: *const Trace,
     kind: []const u8,
     span: Span,
     ended_us: ?u64,
     numbers: [2]u64,
     text: []const u8,
 ) void {
-    const trace = miss.trace.?;
     const parent_id = if (std.mem.eql(u8, &span.id, &trace.request.id))
         trace.parent_id
     else
         &trace.request.id;
-    report.send(
-        &miss.input,
+    control_plane.notifyPacked(
+        trace.input,
         .immediate,
         "span",
-        &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] },
+        &.{ span.started_us, ended_us orelse trace.input.loop().wallUs(), numbers[0], numbers[1] },
         &.{ kind, &trace.id, parent_id, &span.id, text },
     );
 }

@@ -14,21 +14,21 @@
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
-const classification = @import("../http/classification.zig");
-const http_headers = @import("../http/headers.zig");
 const proxy_exchange = @import("../proxy/exchange.zig");
 const failure = @import("failure.zig");
 const passthrough = @import("passthrough.zig");
 const phases = @import("phases.zig");
 const memory_account = @import("../memory_account.zig");
 const request_buffering = @import("../rules/request_buffering.zig");
+const request_body = @import("forwarding/request_body.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Error = @import("miss.zig").Error;
+const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Spill = @import("../upstream/spill.zig").Spill;
+const Upload = @import("forwarding/request_body.zig").Upload;
 
 const window_bytes = proxy_exchange.upload_window_bytes;
 
@@ -43,98 +43,6 @@ const write_ms_max = 2000;
 const continue_wait_ms = 1000;
 /// A client is slow if the origin waits more than `passthrough.slow_client_ms` for this many bytes.
 const slow_client_bytes = 128 << 10;
-
-pub const Upload = struct {
-    state: enum {
-        buffering,
-        /// Waiting until the request head has been sent.
-        connecting,
-        /// Waiting for the origin's 100 Continue.
-        expecting,
-        sending,
-        /// The fetch has the whole body or wants no more of it, or there is no body.
-        done,
-        /// The body did not have its declared length, or could not be buffered.
-        broken,
-    } = .buffering,
-    /// Bytes that the fetch has not taken. Those in `spill` follow those in `memory`.
-    memory: std.ArrayList(u8) = .empty,
-    spill: ?*Spill = null,
-    received_bytes: u64 = 0,
-    is_complete: bool = false,
-    buffering_since_ms: ?u64 = null,
-    /// When the current wait for the client, the disk or 100 Continue began.
-    waiting_since_ms: ?u64 = null,
-    /// Time spent waiting for the current `slow_client_bytes`, before the current wait.
-    waited_ms: u64 = 0,
-
-    /// Discard the buffered bytes, and ignore any further ones. Idempotent.
-    pub fn deinit(self: *Upload) void {
-        memory_account.freeList(&self.memory);
-        if (self.spill) |spill| spill.close();
-        self.* = .{ .state = .done };
-    }
-
-    /// Return the body if it is sent together with the request head, or null if `send` streams it.
-    pub fn inlineBody(self: *const Upload) ?[]const u8 {
-        return if (self.state == .done) self.memory.items else null;
-    }
-
-    /// Begin a wait unless one is in progress, and return how long it has lasted.
-    fn wait(self: *Upload, now_ms: u64) u64 {
-        self.waiting_since_ms = self.waiting_since_ms orelse now_ms;
-        return now_ms - self.waiting_since_ms.?;
-    }
-};
-
-/// Whether origins read the body of a request with this method.
-pub fn hasContent(method: []const u8) bool {
-    return http_headers.indexOf(&.{ "POST", "PUT", "PATCH" }, method) != null;
-}
-
-/// Add the headers that frame the body of the origin request.
-pub fn addFraming(
-    input: *const Input,
-    scratch: *Scratch,
-    method: []const u8,
-    headers: http_headers.Headers,
-) Scratch.Error!http_headers.Headers {
-    const request = &input.snapshot.request;
-    // An origin may require a length of 0, or a signature may cover it.
-    const keeps_length = request.has(.content_length) and !classification.isCacheable(method);
-    if (!request.hasBody() and !hasContent(method) and !keeps_length) return headers;
-    const length = input.buffered_body_bytes orelse request.content_length;
-    var all = try headers.extend(scratch, &.{if (isSentChunked(input))
-        .{ .name = "Transfer-Encoding", .value = "chunked" }
-    else
-        .{
-            .name = "Content-Length",
-            .value = try scratch.print("{d}", .{length}),
-        }});
-    // An origin that ignores this body would parse it as the next request.
-    if (request.hasBody() and !hasContent(method)) {
-        all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
-    }
-    if (forwardsExpect(input)) {
-        return all.extend(scratch, &.{.{ .name = "Expect", .value = "100-continue" }});
-    }
-    return all;
-}
-
-fn forwardsExpect(input: *const Input) bool {
-    const request = &input.snapshot.request;
-    return request.hasBody() and request.expects_continue and findPolicy(input) == .stream;
-}
-
-fn isSentChunked(input: *const Input) bool {
-    return input.snapshot.request.is_chunked and input.buffered_body_bytes == null;
-}
-
-fn findPolicy(input: *const Input) request_buffering.Policy {
-    var rules = input.snapshot.decision.actions(.request_buffering, null);
-    const mode = if (rules.next()) |rule| rule.mode else .auto;
-    return request_buffering.choose(mode, &input.snapshot.request);
-}
 
 // ---------------------------------------------------------------- receiving
 
@@ -178,7 +86,7 @@ fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, Wro
 /// Let the client send up to a window of bytes. The first call sends 100 Continue if it expects
 /// that.
 fn requestMore(miss: *Miss) error{OutOfMemory}!void {
-    const exchange = miss.exchange.?;
+    const exchange = miss.downstream.exchange.?;
     const requested = exchange.credit + (exchange.uploaded_bytes - miss.upload.received_bytes);
     if (requested > window_bytes / 2) return;
     const command = try miss.command(.read, "");
@@ -203,7 +111,7 @@ pub fn buffer(miss: *Miss, scratch: *Scratch) Error!bool {
     if (!request.hasBody()) self.state = .done;
     if (self.state != .buffering) return true;
     miss.cancelTimer();
-    const policy = findPolicy(&miss.input);
+    const policy = request_body.findPolicy(&miss.input);
     switch (try continueBuffering(miss, policy)) {
         .waiting => return false,
         .ended => {},
@@ -214,7 +122,9 @@ pub fn buffer(miss: *Miss, scratch: *Scratch) Error!bool {
         },
     }
     const is_streamed = !self.is_complete and (policy == .stream or policy == .buffer_if_small);
-    if (is_streamed and !forwardsExpect(&miss.input)) miss.exchange.?.on_half_close = .read_body;
+    if (is_streamed and !request_body.forwardsExpect(&miss.input)) {
+        miss.downstream.exchange.?.on_half_close = .read_body;
+    }
     self.waiting_since_ms = null;
     if (self.is_complete) miss.input.buffered_body_bytes = self.received_bytes;
     const is_short = self.spill == null and self.received_bytes <= memory_bytes_max + window_bytes;
@@ -252,7 +162,7 @@ fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfM
         self.spill = Spill.create(
             miss.loop(),
             &miss.memory.account,
-            miss.exchange.?.client.hash,
+            miss.downstream.exchange.?.client.hash,
             miss,
             onSpillProgress,
         ) orelse return .no_space;
@@ -311,7 +221,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     if (fetch.phase != .exchanging or !fetch.isSent()) return;
     if (fetch.is_send_aborted or !miss.hasClient()) return end(miss, .incomplete);
     if (self.state == .connecting) {
-        self.state = if (forwardsExpect(&miss.input)) .expecting else .sending;
+        self.state = if (request_body.forwardsExpect(&miss.input)) .expecting else .sending;
     }
     if (self.state == .expecting) {
         if (!fetch.reading.has_continue) {
@@ -322,7 +232,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         self.state = .sending;
         self.waiting_since_ms = null;
     }
-    const is_chunked = isSentChunked(&miss.input);
+    const is_chunked = request_body.isSentChunked(&miss.input);
     writeBuffered(self, fetch, is_chunked) catch return fail(miss, scratch, 400);
     if (self.spill != null) return;
     if (self.is_complete) {

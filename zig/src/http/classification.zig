@@ -82,3 +82,8 @@ pub fn isServerFailure(status: u16) bool {
 pub fn isGatewayFailure(status: u16) bool {
     return status == 502 or status == 504;
 }
+
+/// Whether a status describes the URL, as opposed to a busy or failing origin.
+pub fn isSpecificToUrl(status: u16) bool {
+    return status < 500 and status != 408 and status != 429;
+}

@@ -18,7 +18,8 @@ const failure = @import("../failure.zig");
 const lookup = @import("../lookup.zig");
 const origin_request = @import("../origin_request.zig");
 const phases = @import("../phases.zig");
-const Error = @import("../miss.zig").Error;
+const request_headers = @import("../forwarding/request_headers.zig");
+const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Miss = @import("../miss.zig").Miss;
 const Rule = @import("../../rules/action.zig").ForwardAuth;
@@ -43,16 +44,6 @@ const targeted = struct {
         return std.ascii.endsWithIgnoreCase(name, "-cache-control") or older_names.has(name);
     }
 }{};
-
-pub const State = struct {
-    /// The rule whose server has not responded yet.
-    pending: ?*const Rule = null,
-    /// How many checks have passed: one for each rule and each target of `listTargets`.
-    allowed_count: u16 = 0,
-    /// Header lines from the servers, for the origin and for the client.
-    identity: []const u8 = "",
-    cookies: []const u8 = "",
-};
 
 /// Return whether the miss may go on. If not, it has finished or continues in a later step.
 pub fn authorize(miss: *Miss, scratch: *Scratch) Error!bool {
@@ -103,9 +94,11 @@ fn begin(miss: *Miss, scratch: *Scratch, rule: *const Rule, target: []const u8) 
     if (lookup.isSpeculative(&miss.input)) return failure.reject(miss, scratch, .prefetch_declined);
     // Predictions would reveal the URLs that authorized users visit.
     (miss.client() orelse return miss.finish()).account.access.flags &= ~abi_types.AccessFlag.open;
-    const headers = try origin_request.clientHeaders(&miss.input, scratch);
+    const headers = try miss.input.clientHeaders(scratch);
     if (forwarding.isLoop(headers, settings.cdn_id)) return fail(miss, scratch);
-    if (!try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, .rate_limited);
+    if (!try client_limit.tryEnter(&miss.client_shares, &miss.input)) {
+        return failure.reject(miss, scratch, .rate_limited);
+    }
     miss.authorization.pending = rule;
     // A slow server must cause neither the waiting page nor the challenge.
     miss.admission = .{ .is_continuation = true, .has_pass = false };
@@ -132,7 +125,7 @@ fn serialize(
     var hop = try origin_request.describeHop(&miss.input, scratch);
     hop.origin_host, hop.is_uncached = .{ miss.origin.member.authority, true };
     var headers = try forwarding.requestHeaders(scratch, client_headers, hop);
-    headers = try headers.without(scratch, .{ withheld, origin_request.client_conditionals });
+    headers = try headers.without(scratch, .{ withheld, request_headers.client_conditionals });
     headers = try headers.extend(scratch, &.{
         .{ .name = "X-Forwarded-Method", .value = request.head.method },
         .{ .name = "X-Forwarded-Uri", .value = target },

@@ -2,14 +2,12 @@
 //! decisions.
 
 const std = @import("std");
-const peer_protocol = @import("../../http/peer_protocol.zig");
 const peer_requests = @import("../../proxy/peer_requests.zig");
 const abi_types = @import("../../shared/abi_types.zig");
-const background = @import("../background.zig");
 const peers_serving = @import("../peers/serving.zig");
-const Context = @import("../miss.zig").Context;
 const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
+const Misses = @import("../miss.zig").Misses;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
@@ -18,15 +16,6 @@ const heartbeat_after_us = 200 * std.time.us_per_ms;
 /// A purge takes a few milliseconds to apply. The sender of a lookup waits twice as long as this.
 const purge_wait_us_max = 500 * std.time.us_per_ms;
 const purge_poll_ms = 2;
-
-/// Set up a new miss for the request of its exchange.
-pub fn init(miss: *Miss) void {
-    miss.input.from_peer = (miss.exchange orelse return).from_peer;
-    const operation = miss.input.from_peer.operation orelse return;
-    // A sender that can reach the origin has a queue of its own. Any other one queues here.
-    miss.admission.is_from_peer = operation == .fetch;
-    if (operation != .fetch) miss.collapsing.result = .fetch_separately;
-}
 
 /// Delay a request until this node has applied the purges that its sender knows of. Returns whether
 /// the miss may go on. If not, it has been declined or continues in a later step.
@@ -71,19 +60,14 @@ fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
         .status = peer_requests.declined_status,
         .outcome = abi_types.Outcome.err,
     });
-    setResult(miss, .declined);
+    miss.downstream.setPeerResult(.declined);
     miss.execute(command);
-}
-
-/// Set the result that the response will state, if it goes to a peer.
-pub fn setResult(miss: *const Miss, result: peer_protocol.Result) void {
-    const exchange = miss.client() orelse return;
-    if (miss.input.isForPeer()) exchange.from_peer.result = result;
 }
 
 /// Record that the response comes from the origin or from the cache.
 pub fn recordResponse(miss: *const Miss) void {
-    if (miss.input.isForPeer()) setResult(miss, peers_serving.findResult(&miss.input, &miss.cache));
+    if (!miss.input.isForPeer()) return;
+    miss.downstream.setPeerResult(peers_serving.findResult(&miss.input, &miss.cache));
 }
 
 /// Send a plain response instead of an entry if the origin has addressed any of `headers` to this
@@ -94,16 +78,16 @@ pub fn keepPrivateHeaders(
     headers: Headers,
 ) Scratch.Error!void {
     const exchange = miss.client() orelse return;
-    if (!miss.input.isForPeer() or background.isAnonymous(&miss.input)) return;
+    if (!miss.input.isForPeer() or miss.input.isAnonymous()) return;
     exchange.from_peer.has_own_headers =
         try peers_serving.hasPrivateHeaders(&miss.input, scratch, headers);
 }
 
 /// Send the heartbeats that are due, and decline the requests for which this node cannot connect to
 /// the origin. Their fetches continue to connect, to find out whether the origin is down.
-pub fn checkWaiting(context: *Context) void {
-    const loop = &context.worker.loop;
-    var next = if (loop.cluster.own != 0) context.all.first else null;
+pub fn checkWaiting(misses: *Misses) void {
+    const loop = misses.loop();
+    var next = if (loop.cluster.own != 0) misses.all.first else null;
     while (next) |node| : (next = node.next) {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
         const exchange = miss.client() orelse continue;

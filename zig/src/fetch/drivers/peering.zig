@@ -5,8 +5,8 @@ const abi_types = @import("../../shared/abi_types.zig");
 const upstream_fetch = @import("../../upstream/fetch.zig");
 const background = @import("../background.zig");
 const client_response = @import("../client_response.zig");
-const message_budgets = @import("../learning/message_budgets.zig");
-const control_plane = @import("../control_plane.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
+const control_plane = @import("../messages/control_plane.zig");
 const failure = @import("../failure.zig");
 const long_lived = @import("../long_lived.zig");
 const origin_request = @import("../origin_request.zig");
@@ -17,11 +17,11 @@ const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
-const cache_fill = @import("../storing/cache_fill.zig");
-const invalidation = @import("../storing/invalidation.zig");
 const tracing = @import("../tracing.zig");
 const slicing = @import("slicing.zig");
-const Error = @import("../miss.zig").Error;
+const filling = @import("filling.zig");
+const invalidating = @import("invalidating.zig");
+const Error = @import("../state/error.zig").Error;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
@@ -33,14 +33,14 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     if (miss.input.has_passed_before or !peers_request.mayUsePeers(&miss.input)) {
         return origin_request.send(miss, scratch);
     }
-    try origin_request.keepRequest(&miss.input);
+    try miss.input.keepRequest();
     if (miss.client()) |exchange| {
         miss.peer.is_learned = exchange.account.access.flags & abi_types.AccessFlag.open != 0;
     }
     if (peers_request.findDirectoryTimeoutMs(&miss.peer, &miss.input, &miss.cache)) |timeout_ms| {
         const is_warming = miss.background.kind == .peer_copy;
         if (is_warming or control_plane.admit(&miss.input, &message_budgets.directory)) {
-            return control_plane.query(miss, "directory", "", timeout_ms, sendToFirst);
+            return miss.sendQuery("directory", "", timeout_ms, sendToFirst);
         }
     }
     try sendToFirst(miss, scratch, null);
@@ -90,7 +90,7 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch =
         try input.context.fetches.create(&miss.memory.account, peer, phases.onFetchProgress);
     errdefer fetch.destroy();
-    const trace_line = try tracing.beginAttempt(miss);
+    const trace_line = try tracing.beginAttempt(miss.trace);
     try fetch.write(try peers_request.serialize(
         state,
         input,
@@ -185,7 +185,7 @@ fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!v
         return;
     }
     if (!miss.cache.is_used and !miss.cache.has_invalidated) {
-        try invalidation.start(miss, scratch, plain.headers);
+        try invalidating.begin(miss, scratch, plain.headers);
     }
     if (miss.stage == .invalidating) return;
     if (plain.is_uncacheable and miss.cache.is_used) {
@@ -262,10 +262,12 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error
         copy.audience(),
         &meta,
     );
-    objects.restart = restart;
-    try miss.body.open(miss, if (layout != null) .{ .replaced = "" } else .unchanged);
+    const fetch = miss.fetch.?;
+    try miss.body.open(&miss.input, fetch, if (layout != null) .{ .replaced = "" } else .unchanged);
     // The peer checks the origin's digest only at the end of its own fill.
-    if (copy.entry.checksum == null and layout == null) try miss.body.verifyDigest(miss, scratch);
+    if (copy.entry.checksum == null and layout == null) {
+        try miss.body.verifyDigest(&miss.input, fetch, scratch);
+    }
     const spec = &objects.response;
     spec.body_length = miss.body.length orelse abi_types.length_unknown;
     copy.setTimes(spec);
@@ -282,10 +284,5 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error
         },
         parameters,
     );
-    try cache_fill.begin(miss, &objects, null, head, .peer);
-}
-
-fn restart(miss: *Miss, scratch: *Scratch) Error!void {
-    miss.enter(.peering);
-    try advance(miss, scratch);
+    try filling.begin(miss, &objects, null, head, .peer);
 }

@@ -4,7 +4,6 @@
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
 const object_registration = @import("../../slab/object_registration.zig");
-const background = @import("../background.zig");
 const failure = @import("../failure.zig");
 const origin_request = @import("../origin_request.zig");
 const origin_response = @import("../origin_response.zig");
@@ -12,20 +11,20 @@ const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
 const slices_file = @import("../slices/file.zig");
 const client_limit = @import("../client_limit.zig");
-const control_plane = @import("../control_plane.zig");
+const control_plane = @import("../messages/control_plane.zig");
 const peers_request = @import("../peers/request.zig");
 const peers_response = @import("../peers/response.zig");
-const peer_client = @import("peer_client.zig");
 const peering = @import("peering.zig");
 const phases = @import("../phases.zig");
 const Command = @import("../../shared/python_command.zig").Command;
-const Context = @import("../miss.zig").Context;
 const File = slices_file.File;
-const Error = @import("../miss.zig").Error;
+const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
+const Job = @import("../../shared/thread_pool.zig").Job;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
 const Miss = @import("../miss.zig").Miss;
+const Misses = @import("../miss.zig").Misses;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Part = @import("../../http/caching/reply.zig").Part;
 const Reason = @import("../../http/caching/types.zig").Reason;
@@ -55,7 +54,7 @@ pub fn tryRefetch(
     if (miss.cache.stale) |stale| {
         if (!miss.input.request.message.isPersonal() and
             miss.input.request.unkeyed.len == 0 and
-            !background.isAnonymous(&miss.input))
+            !miss.input.isAnonymous())
         {
             object_registration.delete(slab, stale.key()) catch {};
         }
@@ -99,6 +98,8 @@ pub fn respond(miss: *Miss, head: *Command) void {
     const manifest = head.object.?;
     defer miss.loop().slab.unpin(manifest);
     head.object, head.response.object = .{ null, 0 };
+    // A peer also gets what is stored with the manifest, which the transfer pins.
+    if (miss.multipart.len == 0) head.manifest = manifest;
     const single = [_]Part{.{
         .framing = "",
         .span = .{ .offset = head.response.offset, .length = head.response.length },
@@ -136,8 +137,8 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     transfer.* = .{
         .input = &miss.input,
         .state = &miss.slices,
-        .io = .of(miss),
-        .allocator = miss.allocator(),
+        .downstream = &miss.downstream,
+        .body = &miss.body,
         .file = .{ .loop = loop, .manifest = manifest, .layout = Layout.of(manifest).? },
         .head = head,
         .budget_bytes = if (miss.slices.skips_slices) 0 else findBudgetBytes(&miss.input),
@@ -147,9 +148,9 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     std.debug.assert(miss.slices.transfer == null);
     miss.slices.transfer = transfer;
     // Until the head is sent, an error must send a peer to its next source.
-    if (head != null) peer_client.setResult(miss, .declined);
+    if (head != null) miss.downstream.setPeerResult(.declined);
     miss.dequeue();
-    background.finish(miss);
+    miss.background.finish(&miss.input, &miss.cache, miss.fetch);
     miss.releaseLock(.retry_lookup);
     miss.cache.end(miss.loop());
     const url = miss.input.event.event.hash[0];
@@ -161,7 +162,7 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     transfer.parts = miss.input.arena.allocator().dupe(Part, parts) catch {
         return abort(miss, transfer, "out-of-memory");
     };
-    origin_request.keepRequest(&miss.input) catch abort(miss, transfer, "out-of-memory");
+    miss.input.keepRequest() catch abort(miss, transfer, "out-of-memory");
 }
 
 /// Return how many bytes of new slices one response may store.
@@ -183,21 +184,52 @@ pub fn advance(miss: *Miss, transfer: *Transfer) Error!void {
     if (isSuspended(miss, transfer)) return;
     miss.dequeue();
     var scratch = miss.input.context.scratch();
-    if (!transfer.has_started) try transfer.start(&miss.cache, &scratch);
+    if (!transfer.has_started) {
+        try transfer.start(&miss.cache, &scratch, miss.upstream());
+        if (transfer.stream == null) closeFetch(miss);
+    }
     while (!isSuspended(miss, transfer)) {
-        const has_sent = try transfer.send();
-        if (isSuspended(miss, transfer)) return;
+        const sending = try transfer.send();
+        if (sending == .unverified) {
+            transfer.hold(sending.unverified.number, sending.unverified.slice);
+            return miss.submit(runVerify, phases.onJobDone);
+        }
         scratch = miss.input.context.scratch();
-        switch (try transfer.receive(&scratch)) {
+        const step = try transfer.receive(&scratch);
+        releaseUnused(miss, transfer);
+        switch (step) {
             .progressed => {},
-            .blocked => if (!has_sent) return sleep(miss, transfer),
+            .blocked => if (sending == .blocked) return sleep(miss, transfer),
             .needs_request => try sendRequest(miss, transfer, &scratch),
+            .needs_job => miss.submit(runWrite, phases.onJobDone),
             .exhausted => {
                 if (miss.body.state == .failed) report.recordBrokenBody(miss, "");
-                if (!transfer.endStream()) abort(miss, transfer, "incomplete");
+                const may_go_on = transfer.endStream();
+                closeFetch(miss);
+                if (!may_go_on) abort(miss, transfer, "incomplete");
             },
         }
     }
+}
+
+fn runVerify(job: *Job) void {
+    Miss.ofJob(job).slices.transfer.?.verifyHeld();
+}
+
+fn runWrite(job: *Job) void {
+    Miss.ofJob(job).slices.transfer.?.writeBlocking();
+}
+
+/// End the fetch if the transfer has closed its stream, and release its slot once it has been read.
+fn releaseUnused(miss: *Miss, transfer: *const Transfer) void {
+    if (miss.fetch == null) return;
+    if (transfer.stream == null) return closeFetch(miss);
+    if (miss.body.state != .open) miss.releaseOriginSlot();
+}
+
+fn closeFetch(miss: *Miss) void {
+    miss.endFetch();
+    if (miss.origin.attempts) |*attempts| attempts.cancel();
 }
 
 /// Whether the miss is in the thread pool or in another stage, or has ended this transfer.
@@ -206,15 +238,18 @@ fn isSuspended(miss: *const Miss, transfer: *const Transfer) bool {
 }
 
 fn sleep(miss: *Miss, transfer: *Transfer) void {
-    transfer.closeIfIdle(miss.fetch);
+    transfer.closeIfIdle();
+    releaseUnused(miss, transfer);
     if (transfer.isDone()) return miss.finish();
-    if (transfer.usesLock()) miss.enqueue(&miss.input.context.slice_waiting);
+    if (transfer.usesLock()) miss.enqueue(&miss.misses.slice_waiting);
     if (transfer.findSleepMs(miss.deadline_ms != null)) |sleep_ms| miss.setTimer(sleep_ms);
 }
 
 fn sendRequest(miss: *Miss, transfer: *const Transfer, scratch: *Scratch) Error!void {
     if (transfer.findHeadWaitMs()) |wait_ms| miss.setTimer(wait_ms);
-    if (!try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, .rate_limited);
+    if (!try client_limit.tryEnter(&miss.client_shares, &miss.input)) {
+        return failure.reject(miss, scratch, .rate_limited);
+    }
     // The owner has a new budget for each request, so a download in many requests could flush its
     // cache.
     const is_in_budget = transfer.peer_bytes < findOwnerBudgetBytes(&miss.input);
@@ -273,7 +308,7 @@ pub fn tryUsePeerResponse(miss: *Miss, scratch: *Scratch, head: peers_response.H
         restart(miss);
     } else {
         report.countClientResponse(miss);
-        try transfer.openStream(scratch, result.accepted);
+        try transfer.openStream(scratch, miss.upstream().?, result.accepted);
         try advance(miss, transfer);
     }
     return true;
@@ -285,6 +320,7 @@ pub fn onFailure(miss: *Miss, transfer: *Transfer, reason: Reason) bool {
         .send_error => return false,
         .abort => abort(miss, transfer, reason.code()),
         .proceed => {
+            closeFetch(miss);
             miss.enter(.slicing);
             miss.setTimer(0);
         },
@@ -321,11 +357,11 @@ fn restart(miss: *Miss) void {
 }
 
 /// Continue the transfers that a slice lock has woken. Call once per iteration.
-pub fn resumeWaiting(context: *Context) void {
-    var next: ?*std.DoublyLinkedList.Node = context.slice_waiting.first orelse return;
-    const wake_count = context.worker.loop.shared.slice_locks.wake_count.load(.seq_cst);
-    if (wake_count == context.seen_slice_wake_count) return;
-    context.seen_slice_wake_count = wake_count;
+pub fn resumeWaiting(misses: *Misses) void {
+    var next: ?*std.DoublyLinkedList.Node = misses.slice_waiting.first orelse return;
+    const wake_count = misses.loop().shared.slice_locks.wake_count.load(.seq_cst);
+    if (wake_count == misses.seen_slice_wake_count) return;
+    misses.seen_slice_wake_count = wake_count;
     while (next) |node| : (next = node.next) {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
         if (miss.slices.transfer.?.isWoken()) miss.setTimer(0);

@@ -7,15 +7,15 @@
 const std = @import("std");
 const memory_account = @import("../../memory_account.zig");
 const http_headers = @import("../../http/headers.zig");
-const message_budgets = @import("message_budgets.zig");
-const control_plane = @import("../control_plane.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Hash = @import("../../arena/object_layout.zig").Hash;
 const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
 const Limit = @import("../../rules/rate_limit.zig").Limit;
 const Lines = @import("../../http/response_parser.zig").Lines;
-const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
@@ -25,23 +25,23 @@ const sample_bytes_max = 65536;
 const url_interval_ns = 2 * std.time.ns_per_s;
 const url_burst = 8;
 
-/// Let a browser load a page's styles and scripts while the origin generates the page.
-pub fn send(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    const input = &miss.input;
-    if (!appliesTo(miss) or !miss.hasClient() or input.isForPeer()) return;
-    if (!input.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return;
-    const entry = try findEntry(input, scratch) orelse return;
-    const command = try miss.command(.inform, entry[@sizeOf(Hash)..]);
-    command.status = 103;
-    miss.execute(command);
-    _ = miss.loop().shared.learned.early_hints_sent.fetchAdd(1, .monotonic);
+/// Return the header lines of a 103, which lets a browser load a page's styles and scripts while
+/// the origin generates the page. Returns null if the client gets none.
+pub fn findHints(
+    input: *const Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+) Scratch.Error!?[]const u8 {
+    if (!appliesTo(input, cache) or input.isForPeer()) return null;
+    if (!input.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return null;
+    const entry = try findEntry(input, scratch) orelse return null;
+    return entry[@sizeOf(Hash)..];
 }
 
 /// Report a stored page without links that the origin has confirmed for this client. Otherwise a
 /// page that never changes would not be sampled again, for example after a restart.
-pub fn recordRevalidation(miss: *const Miss, object: *Object) void {
-    const input = &miss.input;
-    if (!mayLearn(miss) or !isPage(object.status(), object.headers())) return;
+pub fn recordRevalidation(input: *const Input, object: *Object) void {
+    if (!isPage(object.status(), object.headers())) return;
     if (hasLinks(input) or !admitSample(input)) return;
     const handle = input.loop().slab.handleOf(object);
     control_plane.notify(input, "page-revalidated", &std.mem.toBytes(handle));
@@ -76,12 +76,19 @@ pub const Sample = struct {
         self.* = .{};
     }
 
-    /// Start collecting if the response is a page for anonymous clients. Call after `body.open`.
     /// A page that must be revalidated for each client counts as passed.
-    pub fn begin(self: *Sample, miss: *Miss, kind: enum { stored, passed }) void {
-        const input = &miss.input;
-        if (!mayLearn(miss)) return;
-        const reading = &miss.fetch.?.reading;
+    pub const Kind = enum { stored, passed };
+
+    /// Start collecting if the response is a page. Call only if `mayLearn`. With `is_complete`,
+    /// the fetch has the whole body, and `append` will not be called.
+    pub fn begin(
+        self: *Sample,
+        input: *const Input,
+        fetch: *const Fetch,
+        kind: Kind,
+        is_complete: bool,
+    ) void {
+        const reading = &fetch.reading;
         if (reading.head.status == 206 or reading.head.status > 410) return; // The page remains.
         const is_page = isPage(reading.head.status, reading.head.lines);
         const is_sampled = is_page and admitSample(input);
@@ -90,20 +97,20 @@ pub const Sample = struct {
             input.loop().shared.learned.preload_links.set(hashUrl(input), "");
         }
         if (!is_sampled) return;
-        self.bytes.print(miss.allocator(), "{s}\r\n", .{reading.head.lines}) catch return;
+        self.bytes.print(fetch.allocator(), "{s}\r\n", .{reading.head.lines}) catch return;
         self.body_offset = self.bytes.items.len;
         self.topic = if (kind == .stored) "page-stored" else "page-passed";
-        if (miss.body.complete == null) return;
-        self.append(miss, reading.body.items);
+        if (!is_complete) return;
+        self.append(input, fetch, reading.body.items);
         self.end(input);
     }
 
-    pub fn append(self: *Sample, miss: *Miss, body: []const u8) void {
+    pub fn append(self: *Sample, input: *const Input, fetch: *const Fetch, body: []const u8) void {
         if (self.topic == null) return;
         const room = self.body_offset + sample_bytes_max - self.bytes.items.len;
-        self.bytes.appendSlice(miss.allocator(), body[0..@min(room, body.len)]) catch
+        self.bytes.appendSlice(fetch.allocator(), body[0..@min(room, body.len)]) catch
             return self.deinit();
-        if (body.len >= room) self.end(&miss.input);
+        if (body.len >= room) self.end(input);
     }
 
     /// Send what has been collected, preceded by the hash of its body.
@@ -117,16 +124,16 @@ pub const Sample = struct {
     }
 };
 
-fn appliesTo(miss: *const Miss) bool {
-    return miss.input.snapshot.settings.has_early_hints and
-        miss.cache.is_used and
-        !miss.input.request.message.has_implicit_vary;
+fn appliesTo(input: *const Input, cache: *const CacheUse) bool {
+    return input.snapshot.settings.has_early_hints and
+        cache.is_used and
+        !input.request.message.has_implicit_vary;
 }
 
-fn mayLearn(miss: *const Miss) bool {
-    const request = &miss.input.request;
-    return appliesTo(miss) and miss.slices.layout == null and
-        !request.message.isPersonal() and request.unkeyed.len == 0;
+/// Whether links may be learned from the response to this request, which must be anonymous.
+pub fn mayLearn(input: *const Input, cache: *const CacheUse) bool {
+    const request = &input.request;
+    return appliesTo(input, cache) and !request.message.isPersonal() and request.unkeyed.len == 0;
 }
 
 fn isPage(status: u16, lines: []const u8) bool {

@@ -1,4 +1,4 @@
-//! Points pages at their speculation rules, and serves those rules.
+//! Points pages at their speculation rules, and decides who gets them. routing.zig serves them.
 //!
 //! neuro/learning/prefetch/speculation_rules.py generates them. If it is busy or late, the rules
 //! are empty. proxy/browser_prefetch.zig restricts the requests that they cause.
@@ -10,47 +10,24 @@ const abi_types = @import("../../shared/abi_types.zig");
 const http_headers = @import("../../http/headers.zig");
 const sensitive_urls = @import("../../rules/sensitive_urls.zig");
 const browser_prefetch = @import("../../proxy/browser_prefetch.zig");
-const message_budgets = @import("message_budgets.zig");
-const control_plane = @import("../control_plane.zig");
-const failure = @import("../failure.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
+const control_plane = @import("../messages/control_plane.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
-const Error = @import("../miss.zig").Error;
+const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Input = @import("../state/input.zig").Input;
-const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
-const query_timeout_ms = 5000;
-
-pub const empty_response = failure.Synthetic{
-    .status = 200,
-    .reason = .speculation_rules,
-    .text = browser_prefetch.empty_rules.content.body,
-    .media_type = browser_prefetch.empty_rules.content.media_type,
-};
-
-/// Serve the rules. They are empty for visitors with a state, bots, service workers and clients
-/// that save data.
-pub fn serve(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
-    const access = &(miss.client() orelse return miss.finish()).account.access;
-    const snapshot = miss.input.snapshot;
-    if (access.flags != abi_types.AccessFlag.open or
-        browser_prefetch.hasState(&snapshot.request, snapshot.site) or
-        browser_prefetch.isForScript(&snapshot.request) or
-        headers.hasMember("save-data", "on") or
-        !control_plane.admit(&miss.input, &message_budgets.speculation_rules))
-    {
-        return respond(miss, scratch, null);
-    }
-    const client = std.mem.toBytes(access.client_hash);
-    try control_plane.query(miss, "speculation-rules", &client, query_timeout_ms, respond);
-}
-
-fn respond(miss: *Miss, scratch: *Scratch, rules: ?[]const u8) Error!void {
-    var response = empty_response;
-    response.text = rules orelse response.text;
-    try failure.send(miss, scratch, response);
+/// Whether Python may be queried for this client's rules. They are empty for visitors with a state,
+/// bots, service workers and clients that save data.
+pub fn admitQuery(input: *const Input, access: *const abi_types.Access, headers: Headers) bool {
+    const snapshot = input.snapshot;
+    return access.flags == abi_types.AccessFlag.open and
+        !browser_prefetch.hasState(&snapshot.request, snapshot.site) and
+        !browser_prefetch.isForScript(&snapshot.request) and
+        !headers.hasMember("save-data", "on") and
+        control_plane.admit(input, &message_budgets.speculation_rules);
 }
 
 /// Append `Speculation-Rules` to `added` if the response that is about to be stored is a public

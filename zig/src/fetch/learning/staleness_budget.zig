@@ -17,20 +17,18 @@ const caching_types = @import("../../http/caching/types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
-const background = @import("../background.zig");
-const collapsing = @import("../collapsing.zig");
-const message_budgets = @import("message_budgets.zig");
-const control_plane = @import("../control_plane.zig");
-const report = @import("../report.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const classification = @import("../../http/classification.zig");
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Headers = @import("../../http/headers.zig").Headers;
 const Input = @import("../state/input.zig").Input;
-const Miss = @import("../miss.zig").Miss;
 const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Python normally replies within 1 ms.
-const reply_timeout_ms = 250;
+pub const reply_timeout_ms = 250;
 
 pub const State = struct {
     /// The expired response that Python has been queried about.
@@ -131,7 +129,7 @@ fn coversObject(input: *const Input, scratch: *Scratch, object: *const Object) S
 
 /// A key's owner also pays for the clients of its peers, because it has the newest copy.
 fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
-    return !background.isAnonymous(input) and
+    return !input.isAnonymous() and
         (input.from_peer.operation orelse .fetch) == .fetch and
         try coversRequest(scratch, input.request.message);
 }
@@ -139,15 +137,17 @@ fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
 // ---------------------------------------------------------------- serving stale
 
 /// Decide about an expired response for which the client would have to wait. After `.query`, the
-/// lookup runs again, so that a purge or revalidation in the meantime takes effect.
+/// caller must query Python, set `is_granted`, and look up the cache again, so that a purge or
+/// revalidation in the meantime takes effect.
 pub fn decide(
-    miss: *Miss,
+    state: *State,
+    input: *const Input,
+    cache: *CacheUse,
     scratch: *Scratch,
     object: *Object,
 ) Scratch.Error!enum { revalidate, query, serve } {
-    const state = &miss.staleness;
-    const slab = miss.loop().slab;
-    if (!try isEligible(&miss.input, scratch, object)) return .revalidate;
+    const slab = input.loop().slab;
+    if (!try isEligible(input, scratch, object)) return .revalidate;
     if (state.queried) |queried| {
         if (state.is_granted and
             queried.handle == slab.handleOf(object) and
@@ -157,11 +157,10 @@ pub fn decide(
         }
         return .revalidate;
     }
-    if (!try canRevalidateInBackground(&miss.input, &miss.cache, scratch)) return .revalidate;
-    if (!control_plane.admit(&miss.input, &message_budgets.stale_queries)) return .revalidate;
-    miss.loop().shared.learned.stale_queries.add(slab.handleOf(object));
+    if (!try canRevalidateInBackground(input, cache, scratch)) return .revalidate;
+    if (!control_plane.admit(input, &message_budgets.stale_queries)) return .revalidate;
+    input.loop().shared.learned.stale_queries.add(slab.handleOf(object));
     state.queried = .{ .handle = slab.handleOf(object), .born_s = object.born() };
-    try control_plane.query(miss, "serve-stale", object.key(), reply_timeout_ms, onReply);
     return .query;
 }
 
@@ -179,13 +178,8 @@ pub fn canRevalidateInBackground(
     scratch: *Scratch,
 ) Scratch.Error!bool {
     cache.may_collapse = true;
-    try collapsing.setKey(input, cache, scratch);
+    try cache.setCollapseKey(input, scratch);
     return cache.may_collapse and input.snapshot.settings.background_slots.load(.monotonic) > 0;
-}
-
-fn onReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
-    miss.staleness.is_granted = reply != null and reply.?.len > 0;
-    miss.setTimer(0);
 }
 
 // ---------------------------------------------------------------- learning
@@ -203,7 +197,11 @@ pub fn beginFetch(
     state.weight = if (input.snapshot.settings.has_staleness_budget)
         1
     else
-        input.context.samplers.staleness.sample(input);
+        control_plane.sample(
+            input,
+            &input.context.unreported.staleness,
+            &message_budgets.stale_projections,
+        );
     state.is_personal = input.request.message.isPersonal();
     state.previous = null;
     const stale = cache.stale orelse return;
@@ -233,27 +231,34 @@ pub fn recordStored(state: *State, input: *Input, object: *const Object) void {
     }
 }
 
+/// How a miss has ended.
+pub const Ending = struct {
+    input: *const Input,
+    cache: *const CacheUse,
+    fetch: ?*const Fetch,
+    is_from_peer: bool,
+};
+
 /// Report the result. Call while the miss has its fetch. Idempotent.
-pub fn finish(miss: *Miss) void {
-    if (miss.staleness.weight > 0) sendReport(miss);
-    miss.staleness.weight = 0;
+pub fn finish(state: *State, ending: Ending) void {
+    if (state.weight > 0) sendReport(state, ending);
+    state.weight = 0;
 }
 
-fn sendReport(miss: *Miss) void {
-    const state = &miss.staleness;
-    const slab = miss.loop().slab;
-    const has_head = miss.fetch != null and miss.fetch.?.hasHead();
-    const status = if (has_head) miss.fetch.?.reading.head.status else null;
+fn sendReport(state: *const State, ending: Ending) void {
+    const slab = ending.input.loop().slab;
+    const has_head = ending.fetch != null and ending.fetch.?.hasHead();
+    const status = if (has_head) ending.fetch.?.reading.head.status else null;
     // The response may be personalized.
     if (state.is_personal and status != 304) return;
     const current = if (state.stored_key) |key| slab.find(slab.hashKey(key), key) else null;
     if (current == null and state.previous == null) return;
 
-    const finding = compare(miss, status, current);
-    const has_budget = miss.input.snapshot.settings.has_staleness_budget;
-    const is_required = has_budget and isRequired(miss, finding, current);
+    const finding = compare(state, ending, status, current);
+    const has_budget = ending.input.snapshot.settings.has_staleness_budget;
+    const is_required = has_budget and isRequired(state, ending, finding, current);
     if (has_budget and !is_required and
-        !control_plane.admit(&miss.input, &message_budgets.stale_results))
+        !control_plane.admit(ending.input, &message_budgets.stale_results))
     {
         // Python retains the objects that a budget covers. Retaining others only costs space.
         const object = current orelse return;
@@ -264,12 +269,12 @@ fn sendReport(miss: *Miss) void {
     const previous = state.previous orelse Previous{};
     const numbers = [_]u64{
         @backingInt(finding),
-        miss.loop().now_us,
+        ending.input.loop().now_us,
         state.weight,
         @intFromBool(state.has_waited),
-        if (has_head) miss.fetch.?.first_byte_us else 0,
+        if (has_head) ending.fetch.?.first_byte_us else 0,
         if (current) |object| slab.handleOf(object) else 0,
-        @intFromBool(isFromPeer(miss)),
+        @intFromBool(ending.is_from_peer),
         previous.born_s,
         previous.expires_s,
         previous.body_bytes,
@@ -277,42 +282,40 @@ fn sendReport(miss: *Miss) void {
     // A change affects the next decisions, and so does the refund of a charge.
     const is_urgent = has_budget and (is_required or finding == .changed);
     const texts = [_][]const u8{ previous.key, previous.content_type };
-    const priority: report.Priority = if (is_urgent) .immediate else .routine;
-    report.send(&miss.input, priority, "staleness", &numbers, &texts);
+    const priority: control_plane.Priority = if (is_urgent) .immediate else .routine;
+    control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
 }
 
 /// Whether Python needs a result to settle a charge, or to withhold a response that stays cached.
-fn isRequired(miss: *const Miss, finding: Finding, current: ?*Object) bool {
-    if (miss.staleness.previous) |previous| {
-        if (miss.loop().shared.learned.stale_queries.remove(previous.handle)) return true;
+fn isRequired(state: *const State, ending: Ending, finding: Finding, current: ?*Object) bool {
+    if (state.previous) |previous| {
+        if (ending.input.loop().shared.learned.stale_queries.remove(previous.handle)) return true;
     }
     const object = current orelse return finding == .changed;
-    return isFromPeer(miss) and
+    return ending.is_from_peer and
         object.born() < object.expires() and
-        object.expires() <= miss.loop().wall_s;
+        object.expires() <= ending.input.loop().wall_s;
 }
 
-fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding {
-    const state = &miss.staleness;
+fn compare(state: *const State, ending: Ending, response_status: ?u16, current: ?*Object) Finding {
     const previous = state.previous orelse return .unknown;
     const status = response_status orelse return .unknown;
     if (state.stored_key == null) {
-        if (miss.cache.store_refusal != null or miss.fetch.?.phase == .failed) return .unknown;
-        const is_gone_or_private = background.isSpecificToUrl(status) and
+        if (ending.cache.store_refusal != null or ending.fetch.?.phase == .failed) return .unknown;
+        const is_gone_or_private = classification.isSpecificToUrl(status) and
             status != 206 and
             status != 304;
-        if (is_gone_or_private and !state.has_unkeyed_headers and !isFromPeer(miss)) {
+        if (is_gone_or_private and !state.has_unkeyed_headers and !ending.is_from_peer) {
             return .changed;
         }
         return .unknown;
     }
     const object = current orelse return .unknown;
     // A peer or an upstream cache may have nothing newer.
-    if (isFromPeer(miss) and object.born() <= previous.born_s) return .unknown;
+    if (ending.is_from_peer and object.born() <= previous.born_s) return .unknown;
     if (status == 304) return .unchanged;
-    if (miss.loop().slab.handleOf(object) == previous.handle or object.born() < previous.born_s) {
-        return .unknown;
-    }
+    const handle = ending.input.loop().slab.handleOf(object);
+    if (handle == previous.handle or object.born() < previous.born_s) return .unknown;
     if (object.status() == 200 and
         object.bodyLength() == previous.body_bytes and
         object.body_crc32c == previous.body_crc32c)
@@ -320,8 +323,4 @@ fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding 
         return .unchanged;
     }
     return .changed;
-}
-
-fn isFromPeer(miss: *const Miss) bool {
-    return miss.peer.source != null;
 }

@@ -7,9 +7,14 @@
 
 const std = @import("std");
 const rate_limit = @import("../../rules/rate_limit.zig");
-const control_plane = @import("../control_plane.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const cache_groups = @import("../storing/cache_groups.zig");
+const caching_invalidation = @import("../../http/caching/invalidation.zig");
+const writes = @import("writes.zig");
 const Address = @import("../../net/remote_address.zig").Address;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
+const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Distinguishes these limits from those of the sites.
 const limiter_id = std.hash.Wyhash.hash(0, "invalidations");
@@ -44,8 +49,29 @@ const Budget = struct {
     }
 };
 
+/// Record and report what an unsafe request has changed. Call before it is removed from the cache.
+pub fn record(
+    input: *const Input,
+    fetch: *const Fetch,
+    scratch: *Scratch,
+    found: caching_invalidation.Invalidation,
+    current_etag: ?[]const u8,
+) Scratch.Error!void {
+    const slab = input.loop().slab;
+    if (!found.is_redirected) {
+        for (found.uris, 0..) |uri, index| {
+            writes.record(input, fetch, uri, if (index == 0) current_etag else null);
+            report(input, uri, slab.find(slab.hashKey(uri), uri) != null);
+        }
+    }
+    for (found.groups) |name| {
+        var temporary = scratch.*;
+        writes.record(input, fetch, try cache_groups.qualify(input, &temporary, name), null);
+    }
+}
+
 /// Report a changed URL, unless the next batch has it already. `was_cached` refers to this node.
-pub fn report(input: *const Input, url: []const u8, was_cached: bool) void {
+fn report(input: *const Input, url: []const u8, was_cached: bool) void {
     const loop = input.loop();
     const state = &loop.shared.cluster;
     const batch = state.invalidation_batch.load(.seq_cst);

@@ -20,17 +20,16 @@ const change_feed = @import("../../slab/change_feed.zig");
 const content_coding = @import("../../rules/origin/content_coding.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
-const failure = @import("../failure.zig");
-const long_lived = @import("../long_lived.zig");
-const origin_request = @import("../origin_request.zig");
-const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
-const upload = @import("../upload.zig");
 const response = @import("response.zig");
 const peers_sources = @import("sources.zig");
 const writes = @import("writes.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const request_body = @import("../forwarding/request_body.zig");
+const request_headers = @import("../forwarding/request_headers.zig");
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
-const Error = @import("../miss.zig").Error;
+const Cause = @import("../../http/proxying/failure_cause.zig").Cause;
+const Error = @import("../state/error.zig").Error;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
 const Origin = @import("../../upstream/origin_state.zig").Origin;
@@ -57,7 +56,7 @@ pub const State = struct {
     /// Whether the predictor may learn from the client's request.
     is_learned: bool = false,
     /// Why the origin has failed, if that is the reason for trying peers.
-    origin_failure: ?failure.Cause = null,
+    origin_failure: ?Cause = null,
 
     /// The peer to which the fetch goes. The remaining members describe that fetch.
     source: ?peers_sources.Source = null,
@@ -83,7 +82,7 @@ pub fn findDirectoryTimeoutMs(
 }
 
 /// Whether peers may reach the origin after this failure.
-pub fn mayFallBack(self: *const State, input: *const Input, cause: failure.Cause) bool {
+pub fn mayFallBack(self: *const State, input: *const Input, cause: Cause) bool {
     return cause.isUnreachable() and !self.has_used_fallbacks and !input.isForPeer() and
         mayUsePeers(input);
 }
@@ -94,7 +93,7 @@ pub fn chooseFallbacks(
     input: *const Input,
     cache: *const CacheUse,
     slicing: *const slices.State,
-    cause: failure.Cause,
+    cause: Cause,
 ) void {
     self.origin_failure = cause;
     self.sources = .{};
@@ -103,7 +102,7 @@ pub fn chooseFallbacks(
 
 pub fn routeOf(input: *const Input) *const cluster.Route {
     return input.loop().cluster.findRoute(
-        origin_request.routeOf(input).origin_set,
+        input.route().origin_set,
         input.snapshot.settings.is_cluster_wide,
     );
 }
@@ -211,7 +210,7 @@ pub fn chooseSliceSources(
 
 /// Whether the origin is probably unreachable, so that the fallbacks are tried before it.
 fn prefersPeers(input: *const Input, is_body_streamed: bool) bool {
-    const origins: *origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(input).origin_set);
+    const origins: *origin_set.OriginSet = @ptrFromInt(input.route().origin_set);
     // A streamed upload could not go to the origin after a peer has failed.
     return routeOf(input).is_origin_unreachable or
         (!is_body_streamed and origins.isCutOff(input.loop().now_ms));
@@ -301,7 +300,7 @@ pub fn serialize(
         .client_address = if (is_anonymous)
             request_rules.anonymous_address
         else
-            try origin_request.clientAddress(input, scratch),
+            try input.clientAddress(scratch),
     };
     writes.describe(&self.writes, input, &header);
     peer_protocol.write(header, &value) catch unreachable;
@@ -309,11 +308,11 @@ pub fn serialize(
     var headers = if (is_anonymous)
         input.request.message.headers
     else
-        try hop_by_hop.remove(scratch, try origin_request.clientHeaders(input, scratch));
+        try hop_by_hop.remove(scratch, try input.clientHeaders(scratch));
     headers = try headers.without(scratch, .{replaced_headers});
     if (operation != .relay) {
         headers = try content_coding.negotiate(scratch, input.request.method, headers);
-        headers = try headers.without(scratch, .{origin_request.client_conditionals});
+        headers = try headers.without(scratch, .{request_headers.client_conditionals});
     }
     if (self.has_range) headers = try slices.addRange(slicing, input, cache, scratch, headers);
     // The peer's origin may be this node, as its shield.
@@ -323,11 +322,11 @@ pub fn serialize(
             &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }},
         );
     }
-    headers = try long_lived.addUpgrade(input, scratch, headers);
+    headers = try request_headers.addUpgrade(input, scratch, headers);
     if (trace_line.len > 0) {
         headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     }
-    headers = try upload.addFraming(input, scratch, method, headers);
+    headers = try request_body.addFraming(input, scratch, method, headers);
     return scratch.print(
         "{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ peer_protocol.header_name ++ ":{s}\r\n{s}{s}\r\n",
         .{
@@ -365,7 +364,7 @@ pub fn findDeadlineMs(
 
 /// Return the longest timeout of this name among the origins that the peer may use.
 pub fn findSiteTimeoutMs(input: *const Input, comptime name: []const u8) u64 {
-    const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(input).origin_set);
+    const set: *const origin_set.OriginSet = @ptrFromInt(input.route().origin_set);
     var longest_ms: u64 = 0;
     for (set.members) |*member| longest_ms = @max(longest_ms, @field(member.origin.options, name));
     return longest_ms;
@@ -383,7 +382,8 @@ pub fn recordFailure(
         self.attempt.fail(input.loop().now_ms);
     }
     input.loop().shared.cluster.count(.sent_failed, 1);
-    report.send(input, .immediate, "peer-failed", &.{self.source.?.node}, &.{detail});
+    const node = self.source.?.node;
+    control_plane.notifyPacked(input, .immediate, "peer-failed", &.{node}, &.{detail});
 }
 
 /// Call before the fetch of a miss is destroyed.

@@ -12,7 +12,6 @@
 
 const std = @import("std");
 const request_rules = @import("../../rules/origin/request_rules.zig");
-const crc32c = @import("../../crc32c.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
@@ -20,19 +19,21 @@ const metadata = @import("../../http/caching/metadata.zig");
 const vary = @import("../../http/caching/vary.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
-const failure = @import("../failure.zig");
-const report = @import("../report.zig");
 const request = @import("request.zig");
 const sources = @import("sources.zig");
 const writes = @import("writes.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
+const Cause = @import("../../http/proxying/failure_cause.zig").Cause;
 const Content = @import("../slices/range_fetch.zig").Content;
 const Counter = @import("../../shared/cluster.zig").Counter;
-const Error = @import("../miss.zig").Error;
+const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
+const PeerCheck = @import("../forwarding/peer_check.zig").PeerCheck;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
@@ -50,10 +51,7 @@ pub const Progress = struct {
     /// Whether the response is used, so that no other source is tried.
     is_accepted: bool = false,
     should_store: bool = false,
-    expected_checksum: ?u32 = null,
-    checksum: u32 = 0,
-    /// Set if the object directory has the hash of this body.
-    hasher: ?*Sha256 = null,
+    check: PeerCheck = .{},
     /// If the peer has not stored the response, for reports: its reason, the causes in the request,
     /// and the header lines.
     refusal: [3][]const u8 = @splat(""),
@@ -105,7 +103,7 @@ pub const Verdict = union(enum) {
     /// The next source must be tried.
     unusable,
     /// The peer's request to the origin has failed.
-    origin_failed: failure.Cause,
+    origin_failed: Cause,
     /// A response for one client, which a background request does not have.
     without_client: struct { is_cacheable: bool },
     /// An accepted response for this client only.
@@ -247,7 +245,7 @@ fn recordRefusal(
         const headers = try Headers.parse(scratch, lines);
         unkeyed = try request_rules.findUnselecting(scratch, input.request, policy, headers, &.{});
     }
-    const causes = report.findCauses(input, reason, unkeyed);
+    const causes = input.findCauses(reason, unkeyed);
     self.progress.refusal = .{ reason.code(), try memory.dupe(u8, causes.text()), lines };
 }
 
@@ -257,11 +255,12 @@ fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: 
     self.progress.is_accepted = true;
     loop.shared.cluster.count(if (peer_now_s != 0) .sent_entry else .sent_plain, 1);
     // A body that the peer is still fetching may pause for as long as the origin is allowed to.
-    if (self.progress.expected_checksum == null) {
+    if (self.progress.check.expected_checksum == null) {
         fetch.body_timeout_ms = request.findSiteTimeoutMs(input, "between_bytes_ms");
     }
-    if (input.context.samplers.peer_responses.sample(input) == 0) return;
-    report.send(
+    const unreported = &input.context.unreported.peer_responses;
+    if (control_plane.sample(input, unreported, &message_budgets.peer_responses) == 0) return;
+    control_plane.notifyPacked(
         input,
         .immediate,
         "peer-response",
@@ -393,7 +392,7 @@ fn evaluateCopy(
         try beginVerification(self, input, fetch, copy);
     }
     // The body may also have ended while a fill was waiting for the disk.
-    if (fetch.phase == .done and !verify(self, input, fetch)) return .unusable;
+    if (fetch.phase == .done and !self.progress.check.verify(input, fetch)) return .unusable;
     if (!self.progress.is_accepted) {
         self.progress.should_store = shouldStore(self, input, cache, fetch, copy);
         accept(self, input, fetch, copy.entry.now_s);
@@ -449,31 +448,14 @@ fn beginVerification(
     copy: *const Copy,
 ) error{OutOfMemory}!void {
     const listing = &self.listing;
-    self.progress.expected_checksum = copy.entry.checksum;
+    self.progress.check.expected_checksum = copy.entry.checksum;
     // The directory may describe an older response, or another node's.
     const is_listed = sources.contains(listing.holders, self.source.?.node) and
         copy.meta.vary_names.len == 0 and
         listing.size_bytes == fetch.reading.head.content_length and
         listing.expires_s == copy.entry.expires_s;
     if (!is_listed or listing.sha256.len == 0) return;
-    self.progress.hasher = try input.arena.allocator().create(Sha256);
-    self.progress.hasher.?.* = .init();
-}
-
-/// Add the buffered bytes to the checks of a peer's body; the caller must then consume them.
-/// Returns false if they complete a wrong body.
-pub fn verify(self: *request.State, input: *const Input, fetch: *const Fetch) bool {
-    const progress = &self.progress;
-    const expected = progress.expected_checksum orelse return true;
-    progress.checksum = crc32c.extend(progress.checksum, fetch.reading.body.items);
-    if (progress.hasher) |hasher| hasher.update(fetch.reading.body.items);
-    if (fetch.phase != .done) return true;
-    progress.expected_checksum = null;
-    const has_right_hash = if (progress.hasher) |hasher|
-        std.mem.eql(u8, &hasher.peek(), self.listing.sha256)
-    else
-        true;
-    if (has_right_hash and progress.checksum == expected) return true;
-    input.loop().shared.cluster.count(.sent_wrong, 1);
-    return false;
+    self.progress.check.hasher = try input.arena.allocator().create(Sha256);
+    self.progress.check.hasher.?.* = .init();
+    self.progress.check.expected_hash = listing.sha256;
 }

@@ -11,10 +11,11 @@ const peer_protocol = @import("../../http/peer_protocol.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const write_history = @import("../../shared/write_history.zig");
 const invalidation = @import("../storing/invalidation.zig");
+const cache_groups = @import("../storing/cache_groups.zig");
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
-const Found = @import("../lookup.zig").Found;
 const Input = @import("../state/input.zig").Input;
 const Metadata = @import("../../http/caching/metadata.zig").Metadata;
+const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Write = write_history.Write;
 
@@ -78,7 +79,7 @@ pub fn detectInvalidatedGroup(
     for (meta.groups) |name| {
         time_s = @max(
             time_s,
-            find(input, try invalidation.qualifyGroup(input, scratch, name)).time_s,
+            find(input, try cache_groups.qualify(input, scratch, name)).time_s,
         );
     }
     const is_checked = self.has_repeated or
@@ -93,11 +94,11 @@ pub fn detectInvalidatedGroup(
 
 /// Whether the request is from a peer that has written to the URL since this response was
 /// requested.
-pub fn isOutdated(input: *const Input, found: *const Found) bool {
+pub fn isOutdated(input: *const Input, found: ?*const Object, meta: *const Metadata) bool {
+    const object = found orelse return false;
     const write = receivedWrite(input);
-    if (found.object == null or !isOlder(input, &found.meta, write.time_s)) return false;
-    return write.etag_hash == 0 or
-        write.etag_hash != hashEtag(input.primaryKey(), found.object.?.etag());
+    if (!isOlder(input, meta, write.time_s)) return false;
+    return write.etag_hash == 0 or write.etag_hash != hashEtag(input.primaryKey(), object.etag());
 }
 
 /// Apply the peer's write to this node. Any response that the miss finds afterward is newer.

@@ -111,40 +111,43 @@ pub fn isStalledAt(transfer: *const Transfer, position: u64) bool {
 
 test "slices: a gap that can no longer be stored is not sent before the response head" {
     const std = @import("std");
-    const Miss = @import("../miss.zig").Miss;
     var worker: @import("../../downstream/thread_state.zig").Worker = undefined;
     worker.exchanges, worker.loop.now_ms, worker.loop.now_us = .{ .{}, 0, 0 };
-    var context = @import("../miss.zig").Context{
+    var context = @import("../state/context.zig").Context{
         .worker = &worker,
         .fetches = undefined,
         .nonce = 0,
         .scratch_buffer = &.{},
     };
     var exchange = @import("../../proxy/exchange.zig").Exchange{ .request = 1 };
-    var miss = Miss{
-        .input = .{
-            .context = &context,
-            .id = 1,
-            .arena = undefined,
-            .event = undefined,
-            .snapshot = undefined,
-            .is_background = false,
-        },
-        .exchange = &exchange,
-        .request_id = 1,
+    var input = @import("../state/input.zig").Input{
+        .context = &context,
+        .id = 1,
+        .arena = undefined,
+        .event = undefined,
+        .snapshot = undefined,
+        .is_background = false,
     };
+    var account = @import("../../memory_account.zig").MemoryAccount{};
     var received = "abcd".*;
-    miss.body.output = .fromOwnedSlice(&received);
-    const head = Command.create(&miss.memory.account, .respond, 1, "").?;
+    var body = @import("../forwarding/body_filter.zig").BodyFilter{};
+    body.output = .fromOwnedSlice(&received);
+    var state = @import("slices.zig").State{};
+    const head = Command.create(&account, .respond, 1, "").?;
     defer head.destroy();
     head.response.status = 200;
     const whole = Span{ .offset = 0, .length = 8 };
     var parts = [_]@import("../../http/caching/reply.zig").Part{.{ .framing = "", .span = whole }};
     var transfer = Transfer{
-        .input = &miss.input,
-        .state = &miss.slices,
-        .io = .of(&miss),
-        .allocator = miss.allocator(),
+        .input = &input,
+        .state = &state,
+        .downstream = &.{
+            .input = &input,
+            .account = &account,
+            .exchange = &exchange,
+            .request_id = 1,
+        },
+        .body = &body,
         .file = .{
             .loop = &worker.loop,
             .manifest = undefined,
@@ -152,7 +155,7 @@ test "slices: a gap that can no longer be stored is not sent before the response
         },
         .head = head,
         .parts = &parts,
-        .stream = .{ .at = 0, .end = 4 },
+        .stream = .{ .upstream = undefined, .body = &body, .at = 0, .end = 4 },
         .has_followers = true,
         .budget_bytes = 8,
         .started_ms = 0,

@@ -11,10 +11,13 @@ const entity_tag = @import("../../http/caching/entity_tag.zig");
 const range = @import("../../http/caching/range.zig");
 const validation = @import("../../http/caching/validation.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
+const body_filter = @import("../forwarding/body_filter.zig");
+const BodyFilter = @import("../forwarding/body_filter.zig").BodyFilter;
 const File = @import("file.zig").File;
 const Headers = http_headers.Headers;
+const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-const TransferIo = @import("../drivers/transfer_io.zig").TransferIo;
+const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 const Span = range.Span;
 
 /// Attempts for a client that has received part of the version. One address may have several
@@ -153,6 +156,8 @@ pub const RangeRequest = struct {
 /// The unread part [at, end) of an accepted response. The origin is paused while nothing is
 /// consumed.
 pub const Stream = struct {
+    upstream: Upstream,
+    body: *BodyFilter,
     at: u64,
     end: u64,
     /// Bytes at the start of the body filter's output that have been consumed.
@@ -160,11 +165,14 @@ pub const Stream = struct {
 
     /// Return the bytes that have arrived, up to position `limit`. They stay valid until the next
     /// call.
-    pub fn peek(self: *Stream, io: *TransferIo, limit: u64) []const u8 {
-        const body = io.body();
+    pub fn peek(self: *Stream, input: *const Input, limit: u64) []const u8 {
+        const body = self.body;
         if (self.consumed == body.output.items.len) {
             self.consumed = 0;
-            io.readBody();
+            body_filter.setStoringWindow(input, self.upstream.fetch);
+            body.clearOutput();
+            // Slices are never compressed, so no bytes wait for that.
+            _ = body.read(input, self.upstream);
         }
         const rest = body.output.items[self.consumed..];
         return rest[0..@min(rest.len, @min(limit, self.end) - self.at)];
@@ -175,9 +183,13 @@ pub const Stream = struct {
         self.at += count;
     }
 
+    pub fn isFromPeer(self: *const Stream) bool {
+        return self.upstream.peer_check != null;
+    }
+
     /// Whether no more bytes will arrive.
-    pub fn isExhausted(self: *const Stream, io: *TransferIo) bool {
+    pub fn isExhausted(self: *const Stream) bool {
         return self.at == self.end or
-            (io.body().state != .open and self.consumed == io.body().output.items.len);
+            (self.body.state != .open and self.consumed == self.body.output.items.len);
     }
 };

@@ -14,20 +14,19 @@ const range = @import("../../http/caching/range.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const char_scan = @import("../../http/char_scan.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
-const origin_request = @import("../origin_request.zig");
 const slices_file = @import("file.zig");
 const range_fetch = @import("range_fetch.zig");
 const Content = range_fetch.Content;
 const File = slices_file.File;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
-const Error = @import("../miss.zig").Error;
+const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
 const Mark = @import("../../shared/slice_locks.zig").Mark;
 const Object = @import("../../arena/object_layout.zig").Object;
-const OriginRequest = @import("../origin_request.zig").OriginRequest;
+const OriginRequest = @import("../state/origin_attempts.zig").OriginRequest;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Transfer = @import("transfer.zig").Transfer;
@@ -368,7 +367,7 @@ fn adoptOriginsRange(
         .name = "Range",
         .value = try scratch.print("bytes={d}-{d}", .{ span.offset, span.end() - 1 }),
     });
-    try origin_request.keepRequest(input);
+    try input.keepRequest();
 }
 
 pub fn isRangeIgnored(self: *const State, input: *const Input, fetch: *const Fetch) bool {

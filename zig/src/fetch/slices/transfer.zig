@@ -13,36 +13,39 @@
 //! In a cluster, the file's owner takes the place of the origin for as long as it supplies the
 //! requested bytes. Its responses pass the same checks.
 //!
-//! drivers/slicing.zig calls the steps, and changes the stage according to their results.
+//! drivers/slicing.zig calls the steps and acts on their results: it sends the requests, runs the
+//! disk jobs, and ends a fetch once the transfer has no `stream` for it.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
-const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
-const request_rules = @import("../../rules/origin/request_rules.zig");
+const cache_entry = @import("../storing/cache_entry.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
-const lookup = @import("../lookup.zig");
-const origin_request = @import("../origin_request.zig");
+const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
 const gaps = @import("gaps.zig");
+const origin_set = @import("../../upstream/origin_set.zig");
 const range_fetch = @import("range_fetch.zig");
+const request_headers = @import("../forwarding/request_headers.zig");
+const request_rules = @import("../../rules/origin/request_rules.zig");
 const slice_fill = @import("slice_fill.zig");
 const slices = @import("slices.zig");
-const origin_set = @import("../../upstream/origin_set.zig");
+const verification = @import("../storing/verification.zig");
+const BodyFilter = @import("../forwarding/body_filter.zig").BodyFilter;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Command = @import("../../shared/python_command.zig").Command;
-const File = @import("file.zig").File;
-const Error = @import("../miss.zig").Error;
+const Downstream = @import("../state/downstream.zig").Downstream;
+const Error = @import("../state/error.zig").Error;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const File = @import("file.zig").File;
 const Gap = gaps.Gap;
 const Headers = @import("../../http/headers.zig").Headers;
 const Input = @import("../state/input.zig").Input;
-const Job = @import("../../shared/thread_pool.zig").Job;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Part = @import("../../http/caching/reply.zig").Part;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
-const TransferIo = @import("../drivers/transfer_io.zig").TransferIo;
+const Upstream = @import("../forwarding/body_filter.zig").Upstream;
 
 /// The read-ahead is one slice plus what the client has received, up to this limit. A client that
 /// leaves has then cost the origin at most about twice what it got.
@@ -78,13 +81,27 @@ pub const Step = enum {
     needs_request,
     /// The origin's body has no more bytes, and `endStream` must be called.
     exhausted,
+    /// `writeBlocking` must run in the thread pool before the next step.
+    needs_job,
+};
+
+pub const Slice = struct { number: u64, slice: *Object };
+
+/// The result of queuing bytes for the client.
+pub const Sending = union(enum) {
+    blocked,
+    progressed,
+    /// The next slice is from before a restart. To go on, `hold` it and run `verifyHeld` in the
+    /// thread pool.
+    unverified: Slice,
 };
 
 pub const Transfer = struct {
     input: *Input,
     state: *slices.State,
-    io: *TransferIo,
-    allocator: std.mem.Allocator,
+    downstream: *const Downstream,
+    /// Receives the bytes of `stream`.
+    body: *BodyFilter,
     file: File,
     /// Whether `start` has run and set the next two fields.
     has_started: bool = false,
@@ -129,17 +146,22 @@ pub const Transfer = struct {
     awaited: ?SliceLock = null,
     stalled_since_ms: ?u64 = null,
 
-    /// Writes `unwritten` to the fill, or else verifies `held`.
-    job: Job = undefined,
+    /// The input and the result of `writeBlocking`.
     unwritten: []const u8 = "",
     write_result: ?slice_fill.WriteError!void = null,
     /// A pinned slice that this response may send although others may not: it has just been
     /// verified, or it has been received but not stored.
-    held: ?struct { number: u64, slice: *Object } = null,
+    held: ?Slice = null,
 
-    pub fn start(self: *Transfer, cache: *CacheUse, scratch: *Scratch) Error!void {
+    /// Prepare the request for slices. `upstream` is the response that the miss has open, if any.
+    pub fn start(
+        self: *Transfer,
+        cache: *CacheUse,
+        scratch: *Scratch,
+        upstream: ?Upstream,
+    ) Error!void {
         const manifest = self.file.manifest;
-        const meta = try lookup.readMetadata(scratch, manifest);
+        const meta = try cache_entry.readMetadata(scratch, manifest);
         self.has_started = true;
         self.tags = try self.input.keepAll(meta.tags);
         const headers = try Headers.parse(scratch, manifest.headers());
@@ -157,7 +179,7 @@ pub const Transfer = struct {
             cache.begin(self.file.loop);
         }
         // Slices serve all clients, so nothing that is specific to this one may affect them.
-        self.input.request.message.headers = try origin_request.withStoredCoding(
+        self.input.request.message.headers = try request_headers.withStoredCoding(
             scratch,
             self.input.request.message.headers,
             &meta,
@@ -170,11 +192,11 @@ pub const Transfer = struct {
                 meta.vary_names,
             );
         }
-        try origin_request.keepRequest(self.input);
+        try self.input.keepRequest();
         // The open fetch has a body if the manifest was made from it.
         if (std.meta.eql(self.state.layout, self.file.layout)) {
             const span = self.state.content.?.span;
-            try self.openStream(scratch, span);
+            try self.openStream(scratch, upstream.?, span);
             const number = self.file.numberAt(span.offset);
             if (self.canStore(number) and self.find(number) == null) {
                 try self.beginFill(scratch, number);
@@ -205,9 +227,9 @@ pub const Transfer = struct {
     }
 
     /// Close the origin's response if it has not been needed for too long.
-    pub fn closeIfIdle(self: *Transfer, fetch: ?*const Fetch) void {
+    pub fn closeIfIdle(self: *Transfer) void {
         if (self.stream == null) return;
-        if (self.file.loop.now_ms - self.used_ms >= self.idleLimitMs(fetch.?)) self.closeStream();
+        if (self.file.loop.now_ms - self.used_ms >= self.idleLimitMs()) self.closeStream();
     }
 
     pub fn isDone(self: *const Transfer) bool {
@@ -243,7 +265,7 @@ pub const Transfer = struct {
         return fill.slot != null and self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
     }
 
-    fn idleLimitMs(self: *const Transfer, fetch: *const Fetch) u64 {
+    fn idleLimitMs(self: *const Transfer) u64 {
         if (self.fill) |*fill| {
             const has_reader = self.isReading() or
                 self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
@@ -251,19 +273,20 @@ pub const Transfer = struct {
         }
         const is_passed = !self.isReading() or
             (self.parts.len == 1 and self.stream.?.at + skip_bytes_max < self.parts[0].span.offset);
-        return if (is_passed or fetch.origin.isScarce()) linger_ms else pause_ms_max;
+        const origin = self.stream.?.upstream.fetch.origin;
+        return if (is_passed or origin.isScarce()) linger_ms else pause_ms_max;
     }
 
     // ------------------------------------------------------------ the client's side
 
     pub fn isReading(self: *const Transfer) bool {
-        return self.parts.len > 0 and self.io.client() != null;
+        return self.parts.len > 0 and self.downstream.client() != null;
     }
 
     /// Whether the client can take more. If its queue is full, a WRITABLE event follows.
     pub fn isWritable(self: *const Transfer) bool {
         if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
-        const source = &self.io.client().?.source;
+        const source = &self.downstream.client().?.source;
         return @min(source.unsent, source.since_writable) <= abi_types.write_low_bytes;
     }
 
@@ -272,20 +295,22 @@ pub const Transfer = struct {
             self.burst.bytes >= burst_bytes_max;
     }
 
-    /// Queue what is cached, as far as the client takes it. Returns whether anything was queued.
-    pub fn send(self: *Transfer) error{OutOfMemory}!bool {
+    /// Queue what is cached, as far as the client takes it.
+    pub fn send(self: *Transfer) error{OutOfMemory}!Sending {
         var has_sent = self.sendHead();
         while (self.isWritable()) : (has_sent = true) {
             const part = &self.parts[0];
             if (part.framing.len > 0) {
-                const command = try self.io.createWrite(part.framing);
+                const command = try self.downstream.command(.write, part.framing);
                 part.framing = "";
                 self.queue(command, 0);
-            } else if (!try self.sendSlice(part.span)) {
-                break;
+            } else switch (try self.sendSlice(part.span)) {
+                .progressed => {},
+                .blocked => break,
+                .unverified => |slice| return .{ .unverified = slice },
             }
         }
-        return has_sent;
+        return if (has_sent) .progressed else .blocked;
     }
 
     fn sendHead(self: *Transfer) bool {
@@ -303,22 +328,24 @@ pub const Transfer = struct {
             }
         }
         self.head = null;
-        self.io.sendHead(head, self.file.manifest);
+        self.downstream.setPeerResult(.plain);
+        self.downstream.execute(head);
         return true;
     }
 
-    /// Queue the start of `span` from its slice. Returns false if those bytes are not cached.
-    fn sendSlice(self: *Transfer, span: Span) error{OutOfMemory}!bool {
+    /// Queue the start of `span` from its slice. It is blocked if those bytes are not cached.
+    fn sendSlice(self: *Transfer, span: Span) error{OutOfMemory}!Sending {
         const slab = self.file.loop.slab;
         const number = self.file.numberAt(span.offset);
         const is_own = self.fill != null and self.fill.?.number == number;
-        const slice = (if (is_own) self.fill.?.object else self.find(number)) orelse return false;
+        const slice = (if (is_own) self.fill.?.object else self.find(number)) orelse
+            return .blocked;
         if (slice.state() == .live) {
             if ((self.held == null or slice != self.held.?.slice) and
                 !corruption_check.isServable(slab, slice, self.file.loop.stats.requests +% number))
             {
-                if (!slice.isDamaged() and self.io.maySubmit()) self.verify(number, slice);
-                return false;
+                if (slice.isDamaged()) return .blocked;
+                return .{ .unverified = .{ .number = number, .slice = slice } };
             }
             slab.touch(slice);
         }
@@ -329,18 +356,18 @@ pub const Transfer = struct {
             span.length,
             (if (is_own) slice.filled() else slice.bodyLength()) -| offset,
         );
-        if (count == 0) return false;
+        if (count == 0) return .blocked;
         // The body source reads ahead from disk only within what is queued.
         const ahead_bytes = @min(
             span.length - count,
-            self.io.client().?.source.read_ahead.window_bytes,
+            self.downstream.client().?.source.read_ahead.window_bytes,
         );
         if (ahead_bytes > 0 and !is_own) {
             if (self.find(number + 1)) |next| {
                 body_disk_reads.request(slab, next, 0, @min(ahead_bytes, next.filled()));
             }
         }
-        const command = try self.io.createWrite("");
+        const command = try self.downstream.command(.write, "");
         slab.pin(slice);
         command.object, command.handle, command.offset, command.length = .{
             slice,
@@ -349,7 +376,7 @@ pub const Transfer = struct {
             count,
         };
         self.queue(command, count);
-        return true;
+        return .progressed;
     }
 
     /// Execute a write that has the next `count` bytes of the current part.
@@ -365,7 +392,7 @@ pub const Transfer = struct {
         self.burst.bytes += count;
         self.stalled_since_ms = null;
         command.is_last = self.parts.len == 0;
-        self.io.execute(command);
+        self.downstream.execute(command);
     }
 
     // ------------------------------------------------------------ cached slices
@@ -377,7 +404,7 @@ pub const Transfer = struct {
         return self.file.find(number);
     }
 
-    fn hold(self: *Transfer, number: u64, slice: *Object) void {
+    pub fn hold(self: *Transfer, number: u64, slice: *Object) void {
         self.file.loop.slab.pin(slice);
         if (self.held) |previous| self.file.loop.slab.unpin(previous.slice);
         self.held = .{ .number = number, .slice = slice };
@@ -394,7 +421,7 @@ pub const Transfer = struct {
             return if (self.file.loop.now_ms < self.retry_at_ms) .blocked else .needs_request;
         }
         if (self.stream) |*stream| {
-            if (stream.isExhausted(self.io)) return .exhausted;
+            if (stream.isExhausted()) return .exhausted;
         }
         if (self.stream != null and try self.supplyFollowers(scratch)) return .progressed;
         if (gaps.findNext(self)) |gap| return self.fillGap(scratch, gap);
@@ -423,9 +450,9 @@ pub const Transfer = struct {
         self.setLock(null);
         self.used_ms = self.file.loop.now_ms;
         const peek_end = if (stream.at < first) first else @min(gap.end, slice.end());
-        const bytes = stream.peek(self.io, peek_end);
-        if (bytes.len == 0) return if (stream.isExhausted(self.io)) .progressed else .blocked;
-        if (stream.at == first) self.queue(try self.io.createWrite(bytes), bytes.len);
+        const bytes = stream.peek(self.input, peek_end);
+        if (bytes.len == 0) return if (stream.isExhausted()) .progressed else .blocked;
+        if (stream.at == first) self.queue(try self.downstream.command(.write, bytes), bytes.len);
         self.consume(bytes.len);
         if (stream.at == slice.end()) self.broken_count = 0;
         return .progressed;
@@ -458,7 +485,7 @@ pub const Transfer = struct {
 
     fn mayStore(self: *const Transfer) bool {
         return self.budget_bytes > 0 and self.isReachable() and
-            !cache_fill.isDiskBehind(self.input, self.io.body().length);
+            !cache_fill.isDiskBehind(self.input, self.body.length);
     }
 
     /// Whether the open response has all of a slice, and it may be stored.
@@ -544,7 +571,7 @@ pub const Transfer = struct {
     pub fn onResponse(
         self: *Transfer,
         cache: *const CacheUse,
-        fetch: *const Fetch,
+        fetch: *Fetch,
         attempts: *const origin_set.Attempts,
         scratch: *Scratch,
         headers: Headers,
@@ -557,7 +584,7 @@ pub const Transfer = struct {
             if (request.conflicting >> attempts.index & 1 != 0) {
                 slices.retire(self.input, cache, self.file, .unsupported);
             }
-            try self.openStream(scratch, result.accepted);
+            try self.openStream(scratch, .{ .fetch = fetch, .peer_check = null }, result.accepted);
             return .opened;
         }
         if (request.mayRetry(attempts, result, self.head == null)) {
@@ -585,9 +612,21 @@ pub const Transfer = struct {
     }
 
     /// Start reading a response that has `span`.
-    pub fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Error!void {
-        try self.io.openBody(scratch, span.length);
-        self.stream = .{ .at = span.offset, .end = span.end() };
+    pub fn openStream(
+        self: *Transfer,
+        scratch: *Scratch,
+        upstream: Upstream,
+        span: Span,
+    ) Error!void {
+        self.body.deinit();
+        self.body.length = span.length;
+        try self.body.verifyDigest(self.input, upstream.fetch, scratch);
+        self.stream = .{
+            .upstream = upstream,
+            .body = self.body,
+            .at = span.offset,
+            .end = span.end(),
+        };
         self.request = null;
         self.is_read_ahead_paused = false;
         self.used_ms = self.file.loop.now_ms;
@@ -595,14 +634,14 @@ pub const Transfer = struct {
 
     fn consume(self: *Transfer, count: usize) void {
         self.stream.?.consume(count);
-        if (self.io.isBodyFromPeer()) self.peer_bytes += count;
+        if (self.stream.?.isFromPeer()) self.peer_bytes += count;
     }
 
     /// Close a response that has ended or broken. Returns false if too many have broken.
     pub fn endStream(self: *Transfer) bool {
         const stream = self.stream.?;
-        const is_from_peer = self.io.isBodyFromPeer();
-        if (self.io.body().state == .failed) {
+        const is_from_peer = stream.isFromPeer();
+        if (self.body.state == .failed) {
             // The owner may only have closed a paused response, so it gets a second request. The
             // last one goes to the origin.
             const is_last = self.broken_count + 1 == broken_responses_max;
@@ -616,7 +655,7 @@ pub const Transfer = struct {
             // Aborting the fill would abort the other responses that are reading it.
             self.request = .{ .span = .{ .offset = stream.at, .length = stream.end - stream.at } };
             self.stream = null;
-            self.io.closeBody();
+            self.body.deinit();
         } else {
             self.closeStream();
         }
@@ -628,14 +667,14 @@ pub const Transfer = struct {
         self.fill = null;
         self.stream = null;
         self.setLock(null);
-        self.io.closeBody();
+        self.body.deinit();
     }
 
     // ------------------------------------------------------------ storing slices
 
     fn beginFill(self: *Transfer, scratch: *Scratch, number: u64) error{OutOfMemory}!void {
         self.fill = try .init(
-            self.allocator,
+            self.downstream.account.allocator(),
             scratch,
             self.file,
             number,
@@ -659,23 +698,25 @@ pub const Transfer = struct {
         const stream = &self.stream.?;
         const slice = self.file.spanOf(fill.number);
         const result = self.write_result orelse written: {
-            self.unwritten = stream.peek(self.io, slice.end());
+            self.unwritten = stream.peek(self.input, slice.end());
             if (self.unwritten.len == 0 and fill.object != null) {
-                return if (stream.isExhausted(self.io)) .exhausted else .blocked;
+                return if (stream.isExhausted()) .exhausted else .blocked;
             }
             break :written fill.write(&self.unwritten, .none);
         };
         self.write_result = null;
         self.consume(slice.offset + fill.filled() - stream.at);
         result catch |err| {
-            if (err == error.WouldWait) self.io.submit(runWrite) else self.stopStoring();
+            if (err == error.WouldWait) return .needs_job;
+            self.stopStoring();
             return .progressed;
         };
         if (fill.slot == null) self.admitReaders() else fill.notifyReaders();
         if (stream.at < slice.end()) return .progressed;
         self.used_ms = self.file.loop.now_ms;
         self.broken_count = 0;
-        const is_intact = stream.at < stream.end or self.io.isBodyIntact();
+        const is_intact = stream.at < stream.end or
+            self.body.isIntact(self.input, stream.upstream.fetch);
         if (!is_intact) _ = self.file.remove();
         const is_published = is_intact and self.isReachable();
         if (!is_published) self.hold(fill.number, fill.object.?);
@@ -699,26 +740,12 @@ pub const Transfer = struct {
 
     // ------------------------------------------------------------ the thread pool
 
-    /// Check a slice from before a restart against its checksum. A corrupt one becomes a gap.
-    fn verify(self: *Transfer, number: u64, slice: *Object) void {
-        self.hold(number, slice);
-        self.io.submit(runVerify);
+    pub fn writeBlocking(self: *Transfer) void {
+        self.write_result = self.fill.?.write(&self.unwritten, .waits);
     }
 
-    pub fn of(job: *Job) *Transfer {
-        return @alignCast(@fieldParentPtr("job", job));
-    }
-
-    fn runWrite(job: *Job) void {
-        of(job).write_result = of(job).fill.?.write(&of(job).unwritten, .waits);
-    }
-
-    fn runVerify(job: *Job) void {
-        const slab, const slice = .{ of(job).file.loop.slab, of(job).held.?.slice };
-        if (body_disk_reads.load(slab, slice, 0, slice.filled())) {
-            _ = corruption_check.verify(slab, slice);
-        } else {
-            corruption_check.removeCorruptBody(slab, slice);
-        }
+    /// Check the held slice against its checksum. A corrupt one becomes a gap.
+    pub fn verifyHeld(self: *Transfer) void {
+        verification.run(self.file.loop.slab, self.held.?.slice);
     }
 };

@@ -2,10 +2,13 @@
 
 const std = @import("std");
 const cache_lock = @import("../../shared/cache_lock.zig");
+const request_rules = @import("../../rules/origin/request_rules.zig");
 const Forward = @import("../../http/caching/request_plan.zig").Forward;
+const Input = @import("input.zig").Input;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Reason = @import("../../http/caching/types.zig").Reason;
+const Scratch = @import("../../http/scratch.zig").Scratch;
 
 const assert = std.debug.assert;
 
@@ -48,6 +51,22 @@ pub const CacheUse = struct {
     pub fn setKey(self: *CacheUse, key: cache_lock.Key) void {
         assert(!self.is_used);
         self.key = key;
+    }
+
+    /// Set `key`, and clear `may_collapse` if the key is known to be uncacheable.
+    pub fn setCollapseKey(
+        self: *CacheUse,
+        input: *const Input,
+        scratch: *Scratch,
+    ) Scratch.Error!void {
+        const loop = input.loop();
+        const url_hash = input.event.event.hash[0];
+        const key = try request_rules.collapseKey(scratch, input.request);
+        const hash = if (key.len == input.primaryKey().len) url_hash else loop.slab.hashKey(key).lo;
+        self.setKey(.{ .url = url_hash, .collapse = hash });
+        if (loop.shared.cache_locks.uncacheableForMs(self.key, loop.now_ms) > 0) {
+            self.may_collapse = false;
+        }
     }
 
     /// Count the miss among the fetches of its URL, so that invalidations notice it.

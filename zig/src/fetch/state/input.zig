@@ -4,12 +4,21 @@
 //! the client, or the locks and pins of the miss.
 
 const std = @import("std");
+const http_headers = @import("../../http/headers.zig");
 const request_events = @import("../../proxy/request_events.zig");
-const scratch_bytes = @import("../miss.zig").scratch_bytes;
+const request_rules = @import("../../rules/origin/request_rules.zig");
+const scratch_bytes = @import("context.zig").scratch_bytes;
+const sys = @import("../../sys.zig");
+const Address = @import("../../net/remote_address.zig").Address;
 const CacheRequest = @import("../../rules/origin/request_rules.zig").CacheRequest;
-const Context = @import("../miss.zig").Context;
+const Causes = @import("../../rules/origin/miss_causes.zig").Causes;
+const Context = @import("context.zig").Context;
+const Headers = @import("../../http/headers.zig").Headers;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 const PeerState = @import("../../proxy/peer_requests.zig").State;
+const Reason = @import("../../http/caching/types.zig").Reason;
+const Route = @import("../../rules/fetch_settings.zig").Route;
+const Scratch = @import("../../http/scratch.zig").Scratch;
 
 pub const Input = struct {
     context: *Context,
@@ -59,5 +68,60 @@ pub const Input = struct {
         const kept = try self.arena.allocator().alloc([]const u8, texts.len);
         for (texts, kept) |text, *copy| copy.* = try self.keep(text);
         return kept;
+    }
+
+    pub fn route(self: *const Input) Route {
+        return self.snapshot.settings.routes[request_rules.routeIndex(self.snapshot.decision)];
+    }
+
+    pub fn clientHeaders(self: *const Input, scratch: *Scratch) Scratch.Error!Headers {
+        const head = &self.snapshot.request.head;
+        const lines = try scratch.alloc(http_headers.Header, head.headers.len);
+        for (head.headers, lines) |header, *line| {
+            line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
+        }
+        return .{ .lines = lines };
+    }
+
+    pub fn clientAddress(self: *const Input, scratch: *Scratch) Scratch.Error![]const u8 {
+        const event = &self.event.event;
+        return sys.writeAddress(
+            event.client_family,
+            &event.client_address,
+            (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes],
+        );
+    }
+
+    /// Whether this is a background request of this node or of a peer.
+    pub fn isAnonymous(self: *const Input) bool {
+        const event = &self.event.event;
+        const address = Address.parse(request_rules.anonymous_address).?;
+        return self.is_background or
+            (event.client_family == address.family and
+                std.mem.eql(u8, &event.client_address, &address.bytes));
+    }
+
+    /// Return the request headers and cookies behind `reason`, starting with the `unkeyed` headers.
+    pub fn findCauses(self: *const Input, reason: Reason, unkeyed: []const []const u8) Causes {
+        var causes = Causes{};
+        for (unkeyed) |name| causes.add(.header, name);
+        const snapshot = self.snapshot;
+        causes.addForReason(snapshot.site, snapshot.decision, self.request.message.headers, reason);
+        return causes;
+    }
+
+    /// Move `request` out of the working memory, because the response is evaluated in a later
+    /// step.
+    pub fn keepRequest(self: *Input) error{OutOfMemory}!void {
+        const request = &self.request;
+        const lines = try self.arena.allocator().dupe(
+            http_headers.Header,
+            request.message.headers.lines,
+        );
+        for (lines) |*line| {
+            line.* = .{ .name = try self.keep(line.name), .value = try self.keep(line.value) };
+        }
+        request.message.headers.lines = lines;
+        request.unkeyed = try self.keepAll(request.unkeyed);
     }
 };

@@ -16,16 +16,15 @@ const date_rebase = @import("../../http/proxying/date_rebase.zig");
 const variant = @import("../../proxy/variant.zig");
 const vary = @import("../../http/caching/vary.zig");
 const purge_history = @import("../../slab/purge/purge_history.zig");
-const invalidation = @import("invalidation.zig");
-const origin_response = @import("../origin_response.zig");
+const cache_groups = @import("cache_groups.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
-const Error = @import("../miss.zig").Error;
+const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
 const Metadata = metadata.Metadata;
 const Input = @import("../state/input.zig").Input;
-const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Response = @import("../../http/caching/types.zig").Response;
 const Scratch = @import("../../http/scratch.zig").Scratch;
@@ -48,8 +47,6 @@ pub const Objects = struct {
     obsolete_keys: []const []const u8 = &.{},
     /// The reason code if the response cannot be stored, whatever space there is.
     rejection: ?Reason = null,
-    /// Continues the miss if the fill cannot start; see `cache_fill.begin`.
-    restart: *const fn (*Miss, *Scratch) Error!void = origin_response.storeOrPass,
 };
 
 /// Return the headers of a stored response as a hit would send them, with rebased dates.
@@ -61,24 +58,26 @@ pub fn readHeaders(scratch: *Scratch, object: *const object_layout.Object) Scrat
     return Headers.parse(scratch, lines);
 }
 
-/// Describe the objects for a new response. The caller sets the body length.
+/// Return the metadata of an object that a lookup has found.
+pub fn readMetadata(scratch: *Scratch, object: *const Object) Scratch.Error!Metadata {
+    return try metadata.decode(scratch, object.meta()) orelse .{};
+}
+
+/// Describe the objects for a new response. `base` has the metadata that does not come from the
+/// response, such as the layout of a sliced file. The caller sets the body length.
 pub fn create(
-    miss: *Miss,
+    input: *Input,
+    cache: *const CacheUse,
     scratch: *Scratch,
     response: Response,
     entry: *const Entry,
+    base: Metadata,
 ) Error!Objects {
-    var meta = withEntry(
-        .{
-            .rules_digest = miss.input.snapshot.settings.rules_digest,
-            .vary_names = entry.vary_names,
-        },
-        response,
-        entry,
-    );
-    miss.slices.describe(&meta);
-    var objects = try place(&miss.input, scratch, &meta, entry.headers);
-    try describe(&miss.input, &miss.cache, scratch, &objects, response.status, entry, &meta);
+    var meta = withEntry(base, response, entry);
+    meta.rules_digest = input.snapshot.settings.rules_digest;
+    meta.vary_names = entry.vary_names;
+    var objects = try place(input, scratch, &meta, entry.headers);
+    try describe(input, cache, scratch, &objects, response.status, entry, &meta);
     return objects;
 }
 
@@ -262,7 +261,7 @@ pub fn describeHead(
     audience: Audience,
     meta: *const Metadata,
 ) Error!void {
-    try invalidation.joinGroups(input, cache, scratch, meta.groups);
+    try cache_groups.join(input, cache, scratch, meta.groups);
     const lines = try input.keep(try headers.serialize(scratch));
     const etag = if (entity_tag.of(headers) != null)
         response_parser.Lines.find(lines, "etag").?.value

@@ -6,30 +6,22 @@
 //!
 //! A response that was purged during its fetch (slab/purge/purge_history.zig) or fails its
 //! digest check is completed for its current readers, but not stored.
+//!
+//! drivers/filling.zig calls the steps of a fill, and acts on their results.
 
 const std = @import("std");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
-const object_registration = @import("../../slab/object_registration.zig");
 const fill = @import("../../slab/fill.zig");
-const purge = @import("../../slab/purge/purge.zig");
+const object_registration = @import("../../slab/object_registration.zig");
 const purge_by_key = @import("../../slab/purge/purge_by_key.zig");
-const upstream_fetch = @import("../../upstream/fetch.zig");
-const client_response = @import("../client_response.zig");
-const control_plane = @import("../control_plane.zig");
-const delta_response = @import("delta_response.zig");
-const long_lived = @import("../long_lived.zig");
-const phases = @import("../phases.zig");
-const report = @import("../report.zig");
 const response_commands = @import("../../downstream/response_commands.zig");
-const tracing = @import("../tracing.zig");
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
+const BodyFilter = @import("../forwarding/body_filter.zig").BodyFilter;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Command = @import("../../shared/python_command.zig").Command;
-const Error = @import("../miss.zig").Error;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
-const Job = @import("../../shared/thread_pool.zig").Job;
 const Lines = @import("../../http/response_parser.zig").Lines;
-const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Objects = @import("cache_entry.zig").Objects;
 const Precondition = @import("../../slab/purge/purge_history.zig").Precondition;
@@ -51,64 +43,38 @@ const attempts_max = 16;
 
 const WriteError = fill.BeginError || fill.BufferError || error{Corrupt};
 
-/// Start storing `objects`, with the body of `source` or else that of the fetch. Takes ownership of
-/// `head`, which is sent once the object can be read.
-///
-/// A fill that cannot start consumes nothing and calls `objects.restart`, now or in a later step.
-/// Then `cache.store_refusal` has the reason, or is null if the response must be placed under a
-/// newer Vary marker.
-pub fn begin(
-    miss: *Miss,
-    objects: *const Objects,
-    source: ?*Object,
-    head: *Command,
-    reason: Reason,
-) Error!void {
-    const self = miss.input.arena.allocator().create(CacheFill) catch |err| {
-        head.destroy();
-        return err;
-    };
-    self.* = .{
-        .miss = miss,
-        .objects = objects.*,
-        .source = source,
-        .head = head,
-        .reason = reason,
-        .unwritten = miss.body.complete orelse "",
-    };
-    miss.enter(.{ .filling = self });
-    if (objects.rejection) |rejection| return self.restart(rejection);
-    if (self.isStreamed()) {
-        const fill_count = miss.loop().shared.active_fills.count.load(.monotonic);
-        if (fill_count >= miss.input.snapshot.settings.fills_max) {
-            return self.restart(.too_many_fills);
-        }
-        const body_length = miss.body.length;
-        if (isDiskBehind(&miss.input, body_length) or !self.charge(body_length orelse 0)) {
-            return self.restart(.slab_full);
-        }
-    }
-    const has_ttl = objects.response.expires > objects.response.born;
-    if (source == null) miss.body.sample.begin(miss, if (has_ttl) .stored else .passed);
-    try self.advance();
-}
+/// A finished object. The caller takes over the writer's pin.
+pub const Finished = struct { object: *Object, is_stored: bool };
+
+/// The result of `CacheFill.open`.
+pub const Opening = union(enum) {
+    /// Call `writeBlocking` in the thread pool, and then `open` again.
+    needs_job,
+    /// The fill cannot start, and has consumed nothing. Without a reason, the response must be
+    /// placed again under a newer Vary marker.
+    refused: ?Reason,
+    /// The whole body has been written.
+    finished: Finished,
+    /// Clients can read this object while `append` writes its body.
+    readable: *Object,
+};
+
+/// The result of `CacheFill.append`.
+pub const Progress = enum {
+    /// Call `writeBlocking` in the thread pool, and then `append` again.
+    needs_job,
+    /// No bytes have arrived.
+    idle,
+    written,
+    out_of_space,
+    corrupt,
+};
 
 /// Whether storing a large body now would slow its readers down to the speed of the disk.
 pub fn isDiskBehind(input: *const Input, body_length: ?u64) bool {
-    const oldest = Miss.firstIn(&input.context.writing) orelse return false;
+    const oldest_ms = input.context.oldest_write_ms orelse return false;
     return (body_length orelse 0) > small_bytes_max and
-        input.loop().now_ms > oldest.queued_ms + disk_behind_ms;
-}
-
-/// Whether the complete body of the fetch has the length and the digest that the origin stated.
-pub fn isBodyIntact(miss: *const Miss) bool {
-    if (miss.body.verifier) |verifier| {
-        if (!verifier.matches()) {
-            control_plane.notify(&miss.input, "digest-mismatch", @tagName(verifier.hash));
-            return false;
-        }
-    }
-    return !miss.fetch.?.reading.has_extra_bytes;
+        input.loop().now_ms > oldest_ms + disk_behind_ms;
 }
 
 /// Return the condition for storing what the miss has fetched.
@@ -129,7 +95,11 @@ pub fn noPurgeOfStale(input: *const Input, cache: *const CacheUse) Precondition 
 }
 
 pub const CacheFill = struct {
-    miss: *Miss,
+    input: *const Input,
+    cache: *const CacheUse,
+    /// The response, and its body as it is stored. Both outlive the fill.
+    fetch: *const Fetch,
+    body: *BodyFilter,
     objects: Objects,
     /// For a revalidation that has changed the headers: the object whose body is copied.
     source: ?*Object,
@@ -148,8 +118,7 @@ pub const CacheFill = struct {
     /// A copy of a finished body of unknown length, in slots of the right size.
     compacted: ?*Object = null,
 
-    job: Job = .{ .run = runJob, .done = endJob },
-    /// The result of the last job, until `advance` has used it.
+    /// The result of `writeBlocking`, until the next step has used it.
     job_result: ?WriteError!void = null,
     slot: ?*Slot = null,
     handle: u64 = 0,
@@ -162,67 +131,72 @@ pub const CacheFill = struct {
 
     /// Abort whatever has not been published. No job may be running.
     pub fn deinit(self: *CacheFill) void {
-        const loop = self.miss.loop();
-        tracing.endStore(self.miss, !self.is_discarded);
+        const loop = self.input.loop();
         if (self.slot) |slot| loop.shared.active_fills.remove(slot, self.handle);
         for ([_]?*Object{ self.marker, self.object, self.compacted }) |unfinished| {
             if (unfinished) |object| fill.abort(loop.slab, object) catch {};
         }
         if (self.head) |head| head.destroy();
-        if (self.held_head) |head| response_commands.discard(self.miss.input.context.worker, head);
+        if (self.held_head) |head| response_commands.discard(self.input.context.worker, head);
         if (self.charged_bytes > 0) _ = self.charge(0);
         if (self.slot == null) return;
         loop.shared.notifyFill(self.handle);
-        if (!self.miss.input.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
+        if (!self.input.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
     }
 
-    /// Write what has arrived. Fails only before the response has started.
-    pub fn advance(self: *CacheFill) Error!void {
-        const miss = self.miss;
-        if (self.head != null) {
-            (self.write() orelse return) catch |err| {
-                return self.restart(if (err == error.TooLarge) .too_large else .slab_full);
-            };
-            if (self.isStreamed() and !self.list()) return self.restart(.too_many_fills);
-            const may_store = self.condition().holds(miss.loop().slab, self.object.?) and
-                (self.isStreamed() or self.source != null or isBodyIntact(miss));
-            if (may_store and !self.publishMarker()) {
-                const may_retry = miss.cache.store_attempts < attempts_max;
-                return self.restart(if (may_retry) null else .too_many_fills);
-            }
-            if (!self.isStreamed()) return self.publishComplete(may_store);
-            self.openForReaders(may_store);
+    /// Check the node's limits on fills, and reserve space. Returns why the fill cannot start.
+    pub fn admit(self: *CacheFill) ?Reason {
+        if (self.objects.rejection) |rejection| return rejection;
+        if (!self.isStreamed()) return null;
+        const fill_count = self.input.loop().shared.active_fills.count.load(.monotonic);
+        if (fill_count >= self.input.snapshot.settings.fills_max) return .too_many_fills;
+        const length = self.body.length;
+        if (isDiskBehind(self.input, length) or !self.charge(length orelse 0)) return .slab_full;
+        return null;
+    }
+
+    /// Allocate the objects, and publish the response or open it for readers.
+    pub fn open(self: *CacheFill) Opening {
+        (self.write() orelse return .needs_job) catch |err| {
+            return .{ .refused = if (err == error.TooLarge) .too_large else .slab_full };
+        };
+        if (self.isStreamed() and !self.list()) return .{ .refused = .too_many_fills };
+        const may_store = self.condition().holds(self.input.loop().slab, self.object.?) and
+            (self.isStreamed() or self.source != null or self.isIntact());
+        if (may_store and !self.publishMarker()) {
+            const may_retry = self.cache.store_attempts < attempts_max;
+            return .{ .refused = if (may_retry) null else .too_many_fills };
         }
-        self.stream();
+        if (!self.isStreamed()) return self.publishComplete(may_store);
+        self.openForReaders(may_store);
+        return .{ .readable = self.object.? };
     }
 
-    fn restart(self: *CacheFill, refusal: ?Reason) Error!void {
-        const miss = self.miss;
-        miss.enter(.buffering);
-        miss.cache.store_refusal = refusal;
-        miss.cache.store_attempts +|= 1;
-        if (!miss.hasClient() and !miss.input.is_background) return miss.finish();
-        var scratch = miss.input.context.scratch();
-        return self.objects.restart(miss, &scratch);
+    /// Return the client's response head, which the caller then owns.
+    pub fn takeHead(self: *CacheFill) *Command {
+        defer self.head = null;
+        return self.head.?;
     }
 
     pub fn hasReaders(self: *const CacheFill) bool {
-        return self.slot != null and self.miss.loop().slab.pinsOf(self.object.?).count() > 1;
+        return self.slot != null and self.input.loop().slab.pinsOf(self.object.?).count() > 1;
     }
 
     fn condition(self: *const CacheFill) Precondition {
-        return if (self.source == null) noPurgeSince(
-            &self.miss.input,
-            &self.miss.cache,
-        ) else noPurgeOfStale(&self.miss.input, &self.miss.cache);
+        if (self.source == null) return noPurgeSince(self.input, self.cache);
+        return noPurgeOfStale(self.input, self.cache);
+    }
+
+    fn isIntact(self: *const CacheFill) bool {
+        return self.body.isIntact(self.input, self.fetch);
     }
 
     fn isStreamed(self: *const CacheFill) bool {
-        return self.source == null and self.miss.body.complete == null;
+        return self.source == null and self.body.complete == null;
     }
 
     fn charge(self: *CacheFill, bytes: u64) bool {
-        const loop = self.miss.loop();
+        const loop = self.input.loop();
         if (!loop.shared.active_fills.charge(loop.slab, self.charged_bytes, bytes)) return false;
         self.charged_bytes = bytes;
         return true;
@@ -230,7 +204,7 @@ pub const CacheFill = struct {
 
     // ------------------------------------------------------------ writing
 
-    /// Do all pending slab work, or return null after passing it to the thread pool.
+    /// Do all pending slab work, or return null if that would block.
     fn write(self: *CacheFill) ?WriteError!void {
         if (self.job_result) |result| {
             self.job_result = null;
@@ -238,26 +212,18 @@ pub const CacheFill = struct {
         }
         const result = self.writeToSlab(.none);
         if (result != error.WouldWait) return result;
-        self.miss.enqueue(&self.miss.input.context.writing);
-        self.miss.loop().submit(&self.job);
         return null;
     }
 
-    fn runJob(job: *Job) void {
-        const self: *CacheFill = @alignCast(@fieldParentPtr("job", job));
+    /// Do the work for which a step has returned `needs_job`. Runs in the thread pool.
+    pub fn writeBlocking(self: *CacheFill) void {
         self.job_result = self.writeToSlab(.waits);
-    }
-
-    fn endJob(job: *Job) void {
-        const self: *CacheFill = @alignCast(@fieldParentPtr("job", job));
-        self.miss.dequeue();
-        phases.advance(self.miss);
     }
 
     /// Allocate the objects and append the pending bytes. After an error it resumes where it
     /// stopped.
     fn writeToSlab(self: *CacheFill, blocking: Blocking) WriteError!void {
-        const slab = self.miss.loop().slab;
+        const slab = self.input.loop().slab;
         if (self.object == null) {
             if (self.objects.marker) |*spec| {
                 self.marker = self.marker orelse try fill.begin(slab, spec, blocking);
@@ -276,7 +242,7 @@ pub const CacheFill = struct {
             return fill.copyBody(slab, source, object, blocking);
         }
         try fill.write(slab, object, &self.unwritten, blocking);
-        if (self.miss.body.state != .ended or self.miss.body.length != null) return;
+        if (self.body.state != .ended or self.body.length != null) return;
         if (blocking == .none and object.filled() > small_bytes_max) return error.WouldWait;
         self.compacted = try fill.compact(slab, object, blocking);
     }
@@ -285,7 +251,7 @@ pub const CacheFill = struct {
 
     /// Make the variant reachable. Returns false if its Vary marker is out of date.
     fn publishMarker(self: *CacheFill) bool {
-        const slab = self.miss.loop().slab;
+        const slab = self.input.loop().slab;
         if (self.marker) |marker| {
             var is_current = self.condition();
             is_current.replaces = self.objects.marker_replaces;
@@ -301,161 +267,116 @@ pub const CacheFill = struct {
         return true;
     }
 
-    fn publishComplete(self: *CacheFill, may_store: bool) Error!void {
-        const slab = self.miss.loop().slab;
+    fn publishComplete(self: *CacheFill, may_store: bool) Opening {
+        const slab = self.input.loop().slab;
         const object = self.object.?;
         const is_stored = may_store and fill.publishIf(slab, object, null, self.condition());
         if (is_stored) {
             purge_by_key.removeIfUnlisted(slab, object.key());
         } else {
             self.is_discarded = true;
-            fill.completeUnindexed(slab, object) catch return self.restart(.incomplete);
+            fill.completeUnindexed(slab, object) catch return .{ .refused = .incomplete };
         }
         self.object = null;
-        self.respond(object);
-        if (!is_stored) report.recordBrokenBody(self.miss, self.miss.input.primaryKey());
-        slab.unpin(object);
-        self.miss.finishUnlessSliced();
+        return .{ .finished = .{ .object = object, .is_stored = is_stored } };
     }
 
     /// Add the fill to the table of active fills. Returns false if that is full.
     fn list(self: *CacheFill) bool {
-        const loop = self.miss.loop();
+        const loop = self.input.loop();
         self.handle = loop.slab.handleOf(self.object.?);
         self.slot = loop.shared.active_fills.add(loop.slab, self.object.?) orelse return false;
-        self.slot.?.purge_sequence.store(self.miss.cache.purge_sequence, .seq_cst);
-        if (!self.miss.input.is_background) _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
+        self.slot.?.purge_sequence.store(self.cache.purge_sequence, .seq_cst);
+        if (!self.input.is_background) _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
         return true;
     }
 
     fn openForReaders(self: *CacheFill, may_store: bool) void {
-        const loop = self.miss.loop();
+        const loop = self.input.loop();
         const object = self.object.?;
         if (may_store and object.expires() > loop.wall_s) {
             self.slot.?.readable.store(self.handle, .release);
         }
         self.watch.next_ms = loop.now_ms + watch_interval_ms;
         self.is_for_range = self.head.?.response.status == 206;
-        self.respond(object);
-    }
-
-    fn respond(self: *CacheFill, object: *Object) void {
-        const head = self.head.?;
-        self.head = null;
-        client_response.sendStored(self.miss, head, object, self.reason);
     }
 
     // ------------------------------------------------------------ streaming
 
-    fn stream(self: *CacheFill) void {
-        const miss = self.miss;
-        const body = &miss.body;
-        const shared = miss.loop().shared;
-        miss.fetch.?.window = if (shared.buffer_budget.isUnderPressure())
-            upstream_fetch.window_bytes_first
-        else
-            upstream_fetch.window_bytes;
-        while (true) {
-            if (self.job_result == null) {
-                body.read(miss);
-                self.unwritten = body.output.items;
-                if (self.unwritten.len == 0 and body.state == .open) {
-                    if (self.becomesStream()) return self.continueWithoutCache();
-                    return self.abortIfUnread();
-                }
-                if (body.length == null and !self.charge(self.charged_bytes + self.unwritten.len)) {
-                    return self.continueWithoutCache();
-                }
-            }
-            (self.write() orelse return) catch |err| {
-                return if (err == error.Corrupt) self.abort() else self.continueWithoutCache();
-            };
-            body.clearOutput();
-            delta_response.checkFill(miss, self.object.?);
-            switch (body.state) {
-                .open => shared.notifyFill(self.handle),
-                .ended => return self.publishStreamed(),
-                .failed => return self.abort(),
-            }
-        }
+    /// Whether the body must be read before the next `append`.
+    pub fn needsBytes(self: *const CacheFill) bool {
+        return self.job_result == null;
     }
 
-    fn publishStreamed(self: *CacheFill) void {
-        const slab = self.miss.loop().slab;
-        const object = self.object.?;
-        if (isBodyIntact(self.miss) and
-            fill.publishIf(slab, object, self.compacted, self.condition()))
-        {
+    /// Write the output of the body filter, and clear it.
+    pub fn append(self: *CacheFill) Progress {
+        const body = self.body;
+        if (self.needsBytes()) {
+            self.unwritten = body.output.items;
+            if (self.unwritten.len == 0 and body.state == .open) return .idle;
+            if (body.length == null and !self.charge(self.charged_bytes + self.unwritten.len)) {
+                return .out_of_space;
+            }
+        }
+        (self.write() orelse return .needs_job) catch |err| {
+            return if (err == error.Corrupt) .corrupt else .out_of_space;
+        };
+        body.clearOutput();
+        return .written;
+    }
+
+    pub fn notifyReaders(self: *const CacheFill) void {
+        self.input.loop().shared.notifyFill(self.handle);
+    }
+
+    /// Store the object whose body has ended. Returns null if it is incomplete.
+    pub fn publishStreamed(self: *CacheFill) ?Finished {
+        const slab = self.input.loop().slab;
+        var object = self.object.?;
+        const is_stored = self.isIntact() and
+            fill.publishIf(slab, object, self.compacted, self.condition());
+        if (is_stored) {
             purge_by_key.removeIfUnlisted(slab, self.objects.response.key);
-            delta_response.endFill(self.miss, self.compacted orelse object);
-            slab.unpin(self.compacted orelse object);
+            object = self.compacted orelse object;
             self.compacted = null;
         } else {
             // The current readers still get the whole body.
-            fill.completeUnindexed(slab, object) catch return self.abort();
-            delta_response.endFill(self.miss, null);
-            report.recordBrokenBody(self.miss, purge.primaryOf(object.key()));
-            slab.unpin(object);
+            fill.completeUnindexed(slab, object) catch return null;
         }
         self.object = null;
-        self.miss.finish();
+        return .{ .object = object, .is_stored = is_stored };
     }
 
-    pub fn abort(self: *CacheFill) void {
-        delta_response.endFill(self.miss, null);
-        report.recordBrokenBody(self.miss, self.miss.input.primaryKey());
-        self.miss.finish();
-    }
-
-    /// Make a silent response a live stream. A cacheable HTML page is none: its origin has stalled.
-    fn becomesStream(self: *CacheFill) bool {
-        if (!self.miss.fetch.?.is_silent) return false;
-        if (Lines.find(self.object.?.headers(), "content-type")) |media_type| {
-            if (std.ascii.startsWithIgnoreCase(media_type.value, "text/html")) return false;
-        }
-        return long_lived.admitIfSilent(self.miss);
-    }
-
-    /// Give up a fill that has run out of space or has become a live stream. The first client gets
-    /// the rest directly from the origin, and the responses of other readers are aborted.
-    fn continueWithoutCache(self: *CacheFill) void {
-        const miss = self.miss;
-        const loop = miss.loop();
-        loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
-        delta_response.endFill(miss, null);
-        const source = &(miss.client() orelse return self.abort()).source;
-        if (self.is_for_range or source.kind != .object) return self.abort();
-        report.recordBrokenBody(miss, purge.primaryOf(self.object.?.key()));
-        source.continues_as_stream = true;
-        const output = &miss.body.output;
+    /// Leave only the bytes that have not been written in the output of the body filter.
+    pub fn dropWrittenOutput(self: *CacheFill) void {
+        const output = &self.body.output;
         output.replaceRangeAssumeCapacity(0, output.items.len - self.unwritten.len, &.{});
-        miss.fetch.?.openWindow();
-        miss.fetch.?.wake();
-        miss.cache.end(miss.loop());
-        miss.enter(.passing);
     }
 
-    /// Abort a fill that has had no reader for too long.
-    fn abortIfUnread(self: *CacheFill) void {
-        const miss = self.miss;
-        const loop = miss.loop();
-        const watch = &self.watch;
-        if (loop.now_ms >= watch.next_ms) {
-            // The client of a slow fill gets what has arrived, instead of a delta.
-            delta_response.endFill(miss, null);
-            const object = self.object.?;
-            const is_unread = !self.hasReaders();
-            // A revalidation has no reader, and is wanted all the same.
-            const is_slow = miss.cache.stale == null and
-                object.filled() - watch.filled < slow_bytes_per_s;
-            watch.unread_s = if (is_unread) watch.unread_s + 1 else 0;
-            watch.slow_s = if (is_unread and is_slow) watch.slow_s + 1 else 0;
-            watch.filled = object.filled();
-            watch.next_ms = loop.now_ms + watch_interval_ms;
-            if (watch.unread_s >= unread_s_max or watch.slow_s >= unread_slow_s_max) {
-                return self.abort();
-            }
-        }
-        if (!miss.fetch.?.hasAlarm()) miss.fetch.?.setAlarm(watch.next_ms - loop.now_ms);
+    /// Whether the response is silent, and may be a live stream. A cacheable HTML page is none: its
+    /// origin has stalled.
+    pub fn mayBeLiveStream(self: *const CacheFill) bool {
+        if (!self.fetch.is_silent) return false;
+        const media_type = Lines.find(self.object.?.headers(), "content-type") orelse return true;
+        return !std.ascii.startsWithIgnoreCase(media_type.value, "text/html");
+    }
+
+    /// Return the time until `checkUnread` is due.
+    pub fn findCheckWaitMs(self: *const CacheFill) u64 {
+        return self.watch.next_ms -| self.input.loop().now_ms;
+    }
+
+    /// Measure the last interval, and return whether the fill has had no reader for too long.
+    pub fn checkUnread(self: *CacheFill) bool {
+        const watch, const object = .{ &self.watch, self.object.? };
+        const is_unread = !self.hasReaders();
+        // A revalidation has no reader, and is wanted all the same.
+        const is_slow = self.cache.stale == null and
+            object.filled() - watch.filled < slow_bytes_per_s;
+        watch.unread_s = if (is_unread) watch.unread_s + 1 else 0;
+        watch.slow_s = if (is_unread and is_slow) watch.slow_s + 1 else 0;
+        watch.filled = object.filled();
+        watch.next_ms = self.input.loop().now_ms + watch_interval_ms;
+        return watch.unread_s >= unread_s_max or watch.slow_s >= unread_slow_s_max;
     }
 };

@@ -10,10 +10,12 @@ const memory_account = @import("../../memory_account.zig");
 const negotiation = @import("../../dictionary/negotiation.zig");
 const request_events = @import("../../proxy/request_events.zig");
 const response_commands = @import("../../downstream/response_commands.zig");
+const CacheFill = @import("cache_fill.zig").CacheFill;
 const Command = @import("../../shared/python_command.zig").Command;
 const Delivery = @import("../../dictionary/delivery.zig").Delivery;
+const Downstream = @import("../state/downstream.zig").Downstream;
 const Exchange = @import("../../proxy/exchange.zig").Exchange;
-const Miss = @import("../miss.zig").Miss;
+const Input = @import("../state/input.zig").Input;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Worker = @import("../../downstream/thread_state.zig").Worker;
 const Writer = @import("../../proxy/head_writer.zig").Writer;
@@ -21,74 +23,86 @@ const Writer = @import("../../proxy/head_writer.zig").Writer;
 /// What a response may still wait for.
 const Wait = enum { fill_and_delta, delta, nothing };
 
-/// Send a response command that has its object, now or when its delta exists.
-pub fn send(miss: *Miss, head: *Command) void {
-    sendOrHold(miss, head, .fill_and_delta);
+/// The commands that the caller must execute now, in this order. Both are null if there is nothing
+/// to send, as while the response is held.
+pub const Commands = struct { head: ?*Command = null, delta: ?*Command = null };
+
+/// Take a response command that has its object. `fill` is the one that the miss is running, if any.
+pub fn begin(downstream: *const Downstream, fill: ?*CacheFill, head: *Command) Commands {
+    return applyOrHold(downstream, fill, head, .fill_and_delta);
 }
 
-/// Continue when the streaming fill of `miss` has ended. `stored` is null if it has stored nothing.
-pub fn endFill(miss: *Miss, stored: ?*Object) void {
-    const loop, const fill = .{ miss.loop(), miss.stage.filling };
+/// Continue when a streaming fill has ended. `stored` is null if it has stored nothing.
+pub fn endFill(downstream: *const Downstream, fill: *CacheFill, stored: ?*Object) Commands {
+    const loop = downstream.input.loop();
     const held = fill.held_head;
     fill.held_head = null;
-    const object = stored orelse return sendOrHold(miss, held orelse return, .nothing);
+    const object = stored orelse
+        return applyOrHold(downstream, fill, held orelse return .{}, .nothing);
     if (held) |head| {
         // The stored object may be a compacted copy of the fill.
         loop.slab.pin(object);
         loop.slab.unpin(head.object.?);
         head.object, head.response.object = .{ object, loop.slab.handleOf(object) };
-        sendOrHold(miss, head, .delta);
-    } else if (fill.dictionary_network) |network| {
-        const described = loop.dictionary_workspace.?.find(object) orelse return;
+        return applyOrHold(downstream, fill, head, .delta);
+    }
+    if (fill.dictionary_network) |network| {
+        const described = loop.dictionary_workspace.?.find(object) orelse return .{};
         jobs.retain(loop, object, described, network, null);
     }
+    return .{};
 }
 
 /// Stop waiting for a fill that has become too large for a delta.
-pub fn checkFill(miss: *Miss, object: *const Object) void {
-    if (object.filled() > candidate.stored_bytes_max) endFill(miss, null);
+pub fn checkFill(downstream: *const Downstream, fill: *CacheFill) Commands {
+    if (fill.object.?.filled() <= candidate.stored_bytes_max) return .{};
+    return endFill(downstream, fill, null);
 }
 
-fn sendOrHold(miss: *Miss, head: *Command, wait: Wait) void {
-    const loop, const object = .{ miss.loop(), head.object.? };
-    const exchange = miss.client() orelse return miss.execute(head);
-    if (!exchange.dictionary.is_enabled or !isShared(miss, head)) return miss.execute(head);
-    const request = &miss.input.snapshot.request;
-    const status, const known_body = .{ head.response.status, findCompressedBody(miss) };
-    var delivery = negotiation.plan(loop, exchange, request, object, status, known_body) orelse {
-        return miss.execute(head);
-    };
+fn applyOrHold(
+    downstream: *const Downstream,
+    running: ?*CacheFill,
+    head: *Command,
+    wait: Wait,
+) Commands {
+    const input = downstream.input;
+    const loop, const object = .{ input.loop(), head.object.? };
+    const unchanged = Commands{ .head = head };
+    const exchange = downstream.client() orelse return unchanged;
+    if (!exchange.dictionary.is_enabled or !isShared(input, head)) return unchanged;
+    const request, const status = .{ &input.snapshot.request, head.response.status };
+    const known_body = if (running) |fill| findCompressedBody(fill) else null;
+    var delivery = negotiation.plan(loop, exchange, request, object, status, known_body) orelse
+        return unchanged;
     defer delivery.deinit();
     const is_missing = delivery.body == .missing_delta;
-    if (miss.stage == .filling and miss.stage.filling.object == object and wait != .delta) {
-        const fill = miss.stage.filling;
+    if (running != null and running.?.object == object and wait != .delta) {
+        const fill = running.?;
         if (delivery.is_dictionary) fill.dictionary_network = exchange.client.address.network();
         // A browser renders a page while it arrives, but needs all of a script or style.
         if (is_missing and wait == .fill_and_delta and delivery.candidate.class == .asset) {
             fill.held_head = head;
-            return;
+            return .{};
         }
     } else if (is_missing and wait != .nothing and object.state() == .live) {
-        if (HeldResponse.start(miss, head, &delivery)) return;
+        if (HeldResponse.start(input.context.worker, exchange, head, &delivery)) return .{};
     }
-    const edited, const body = apply(miss.input.context.worker, exchange, head, &delivery);
-    miss.execute(edited);
-    if (body) |write| miss.execute(write);
+    return apply(input.context.worker, exchange, head, &delivery);
 }
 
-/// Return the body that the miss has compressed in one step and is storing, if any.
-fn findCompressedBody(miss: *const Miss) ?jobs.Body {
-    if (miss.stage != .filling or miss.stage.filling.source != null) return null;
-    if (miss.body.encoder == null) return null;
-    const stored = miss.body.complete orelse return null;
-    return .{ .stored = stored, .decoded = miss.fetch.?.reading.body.items };
+/// Return the body of a fill if it has been compressed in one step.
+fn findCompressedBody(fill: *const CacheFill) ?jobs.Body {
+    if (fill.source != null or fill.body.encoder == null) return null;
+    const stored = fill.body.complete orelse return null;
+    return .{ .stored = stored, .decoded = fill.fetch.reading.body.items };
 }
 
 /// Whether other clients get the same object. A revalidation may have confirmed it for only one.
-fn isShared(miss: *const Miss, head: *const Command) bool {
+fn isShared(input: *const Input, head: *const Command) bool {
     const object = head.object.?;
     return (object.state() == .filling or object.isIndexed()) and
-        (object.expires() > miss.loop().wall_s or head.response.outcome == abi_types.Outcome.stale);
+        (object.expires() > input.loop().wall_s or
+            head.response.outcome == abi_types.Outcome.stale);
 }
 
 /// Consume `head`, and return the commands to execute instead: the response, and the write of its
@@ -98,16 +112,16 @@ fn apply(
     exchange: *const Exchange,
     head: *Command,
     delivery: *Delivery,
-) struct { *Command, ?*Command } {
+) Commands {
     const loop, const object = .{ &worker.loop, head.object.? };
     var out = Writer{ .buffer = &loop.dictionary_workspace.?.buffer };
-    if (head.length + Delivery.added_bytes_max >= out.buffer.len) return .{ head, null };
+    if (head.length + Delivery.added_bytes_max >= out.buffer.len) return .{ .head = head };
     const body = delivery.createBody(loop, exchange, object.filled());
     delivery.writeHeaders(&out, head.data());
     const lines = out.buffer[0..out.length];
     const edited = Command.create(&loop.memory, .respond, head.request, lines) orelse {
         if (body) |write| write.destroy();
-        return .{ head, null };
+        return .{ .head = head };
     };
     edited.response = head.response;
     head.destroy();
@@ -120,7 +134,7 @@ fn apply(
     } else {
         edited.object = object;
     }
-    return .{ edited, body };
+    return .{ .head = edited, .delta = body };
 }
 
 const HeldResponse = struct {
@@ -131,11 +145,11 @@ const HeldResponse = struct {
     is_dictionary: bool,
 
     /// Queue the delta and take ownership of `head`, or return false.
-    fn start(miss: *Miss, head: *Command, delivery: *const Delivery) bool {
-        const loop, const exchange = .{ miss.loop(), miss.client().? };
+    fn start(worker: *Worker, exchange: *Exchange, head: *Command, delivery: *const Delivery) bool {
+        const loop = &worker.loop;
         const self = loop.memory.allocator().create(HeldResponse) catch return false;
         self.* = .{
-            .worker = miss.input.context.worker,
+            .worker = worker,
             .head = head,
             .candidate = delivery.candidate.*,
             .is_dictionary = delivery.is_dictionary,
@@ -167,8 +181,8 @@ const HeldResponse = struct {
         };
         defer delivery.deinit();
         abi_types.bump(&loop.stats.deltas_declined, @intFromBool(body == .missing_delta));
-        const edited, const delta = apply(worker, exchange, head, &delivery);
-        response_commands.execute(worker, edited);
-        if (delta) |write| response_commands.execute(worker, write);
+        const commands = apply(worker, exchange, head, &delivery);
+        response_commands.execute(worker, commands.head.?);
+        if (commands.delta) |write| response_commands.execute(worker, write);
     }
 };

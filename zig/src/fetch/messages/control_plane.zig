@@ -1,72 +1,19 @@
 //! Messages from a miss to the Python control plane; neuro/engine/queries.py receives them.
 //!
 //! A message has a topic, a payload and a copy of the request. A notification is one-way. A query
-//! suspends the miss until Python replies or a deadline passes, so a stalled event loop can delay a
-//! request but never block it.
+//! (`Miss.sendQuery`) suspends the miss until Python replies or a deadline passes, so a stalled
+//! event loop can delay a request but never block it.
 
 const std = @import("std");
-const abi_types = @import("../shared/abi_types.zig");
-const message_budgets = @import("learning/message_budgets.zig");
-const request_events = @import("../proxy/request_events.zig");
-const rate_limit = @import("../rules/rate_limit.zig");
-const Error = @import("miss.zig").Error;
-const Input = @import("state/input.zig").Input;
-const Miss = @import("miss.zig").Miss;
-const Scratch = @import("../http/scratch.zig").Scratch;
-const Text = @import("../proxy/head_writer.zig").Text;
+const abi_types = @import("../../shared/abi_types.zig");
+const message_budgets = @import("message_budgets.zig");
+const rate_limit = @import("../../rules/rate_limit.zig");
+const request_events = @import("../../proxy/request_events.zig");
+const Input = @import("../state/input.zig").Input;
+const Text = @import("../../proxy/head_writer.zig").Text;
 
 /// Limit on the messages that Python has not read yet, in case it stalls.
 const unread_messages_max = 4096;
-
-/// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the
-/// call.
-pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void;
-
-/// The query that a miss waits for.
-pub const Query = struct {
-    id: u64,
-    on_reply: OnReply,
-    /// Whether the fetch or the client made progress in the meantime.
-    has_deferred_work: bool = false,
-};
-
-/// Send a query and suspend the miss. `on_reply` runs in a later step, unless the miss finishes
-/// first. The query uses the miss's timer.
-pub fn query(
-    miss: *Miss,
-    topic: []const u8,
-    payload: []const u8,
-    timeout_ms: u64,
-    on_reply: OnReply,
-) error{OutOfMemory}!void {
-    _ = takeQuery(miss);
-    const id = miss.input.context.nextId();
-    const is_sent = isResponsive(&miss.input) and send(&miss.input, topic, id, &.{payload});
-    try awaitReply(miss, id, if (is_sent) timeout_ms else 0, on_reply);
-}
-
-/// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call
-/// this again.
-pub fn awaitReply(
-    miss: *Miss,
-    query_id: u64,
-    timeout_ms: u64,
-    on_reply: OnReply,
-) error{OutOfMemory}!void {
-    try miss.input.context.queries.put(miss.loop().memory.allocator(), query_id, miss);
-    miss.memory.account.charge(estimatePythonBytes(&miss.input));
-    if (!miss.input.is_background and !miss.counted.query) {
-        abi_types.bump(&miss.loop().stats.slow_path, 1);
-    }
-    miss.counted.query = true;
-    miss.query = .{ .id = query_id, .on_reply = on_reply };
-    miss.setTimer(timeout_ms);
-}
-
-/// Python keeps a copy of the request, and a few objects, until it replies.
-fn estimatePythonBytes(input: *const Input) u64 {
-    return input.event.event.data_length + (4 << 10);
-}
 
 /// Send a notification. It is dropped if Python is far behind.
 pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void {
@@ -74,7 +21,7 @@ pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void 
 }
 
 /// Like `notify`, but on a busy node the notification joins a batch
-/// (learning/report_batch.zig), so other messages may overtake it.
+/// (state/report_batch.zig), so other messages may overtake it.
 pub fn notifyRoutine(input: *const Input, topic: []const u8, payload: []const u8) void {
     if (!isResponsive(input)) return;
     const message = createMessage(input, topic, 0, &.{payload}) orelse return;
@@ -107,16 +54,6 @@ pub fn isResponsive(input: *const Input) bool {
     const shared = input.loop().shared;
     return shared.unread_events.load(.monotonic) < unread_messages_max and
         shared.buffer_budget.hasRoomForMessages();
-}
-
-/// Stop waiting for the pending query, if there is one. A later reply is ignored.
-pub fn takeQuery(miss: *Miss) ?Query {
-    const pending = miss.query orelse return null;
-    _ = miss.input.context.queries.swapRemove(pending.id);
-    miss.memory.account.refund(estimatePythonBytes(&miss.input));
-    miss.query = null;
-    miss.cancelTimer();
-    return pending;
 }
 
 /// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a
@@ -152,4 +89,37 @@ pub fn createMessage(
 pub fn post(input: *const Input, message: *request_events.Blob) void {
     _ = input.loop().shared.unread_events.fetchAdd(1, .monotonic);
     request_events.sendToPython(input.loop(), message);
+}
+
+/// Whether a notification may be delayed; see `notifyRoutine`.
+pub const Priority = enum { immediate, routine };
+
+/// Send a notification that Python reads with a `PackedReader`.
+pub fn notifyPacked(
+    input: *const Input,
+    priority: Priority,
+    topic: []const u8,
+    numbers: []const u64,
+    texts: []const []const u8,
+) void {
+    var length = numbers.len * @sizeOf(u64);
+    for (texts) |text| length += @sizeOf(u32) + text.len;
+    const allocator = input.loop().memory.allocator();
+    var payload = Text{ .out = allocator.alloc(u8, length) catch return };
+    defer allocator.free(payload.out);
+    for (numbers) |number| payload.putWide(number) catch unreachable;
+    for (texts) |text| payload.putText(text) catch unreachable;
+    switch (priority) {
+        .immediate => notify(input, topic, payload.out),
+        .routine => notifyRoutine(input, topic, payload.out),
+    }
+}
+
+/// Count an event in `unreported`. Returns how many events its report represents, or 0 if `limits`
+/// do not admit a report.
+pub fn sample(input: *const Input, unreported: *u32, limits: []const rate_limit.Limit) u32 {
+    unreported.* +|= 1;
+    if (!admit(input, limits)) return 0;
+    defer unreported.* = 0;
+    return unreported.*;
 }

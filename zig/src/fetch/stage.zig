@@ -4,10 +4,8 @@
 //! what the payload of the previous stage owns.
 
 const std = @import("std");
-const invalidation = @import("../storing/invalidation.zig");
-const verification = @import("../storing/verification.zig");
-const CacheFill = @import("../storing/cache_fill.zig").CacheFill;
-const Lock = @import("../../shared/cache_lock.zig").Lock;
+const CacheFill = @import("storing/cache_fill.zig").CacheFill;
+const Lock = @import("../shared/cache_lock.zig").Lock;
 
 pub const Stage = union(enum) {
     /// Waiting until the site is open.
@@ -17,7 +15,7 @@ pub const Stage = union(enum) {
     /// Buffering the request body, looking up the cache, and choosing where to fetch from.
     looking_up,
     /// Waiting for the checksum of a body from before a restart.
-    verifying: *verification.Task,
+    verifying: *JobWait,
     /// Waiting for another request's fetch. The miss counts among the waiters of `lock`.
     waiting: struct { lock: *Lock, deadline_ms: u64 },
     /// Waiting for a connection slot at the origin.
@@ -27,7 +25,7 @@ pub const Stage = union(enum) {
     /// Waiting for the origin's response headers.
     fetching,
     /// Waiting until the removal of what an unsafe request has changed is durable.
-    invalidating: *invalidation.Flush,
+    invalidating: *JobWait,
     /// Waiting for the rest of a small cacheable body, or of an image.
     buffering,
     /// Waiting for Python to convert an image.
@@ -43,6 +41,10 @@ pub const Stage = union(enum) {
     finished,
 
     pub const Tag = std.meta.Tag(Stage);
+
+    /// Part of a job that runs to its end even if the miss finishes. Leaving the stage ends the
+    /// wait, and the job must then not use the miss.
+    pub const JobWait = struct { is_active: bool = true };
 
     /// Whether a miss may go from one stage to another. It may finish in any stage.
     pub fn allowsTransition(from: Tag, to: Tag) bool {

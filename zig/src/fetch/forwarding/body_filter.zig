@@ -5,17 +5,18 @@
 //! delays cache hits for long.
 
 const std = @import("std");
-const memory_account = @import("../memory_account.zig");
-const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Input = @import("state/input.zig").Input;
-const Mode = @import("../compression/encoder.zig").Mode;
-const caching_digest = @import("../http/caching/digest.zig");
-const peers_response = @import("peers/response.zig");
-const Encoder = @import("../compression/encoder.zig").Encoder;
-const Miss = @import("miss.zig").Miss;
-const Sample = @import("learning/early_hints.zig").Sample;
-const Scratch = @import("../http/scratch.zig").Scratch;
-const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
+const caching_digest = @import("../../http/caching/digest.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const memory_account = @import("../../memory_account.zig");
+const upstream_fetch = @import("../../upstream/fetch.zig");
+const Encoder = @import("../../compression/encoder.zig").Encoder;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Input = @import("../state/input.zig").Input;
+const Mode = @import("../../compression/encoder.zig").Mode;
+const PeerCheck = @import("peer_check.zig").PeerCheck;
+const Sample = @import("../learning/early_hints.zig").Sample;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
 /// A full compression step in `open` counts as this many steps of upstream/scheduler.zig.
 const fetch_steps_per_step = 8;
@@ -23,6 +24,13 @@ const fetch_steps_per_step = 8;
 const flush_after_ms = 20;
 
 pub const State = enum { open, ended, failed };
+
+/// The response whose body is read.
+pub const Upstream = struct {
+    fetch: *Fetch,
+    /// Null if the response is from an origin.
+    peer_check: ?*PeerCheck,
+};
 
 pub const BodyFilter = struct {
     /// The length after filtering, if it is known.
@@ -50,11 +58,11 @@ pub const BodyFilter = struct {
     /// Set up the filter. This consumes nothing, so it can be repeated if a fill cannot start.
     pub fn open(
         self: *BodyFilter,
-        miss: *Miss,
+        input: *const Input,
+        fetch: *Fetch,
         action: @FieldType(Transformed, "body"),
     ) error{OutOfMemory}!void {
         self.deinit();
-        const fetch = miss.fetch.?;
         const arrived: ?[]const u8 = if (fetch.phase == .done) fetch.reading.body.items else null;
         const declared = fetch.reading.head.content_length;
         switch (action) {
@@ -65,8 +73,8 @@ pub const BodyFilter = struct {
                 self.encoder = try Encoder.create(
                     encoded.coding,
                     expected_length,
-                    &miss.loop().shared.buffer_budget,
-                    &miss.memory.account,
+                    &input.loop().shared.buffer_budget,
+                    .of(fetch),
                 );
                 const step_bytes = self.encoder.?.stepBytes();
                 if (arrived == null or arrived.?.len > step_bytes) return;
@@ -79,76 +87,92 @@ pub const BodyFilter = struct {
     }
 
     /// Set `verifier` if the origin states a digest. Call between `open` and `read`.
-    pub fn verifyDigest(self: *BodyFilter, miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-        const verifier = try createVerifier(&miss.input, miss.fetch.?, scratch) orelse return;
-        if (self.complete != null) verifier.update(miss.fetch.?.reading.body.items);
+    pub fn verifyDigest(
+        self: *BodyFilter,
+        input: *Input,
+        fetch: *Fetch,
+        scratch: *Scratch,
+    ) Scratch.Error!void {
+        const verifier = try createVerifier(input, fetch, scratch) orelse return;
+        if (self.complete != null) verifier.update(fetch.reading.body.items);
         self.verifier = verifier;
     }
 
-    /// Append the bytes that are ready to `output`, and update `state`.
-    pub fn read(self: *BodyFilter, miss: *Miss) void {
-        if (self.state != .open) return;
-        const fetch = miss.fetch.?;
-        const input = &fetch.reading.body;
-        if (!peers_response.verify(&miss.peer, &miss.input, miss.fetch.?)) {
-            self.state = .failed;
-            return;
+    /// Whether the complete body has the length and the digest that the origin stated.
+    pub fn isIntact(self: *const BodyFilter, input: *const Input, fetch: *const Fetch) bool {
+        if (self.verifier) |verifier| {
+            if (!verifier.matches()) {
+                control_plane.notify(input, "digest-mismatch", @tagName(verifier.hash));
+                return false;
+            }
         }
-        const had_bytes = input.items.len;
-        const progress = if (self.encoder != null) self.compress(miss) else self.move(miss);
+        return !fetch.reading.has_extra_bytes;
+    }
+
+    /// Append the bytes that are ready to `output`, and update `state`. Returns true if more bytes
+    /// wait for compression, which continues in the first call after `may_compress` is set.
+    pub fn read(self: *BodyFilter, input: *const Input, upstream: Upstream) bool {
+        if (self.state != .open) return false;
+        const fetch = upstream.fetch;
+        if (upstream.peer_check != null and !upstream.peer_check.?.verify(input, fetch)) {
+            self.state = .failed;
+            return false;
+        }
+        const had_bytes = fetch.reading.body.items.len;
+        const progress =
+            if (self.encoder != null) self.compress(input, fetch) else self.move(input, fetch);
         const is_drained = progress catch {
             self.state = .failed;
-            return;
+            return false;
         };
         if (is_drained and fetch.phase == .done) self.state = .ended;
         if (is_drained and fetch.phase == .failed) self.state = .failed;
-        if (self.state == .ended) self.sample.end(&miss.input);
-        if (self.state == .open and input.items.len < had_bytes) fetch.wake();
+        if (self.state == .ended) self.sample.end(input);
+        if (self.state == .open and fetch.reading.body.items.len < had_bytes) fetch.wake();
+        return !is_drained;
     }
 
     pub fn clearOutput(self: *BodyFilter) void {
         memory_account.freeList(&self.output);
     }
 
-    fn move(self: *BodyFilter, miss: *Miss) error{OutOfMemory}!bool {
-        const fetch = miss.fetch.?;
-        const input = &fetch.reading.body;
-        if (self.verifier) |verifier| verifier.update(input.items);
-        self.sample.append(miss, input.items);
+    fn move(self: *BodyFilter, input: *const Input, fetch: *Fetch) error{OutOfMemory}!bool {
+        const received = &fetch.reading.body;
+        if (self.verifier) |verifier| verifier.update(received.items);
+        self.sample.append(input, fetch, received.items);
         if (self.output.items.len == 0) {
-            std.mem.swap(std.ArrayList(u8), &self.output, input);
+            std.mem.swap(std.ArrayList(u8), &self.output, received);
         } else {
-            try self.output.appendSlice(fetch.allocator(), input.items);
+            try self.output.appendSlice(fetch.allocator(), received.items);
         }
-        memory_account.freeList(input);
+        memory_account.freeList(received);
         return true;
     }
 
-    /// Do one compression step, or queue for one. Returns whether no work is left.
-    fn compress(self: *BodyFilter, miss: *Miss) error{OutOfMemory}!bool {
-        const fetch = miss.fetch.?;
-        const input = &fetch.reading.body;
-        const now_ms = miss.loop().now_ms;
+    /// Do one compression step if `may_compress`. Returns whether no work is left.
+    fn compress(self: *BodyFilter, input: *const Input, fetch: *Fetch) error{OutOfMemory}!bool {
+        const received = &fetch.reading.body;
+        const now_ms = input.loop().now_ms;
         const is_flush_due = self.flush_at_ms != null and now_ms >= self.flush_at_ms.?;
-        if (input.items.len == 0 and fetch.phase != .done and !is_flush_due) return true;
+        if (received.items.len == 0 and fetch.phase != .done and !is_flush_due) return true;
         if (self.may_compress) {
             self.may_compress = false;
-            const count = @min(input.items.len, self.encoder.?.stepBytes());
-            const is_last = count == input.items.len;
+            const count = @min(received.items.len, self.encoder.?.stepBytes());
+            const is_last = count == received.items.len;
             const flushes = is_last and is_flush_due;
-            if (self.verifier) |verifier| verifier.update(input.items[0..count]);
-            self.sample.append(miss, input.items[0..count]);
+            if (self.verifier) |verifier| verifier.update(received.items[0..count]);
+            self.sample.append(input, fetch, received.items[0..count]);
             const mode: Mode = if (is_last and fetch.phase == .done)
                 .finish
             else if (flushes)
                 .flush
             else
                 .more;
-            try self.encoder.?.write(input.items[0..count], mode, &self.output);
+            try self.encoder.?.write(received.items[0..count], mode, &self.output);
             if (is_last) {
-                memory_account.freeList(input);
+                memory_account.freeList(received);
             } else {
-                input.replaceRangeAssumeCapacity(0, count, &.{});
+                received.replaceRangeAssumeCapacity(0, count, &.{});
             }
             self.flush_at_ms = if (flushes)
                 null
@@ -157,7 +181,6 @@ pub const BodyFilter = struct {
             if (self.flush_at_ms) |at_ms| fetch.setAlarm(at_ms -| now_ms);
             if (is_last) return true;
         }
-        miss.enqueue(&miss.input.context.compressing);
         return false;
     }
 };
@@ -178,4 +201,12 @@ pub fn createVerifier(
     const verifier = try input.arena.allocator().create(caching_digest.Verifier);
     verifier.* = .init(digest);
     return verifier;
+}
+
+/// Set the window of a fetch whose body is written to the cache. It is small if memory is scarce.
+pub fn setStoringWindow(input: *const Input, fetch: *Fetch) void {
+    fetch.window = if (input.loop().shared.buffer_budget.isUnderPressure())
+        upstream_fetch.window_bytes_first
+    else
+        upstream_fetch.window_bytes;
 }

@@ -1,0 +1,159 @@
+//! Runs the stage `filling`: feeds the body to a cache fill, starts the client's response, and goes
+//! on after the fill has ended. storing/cache_fill.zig writes to the slab and makes the decisions.
+
+const body_filter = @import("../forwarding/body_filter.zig");
+const client_response = @import("../client_response.zig");
+const delta_response = @import("../storing/delta_response.zig");
+const long_lived = @import("../long_lived.zig");
+const origin_response = @import("../origin_response.zig");
+const peering = @import("peering.zig");
+const phases = @import("../phases.zig");
+const purge = @import("../../slab/purge/purge.zig");
+const report = @import("../report.zig");
+const CacheFill = @import("../storing/cache_fill.zig").CacheFill;
+const Command = @import("../../shared/python_command.zig").Command;
+const Error = @import("../state/error.zig").Error;
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Objects = @import("../storing/cache_entry.zig").Objects;
+const Reason = @import("../../http/caching/types.zig").Reason;
+
+/// Start storing `objects`, with the body of `source` or else that of the fetch. Takes ownership of
+/// `head`, which is sent once the object can be read.
+///
+/// If the fill cannot start, the response is evaluated again, now or in a later step. Then
+/// `cache.store_refusal` has the reason, or is null if the response must be placed under a newer
+/// Vary marker.
+pub fn begin(
+    miss: *Miss,
+    objects: *const Objects,
+    source: ?*Object,
+    head: *Command,
+    reason: Reason,
+) Error!void {
+    const fill = miss.input.arena.allocator().create(CacheFill) catch |err| {
+        head.destroy();
+        return err;
+    };
+    fill.* = .{
+        .input = &miss.input,
+        .cache = &miss.cache,
+        .fetch = miss.fetch.?,
+        .body = &miss.body,
+        .objects = objects.*,
+        .source = source,
+        .head = head,
+        .reason = reason,
+        .unwritten = miss.body.complete orelse "",
+    };
+    miss.enter(.{ .filling = fill });
+    if (fill.admit()) |refusal| return restart(miss, refusal);
+    const has_ttl = objects.response.expires > objects.response.born;
+    if (source == null) miss.samplePage(if (has_ttl) .stored else .passed);
+    try advance(miss, fill);
+}
+
+/// Write what has arrived. Fails only before the response has started.
+pub fn advance(miss: *Miss, fill: *CacheFill) Error!void {
+    if (fill.head != null) switch (fill.open()) {
+        .needs_job => return miss.submit(runWrite, phases.onJobDone),
+        .refused => |refusal| return restart(miss, refusal),
+        .finished => |finished| {
+            client_response.sendStored(miss, fill.takeHead(), finished.object, fill.reason);
+            if (!finished.is_stored) report.recordBrokenBody(miss, miss.input.primaryKey());
+            miss.loop().slab.unpin(finished.object);
+            return miss.finishUnlessSliced();
+        },
+        .readable => |object| {
+            client_response.sendStored(miss, fill.takeHead(), object, fill.reason);
+        },
+    };
+    stream(miss, fill);
+}
+
+fn runWrite(job: *Job) void {
+    Miss.ofJob(job).stage.filling.writeBlocking();
+}
+
+fn restart(miss: *Miss, refusal: ?Reason) Error!void {
+    miss.enter(.buffering);
+    miss.cache.store_refusal = refusal;
+    miss.cache.store_attempts +|= 1;
+    if (!miss.hasClient() and !miss.input.is_background) return miss.finish();
+    var scratch = miss.input.context.scratch();
+    if (miss.peer.source == null) return origin_response.storeOrPass(miss, &scratch);
+    miss.enter(.peering);
+    try peering.advance(miss, &scratch);
+}
+
+fn stream(miss: *Miss, fill: *CacheFill) void {
+    body_filter.setStoringWindow(&miss.input, miss.fetch.?);
+    while (true) {
+        if (fill.needsBytes()) miss.readBody();
+        switch (fill.append()) {
+            .needs_job => return miss.submit(runWrite, phases.onJobDone),
+            .idle => return wait(miss, fill),
+            .out_of_space => return continueWithoutCache(miss, fill),
+            .corrupt => return abort(miss, fill),
+            .written => {},
+        }
+        client_response.sendDelta(miss, delta_response.checkFill(&miss.downstream, fill));
+        switch (miss.body.state) {
+            .open => fill.notifyReaders(),
+            .ended => return publish(miss, fill),
+            .failed => return abort(miss, fill),
+        }
+    }
+}
+
+/// Wait for more bytes, unless the response has become a live stream or has no readers.
+fn wait(miss: *Miss, fill: *CacheFill) void {
+    if (fill.mayBeLiveStream() and long_lived.admitIfSilent(miss)) {
+        return continueWithoutCache(miss, fill);
+    }
+    if (fill.findCheckWaitMs() == 0) {
+        // The client of a slow fill gets what has arrived, instead of a delta.
+        sendHeldResponse(miss, fill, null);
+        if (fill.checkUnread()) return abort(miss, fill);
+    }
+    if (!miss.fetch.?.hasAlarm()) miss.fetch.?.setAlarm(fill.findCheckWaitMs());
+}
+
+fn publish(miss: *Miss, fill: *CacheFill) void {
+    const finished = fill.publishStreamed() orelse return abort(miss, fill);
+    const object = finished.object;
+    sendHeldResponse(miss, fill, if (finished.is_stored) object else null);
+    if (!finished.is_stored) report.recordBrokenBody(miss, purge.primaryOf(object.key()));
+    miss.loop().slab.unpin(object);
+    miss.finish();
+}
+
+/// Give up the fill, and finish. The responses of its readers are aborted.
+pub fn abort(miss: *Miss, fill: *CacheFill) void {
+    sendHeldResponse(miss, fill, null);
+    report.recordBrokenBody(miss, miss.input.primaryKey());
+    miss.finish();
+}
+
+/// Give up a fill that has run out of space or has become a live stream. The first client gets the
+/// rest directly from the origin, and the responses of other readers are aborted.
+fn continueWithoutCache(miss: *Miss, fill: *CacheFill) void {
+    const loop = miss.loop();
+    loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
+    sendHeldResponse(miss, fill, null);
+    const source = &(miss.client() orelse return abort(miss, fill)).source;
+    if (fill.is_for_range or source.kind != .object) return abort(miss, fill);
+    report.recordBrokenBody(miss, purge.primaryOf(fill.object.?.key()));
+    source.continues_as_stream = true;
+    fill.dropWrittenOutput();
+    miss.fetch.?.openWindow();
+    miss.fetch.?.wake();
+    miss.cache.end(loop);
+    miss.enter(.passing);
+}
+
+/// End the client's wait for a delta, if it waits. `stored` is the object that the fill has stored.
+fn sendHeldResponse(miss: *Miss, fill: *CacheFill, stored: ?*Object) void {
+    client_response.sendDelta(miss, delta_response.endFill(&miss.downstream, fill, stored));
+}

@@ -1,0 +1,66 @@
+//! Runs the stage `invalidating`: holds back the response to an unsafe request until the removal of
+//! what it has changed is durable. storing/invalidation.zig does the removal.
+
+const caching_invalidation = @import("../../http/caching/invalidation.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const invalidation = @import("../storing/invalidation.zig");
+const memory_account = @import("../../memory_account.zig");
+const peers_invalidations = @import("../peers/invalidations.zig");
+const phases = @import("../phases.zig");
+const Error = @import("../state/error.zig").Error;
+const Headers = @import("../../http/headers.zig").Headers;
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Stage = @import("../stage.zig").Stage;
+
+/// Apply what the response invalidates. If that takes time, the miss waits in `invalidating`.
+pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
+    miss.cache.has_invalidated = true;
+    const input, const fetch = .{ &miss.input, miss.fetch.? };
+    const method, const status = .{ input.request.method, fetch.reading.head.status };
+    const found = try caching_invalidation.find(
+        scratch,
+        method,
+        input.primaryKey(),
+        input.request.message.headers,
+        status,
+        response,
+    );
+    const current_etag = caching_invalidation.currentEntityTag(method, status, response);
+    // This comes first, so that a peer fetch either states the write or is invalidated below.
+    try peers_invalidations.record(input, fetch, scratch, found, current_etag);
+    const flush = try invalidation.apply(input, scratch, found, current_etag) orelse return;
+    const task = try miss.loop().memory.allocator().create(Task);
+    task.* = .{ .miss = miss, .flush = flush };
+    miss.enter(.{ .invalidating = &task.wait });
+    miss.loop().submit(&task.job);
+}
+
+const Task = struct {
+    job: Job = .{ .run = run, .done = end },
+    wait: Stage.JobWait = .{},
+    miss: *Miss,
+    flush: invalidation.Flush,
+    result: error{System}!void = {},
+
+    fn run(job: *Job) void {
+        const self: *Task = @alignCast(@fieldParentPtr("job", job));
+        self.result = self.flush.run();
+    }
+
+    fn end(job: *Job) void {
+        const self: *Task = @alignCast(@fieldParentPtr("job", job));
+        defer memory_account.free(self);
+        if (!self.wait.is_active) return;
+        const miss = self.miss;
+        miss.enter(if (miss.peer.source == null) .fetching else .peering);
+        // The origin has already acted, so the client gets its response even after a disk error.
+        self.result catch control_plane.notify(
+            &miss.input,
+            "invalidation-failed",
+            "the journal could not be synced",
+        );
+        phases.advance(miss);
+    }
+};

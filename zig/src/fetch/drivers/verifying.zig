@@ -1,0 +1,47 @@
+//! Runs the stage `verifying`, in which a lookup waits for storing/verification.zig.
+
+const memory_account = @import("../../memory_account.zig");
+const phases = @import("../phases.zig");
+const verification = @import("../storing/verification.zig");
+const Error = @import("../state/error.zig").Error;
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Slab = @import("../../slab/slab.zig").Slab;
+const Stage = @import("../stage.zig").Stage;
+
+/// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced
+/// again.
+pub fn mustWait(miss: *Miss, object: *Object) Error!bool {
+    const slab = miss.loop().slab;
+    if (miss.cache.has_verified or !verification.isNeeded(slab, object)) return false;
+    const task = try miss.loop().memory.allocator().create(Task);
+    task.* = .{ .miss = miss, .slab = slab, .object = object };
+    slab.pin(object);
+    miss.cache.has_verified = true;
+    miss.enter(.{ .verifying = &task.wait });
+    miss.loop().submit(&task.job);
+    return true;
+}
+
+const Task = struct {
+    job: Job = .{ .run = run, .done = end },
+    wait: Stage.JobWait = .{},
+    miss: *Miss,
+    slab: *Slab,
+    object: *Object,
+
+    fn run(job: *Job) void {
+        const self: *Task = @alignCast(@fieldParentPtr("job", job));
+        if (self.object.isUnverified()) verification.run(self.slab, self.object);
+    }
+
+    fn end(job: *Job) void {
+        const self: *Task = @alignCast(@fieldParentPtr("job", job));
+        defer memory_account.free(self);
+        self.slab.unpin(self.object);
+        if (!self.wait.is_active) return;
+        self.miss.enter(.looking_up);
+        phases.advance(self.miss);
+    }
+};

@@ -1,0 +1,103 @@
+//! The buffered part of a request body, and how the body is framed on its way to an origin or a
+//! peer. fetch/upload.zig receives and sends it.
+
+const std = @import("std");
+const classification = @import("../../http/classification.zig");
+const http_headers = @import("../../http/headers.zig");
+const memory_account = @import("../../memory_account.zig");
+const request_buffering = @import("../../rules/request_buffering.zig");
+const Input = @import("../state/input.zig").Input;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Spill = @import("../../upstream/spill.zig").Spill;
+
+pub const Upload = struct {
+    state: enum {
+        buffering,
+        /// Waiting until the request head has been sent.
+        connecting,
+        /// Waiting for the origin's 100 Continue.
+        expecting,
+        sending,
+        /// The fetch has the whole body or wants no more of it, or there is no body.
+        done,
+        /// The body did not have its declared length, or could not be buffered.
+        broken,
+    } = .buffering,
+    /// Bytes that the fetch has not taken. Those in `spill` follow those in `memory`.
+    memory: std.ArrayList(u8) = .empty,
+    spill: ?*Spill = null,
+    received_bytes: u64 = 0,
+    is_complete: bool = false,
+    buffering_since_ms: ?u64 = null,
+    /// When the current wait for the client, the disk or 100 Continue began.
+    waiting_since_ms: ?u64 = null,
+    /// Time spent waiting for upload.zig's `slow_client_bytes`, before the current wait.
+    waited_ms: u64 = 0,
+
+    /// Discard the buffered bytes, and ignore any further ones. Idempotent.
+    pub fn deinit(self: *Upload) void {
+        memory_account.freeList(&self.memory);
+        if (self.spill) |spill| spill.close();
+        self.* = .{ .state = .done };
+    }
+
+    /// Return the body if it is sent together with the request head, or null if it is streamed.
+    pub fn inlineBody(self: *const Upload) ?[]const u8 {
+        return if (self.state == .done) self.memory.items else null;
+    }
+
+    /// Begin a wait unless one is in progress, and return how long it has lasted.
+    pub fn wait(self: *Upload, now_ms: u64) u64 {
+        self.waiting_since_ms = self.waiting_since_ms orelse now_ms;
+        return now_ms - self.waiting_since_ms.?;
+    }
+};
+
+/// Whether origins read the body of a request with this method.
+pub fn hasContent(method: []const u8) bool {
+    return http_headers.indexOf(&.{ "POST", "PUT", "PATCH" }, method) != null;
+}
+
+/// Add the headers that frame the body of the origin request.
+pub fn addFraming(
+    input: *const Input,
+    scratch: *Scratch,
+    method: []const u8,
+    headers: http_headers.Headers,
+) Scratch.Error!http_headers.Headers {
+    const request = &input.snapshot.request;
+    // An origin may require a length of 0, or a signature may cover it.
+    const keeps_length = request.has(.content_length) and !classification.isCacheable(method);
+    if (!request.hasBody() and !hasContent(method) and !keeps_length) return headers;
+    const length = input.buffered_body_bytes orelse request.content_length;
+    var all = try headers.extend(scratch, &.{if (isSentChunked(input))
+        .{ .name = "Transfer-Encoding", .value = "chunked" }
+    else
+        .{
+            .name = "Content-Length",
+            .value = try scratch.print("{d}", .{length}),
+        }});
+    // An origin that ignores this body would parse it as the next request.
+    if (request.hasBody() and !hasContent(method)) {
+        all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
+    }
+    if (forwardsExpect(input)) {
+        return all.extend(scratch, &.{.{ .name = "Expect", .value = "100-continue" }});
+    }
+    return all;
+}
+
+pub fn forwardsExpect(input: *const Input) bool {
+    const request = &input.snapshot.request;
+    return request.hasBody() and request.expects_continue and findPolicy(input) == .stream;
+}
+
+pub fn isSentChunked(input: *const Input) bool {
+    return input.snapshot.request.is_chunked and input.buffered_body_bytes == null;
+}
+
+pub fn findPolicy(input: *const Input) request_buffering.Policy {
+    var rules = input.snapshot.decision.actions(.request_buffering, null);
+    const mode = if (rules.next()) |rule| rule.mode else .auto;
+    return request_buffering.choose(mode, &input.snapshot.request);
+}
