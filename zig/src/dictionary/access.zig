@@ -9,14 +9,15 @@ const Lines = @import("../http/response_parser.zig").Lines;
 const Path = @import("../rules/path.zig").Path;
 const Request = @import("../http/request_semantics.zig").Request;
 
-/// Whether a rule may keep a client from a cached response. This lists the actions that do not, so
-/// that a new kind of rule is safe by default.
+/// Whether a rule may keep a client from a cached response. The switch has no `else`, so that a
+/// new kind of action does not compile until it is classified here.
 fn isRestriction(rule: *const rule_table.Rule) bool {
     return rule.bypasses_cache or switch (rule.action) {
         .none, .rate_limit, .preflight, .body_limit, .in_flight_limit, .request_buffering => false,
         .rewrite, .route, .request_headers, .storage_headers, .ttl => false,
         .headers, .cors, .error_page, .remove_identity => false,
-        else => true,
+        .respond, .redirect_to_https, .redirect => true,
+        .password, .signature, .challenge, .forward_auth => true,
     };
 }
 
