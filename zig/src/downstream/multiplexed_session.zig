@@ -155,6 +155,13 @@ pub const Stream = struct {
         return self.parent != null;
     }
 
+    /// Check the arguments of `Operations.respond`. Only the final response sets `has_head`, and
+    /// only it may end the stream.
+    pub fn assertMayRespond(self: *const Stream, status: u16, is_end: bool) void {
+        std.debug.assert(self.has_head == (status >= 200));
+        std.debug.assert(self.has_head or !is_end);
+    }
+
     /// Return the peer that holds this stream, or null if the record is free.
     pub fn holder(self: *const Stream) ?*const Peer {
         return &(self.parent orelse return null).peer;

@@ -3,6 +3,7 @@
 //! A callback must not make the library read, write, reset a stream or terminate the session. It
 //! submits responses and window updates, and schedules everything else in session.zig.
 
+const std = @import("std");
 const c = @import("c");
 const flood_limit = @import("flood_limit.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -235,6 +236,8 @@ pub fn readBody(
 ) callconv(.c) isize {
     const self = selfOf(user_data);
     const stream = self.streamOf(id) orelse return c.NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
+    // Only the final response gives the library this callback.
+    std.debug.assert(stream.has_head);
     const worker = self.parent.worker;
     const space = worker.loop.out[worker.loop.out_length + frame_header_bytes ..];
     flags.* |= c.NGHTTP2_DATA_FLAG_NO_COPY;

@@ -6,6 +6,9 @@
 //! The library's read and write calls are not reentrant. Callbacks therefore only submit frames,
 //! and `flush` sends them later in the event loop iteration. Resets and termination change
 //! the state of the library's parser, so they are submitted only after the library has returned.
+//!
+//! Assertions are active in releases. They guard only what the engine itself decides: which session
+//! owns a stream, and the order in which a response is submitted.
 
 const std = @import("std");
 const c = @import("c");
@@ -27,6 +30,8 @@ const Socket = @import("../downstream/socket.zig").Socket;
 const linux = std.os.linux;
 const Stream = multiplexed_session.Stream;
 const BaseSession = multiplexed_session.BaseSession;
+
+const assert = std.debug.assert;
 
 /// The client connection preface (RFC 9113 section 3.4).
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -84,12 +89,15 @@ pub const Session = struct {
 
     /// Return the session of a socket in the `http2` phase.
     pub fn of(socket: *Socket) *Session {
-        return sessionOf(socket.session.?);
+        const self = sessionOf(socket.session.?);
+        assert(socket.phase == .http2 and self.socket == socket);
+        return self;
     }
 
     /// Switch a socket to HTTP/2. Returns false if out of memory, and the caller must then close
     /// it.
     pub fn begin(worker: *Worker, socket: *Socket) bool {
+        assert(socket.session == null);
         const account = &socket.memory.account;
         const self = account.allocator().create(Session) catch return false;
         self.* = .{
@@ -142,7 +150,9 @@ pub const Session = struct {
     /// Free the session and its streams. The caller then closes the socket or lets it linger.
     fn destroy(self: *Session) void {
         self.parent.assertNotInCallback();
+        assert(self.socket.session == &self.parent);
         while (self.parent.streams) |stream| teardown.cancelStream(stream);
+        assert(self.parent.stream_count == 0);
         self.parent.cancelFlush();
         self.releaseBuffer();
         c.nghttp2_session_del(self.library);
@@ -256,6 +266,7 @@ pub const Session = struct {
 
     fn resetLater(self: *Session, id: i32, delay_ms: u64) void {
         if (self.early_count == early_max) self.resetEarly();
+        assert(self.truncated_mask >> @intCast(self.early_count) == 0);
         const due_ms = self.parent.worker.loop.now_ms + delay_ms;
         self.reset_due_ms = if (self.early_count == 0) due_ms else @min(self.reset_due_ms, due_ms);
         self.early[self.early_count] = id;
@@ -356,7 +367,16 @@ pub const Session = struct {
         const user_data = c.nghttp2_session_get_stream_user_data(self.library, id) orelse {
             return null;
         };
-        return @ptrCast(@alignCast(user_data));
+        const stream: *Stream = @ptrCast(@alignCast(user_data));
+        // Stream records are reused, so a missing `forget` would mix up two clients' responses.
+        assert(self.idOf(stream) == id);
+        return stream;
+    }
+
+    /// Return the ID of an open stream of this session.
+    fn idOf(self: *const Session, stream: *const Stream) i32 {
+        assert(stream.parent == &self.parent);
+        return @intCast(stream.id);
     }
 
     pub fn forget(self: *Session, id: i32) void {
@@ -402,6 +422,7 @@ pub const Session = struct {
     fn submitScheduled(self: *Session) void {
         self.parent.assertNotInCallback();
         if (self.flood == .detected) {
+            assert(self.is_closing);
             self.flood = .terminated;
             self.checkMemory(
                 c.nghttp2_session_terminate_session(self.library, c.NGHTTP2_ENHANCE_YOUR_CALM),
@@ -435,7 +456,8 @@ fn respond(
     is_end: bool,
 ) void {
     const self = sessionOf(parent);
-    const id: i32 = @intCast(stream.id);
+    const id = self.idOf(stream);
+    stream.assertMayRespond(status, is_end);
     parent.scheduleFlush();
     if (status < 200) {
         _ = c.nghttp2_submit_headers(
@@ -463,13 +485,13 @@ fn respond(
 
 fn wake(parent: *BaseSession, stream: *Stream) void {
     const self = sessionOf(parent);
-    self.checkMemory(c.nghttp2_session_resume_data(self.library, @intCast(stream.id)));
+    self.checkMemory(c.nghttp2_session_resume_data(self.library, self.idOf(stream)));
     parent.scheduleFlush();
 }
 
 fn reset(parent: *BaseSession, stream: *Stream, reason: multiplexed_session.Reset) void {
     const self = sessionOf(parent);
-    const id: i32 = @intCast(stream.id);
+    const id = self.idOf(stream);
     self.forget(id);
     self.scheduleReset(id, switch (reason) {
         .internal => c.NGHTTP2_INTERNAL_ERROR,
@@ -480,13 +502,13 @@ fn reset(parent: *BaseSession, stream: *Stream, reason: multiplexed_session.Rese
 
 fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {
     const self = sessionOf(parent);
-    self.checkMemory(c.nghttp2_session_consume_stream(self.library, @intCast(stream.id), count));
+    self.checkMemory(c.nghttp2_session_consume_stream(self.library, self.idOf(stream), count));
 }
 
 fn widen(parent: *BaseSession, stream: *Stream, _: usize) void {
     const size: i32 = @intCast(stream.window.bytes);
     const self = sessionOf(parent);
-    const id: i32 = @intCast(stream.id);
+    const id = self.idOf(stream);
     self.checkMemory(c.nghttp2_session_set_local_window_size(self.library, 0, id, size));
     if (2 * size > c.nghttp2_session_get_effective_local_window_size(self.library)) {
         self.checkMemory(c.nghttp2_session_set_local_window_size(self.library, 0, 0, 2 * size));

@@ -19,6 +19,8 @@ const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Session = http3_session.Session;
 const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 
+const assert = std.debug.assert;
+
 const Any = ?*anyopaque;
 /// Limit on a session's partially received headers, as a multiple of the largest request head.
 const partial_heads_max = 2;
@@ -54,6 +56,13 @@ pub const Request = struct {
     sent: send_buffer.Unacknowledged = .{},
     next: ?*Request = null,
     previous: ?*Request = null,
+
+    /// Check that the engine's stream is open and was created for this request. Stream records are
+    /// reused, so an outdated pointer would mix up two clients' responses.
+    pub fn assertOwns(self: *const Request, stream: *const Stream) void {
+        assert(stream.parent == &self.session.parent and stream.id == self.id);
+        assert(requestOf(stream.attachment) == self);
+    }
 
     /// Mark the response as completely submitted.
     pub fn end(self: *Request) void {
@@ -94,6 +103,7 @@ pub const Request = struct {
 
     /// Dispatch a waiting request, or reject it if `status` is not 0.
     fn resumeWaiting(self: *Request, status: u16) void {
+        assert(self.is_waiting);
         self.is_waiting = false;
         self.resumeHead();
         if (status != 0) self.session.endpoint.head.status = status;
@@ -105,6 +115,7 @@ pub const Request = struct {
         self.is_waiting = false;
         self.dropPartial();
         const stream = self.stream orelse return;
+        self.assertOwns(stream);
         self.stream = null;
         teardown.cancelStream(stream);
     }
@@ -246,6 +257,7 @@ pub fn stopRequests(session: *Session) void {
     var next = session.requests;
     while (next) |one| : (next = one.next) {
         if (one.is_stop_due) {
+            assert(one.is_response_complete);
             one.is_stop_due = false;
             _ = c.ngtcp2_conn_shutdown_stream_read(session.quic, 0, one.id, c.NGHTTP3_H3_NO_ERROR);
         }
@@ -263,10 +275,12 @@ pub fn serveWaiting(session: *Session) void {
 
 pub fn cancelAll(session: *Session) void {
     while (session.requests) |one| drop(one);
+    assert(session.parent.stream_count == 0);
 }
 
 fn drop(one: *Request) void {
     const session = one.session;
+    assert((if (one.previous) |previous| previous.next else session.requests) == one);
     if (session.reading == one) session.reading = null;
     one.cancel();
     one.sent.clear(&session.endpoint.pool);

@@ -3,6 +3,7 @@
 //! libnghttp3 pulls body bytes when it can send, and they are copied into send_buffer.zig until
 //! acknowledged.
 
+const std = @import("std");
 const c = @import("c");
 const stream_output = @import("../downstream/stream_output.zig");
 const multiplexed_session = @import("../downstream/multiplexed_session.zig");
@@ -10,6 +11,8 @@ const requests = @import("requests.zig");
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Session = @import("session.zig").Session;
 const Stream = multiplexed_session.Stream;
+
+const assert = std.debug.assert;
 
 const Any = ?*anyopaque;
 
@@ -27,6 +30,9 @@ fn readBody(
     const one = requests.requestOf(stream_data) orelse return c.NGHTTP3_ERR_WOULDBLOCK;
     // Without the engine's stream, a reset is due.
     const stream = one.stream orelse return c.NGHTTP3_ERR_WOULDBLOCK;
+    one.assertOwns(stream);
+    // Only the final response gives the library this callback.
+    assert(stream.has_head);
     const pool = &one.session.endpoint.pool;
     const chunk = pool.take(stream.link.memory) orelse return c.NGHTTP3_ERR_CALLBACK_FAILURE;
     const count = switch (stream_output.pull(stream, &chunk.bytes)) {
@@ -67,7 +73,9 @@ pub const operations = multiplexed_session.Operations{
 };
 
 fn ofStream(stream: *Stream) *requests.Request {
-    return requests.requestOf(stream.attachment).?;
+    const one = requests.requestOf(stream.attachment).?;
+    one.assertOwns(stream);
+    return one;
 }
 
 fn respond(
@@ -78,6 +86,7 @@ fn respond(
     is_end: bool,
 ) void {
     const one = ofStream(stream);
+    stream.assertMayRespond(status, is_end);
     const http = one.session.http.?;
     one.session.canceled_count = 0;
     const code = if (status < 200)

@@ -39,6 +39,8 @@ pub const Unacknowledged = struct {
     last: ?*Chunk = null,
 
     pub fn push(self: *Unacknowledged, chunk: *Chunk, length: usize) void {
+        std.debug.assert(length > 0 and length <= Chunk.bytes_max);
+        std.debug.assert((self.first == null) == (self.last == null));
         chunk.next = null;
         chunk.length = @intCast(length);
         chunk.acknowledged = 0;

@@ -6,7 +6,8 @@
 //!   there or in the endpoint's loops. Inside a callback, the libraries would continue with freed
 //!   memory.
 //! - Invalid client input only closes its own session. Aborting the process would also stop the
-//!   cache, the KV store and the admin server.
+//!   cache, the KV store and the admin server. Assertions therefore guard only what the engine
+//!   itself decides, such as which request owns a stream.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -147,6 +148,7 @@ pub const Session = struct {
     }
 
     fn free(self: *Session) void {
+        std.debug.assert(self.requests == null and self.parent.streams == null);
         self.library_memory.deinit();
         self.memory.account.refund(tls_bytes + self.handshake_bytes);
         self.memory.account.assertEmpty();

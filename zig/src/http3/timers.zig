@@ -22,6 +22,7 @@ pub const Timers = struct {
 
     /// Insert an alarm, which must not already be in the heap.
     pub fn add(self: *Timers, memory: std.mem.Allocator, item: *Alarm) error{OutOfMemory}!void {
+        std.debug.assert(item.index == Alarm.no_index);
         try self.items.append(memory, item);
         item.index = @intCast(self.items.items.len - 1);
         self.rise(item.index);
@@ -30,6 +31,7 @@ pub const Timers = struct {
     pub fn remove(self: *Timers, item: *Alarm) void {
         const index = item.index;
         if (index == Alarm.no_index) return;
+        std.debug.assert(self.items.items[index] == item);
         item.index = Alarm.no_index;
         const last = self.items.pop().?;
         if (last == item) return;
@@ -38,6 +40,7 @@ pub const Timers = struct {
     }
 
     pub fn move(self: *Timers, item: *Alarm, due_at: u64) void {
+        std.debug.assert(self.items.items[item.index] == item);
         item.due_at = due_at;
         self.settle(item.index);
     }
