@@ -1088,7 +1088,7 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
      * if it was a cache fill; data: the name of the fetch's failure, if any.
      */
     NC_FETCH_EVENT_BODY_ABORTED,
-    /* The result of NC_CONTROL_START_BACKGROUND. number: its ID; payload: see fetch/background.zig. */
+    /* The result of NC_CONTROL_START_BACKGROUND. number: its ID; payload: fetch/state/background.zig */
     NC_FETCH_EVENT_BACKGROUND_ENDED,
     NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fetch ended */
     /*
