@@ -134,7 +134,7 @@ serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node 
 test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME
 	@$(RUN_TESTS) default
 
-test-extended: ## run only the tests that test-all adds: other servers and clients, thread sanitizer, packaging, browser, long failure scenarios
+test-extended: ## run only the tests that test-all adds: the remaining tests with nodes, other servers and clients, thread sanitizer, packaging, browser, long failure scenarios
 	@$(RUN_TESTS) extended
 
 test-all: ## run test and test-extended with one summary
