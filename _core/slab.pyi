@@ -298,6 +298,10 @@ class Simulator:
     ) -> list[list[dict[str, int]]]:
         """Replay uint64 arrays of requests; return each cache's cumulative stats per window."""
 
+class GeoDatabase:
+    def __init__(self, file: bytes) -> None: ...
+    def find(self, address: bytes) -> tuple[str, str, int]: ...
+
 class CompiledSite:
     def __init__(self, encoded: bytes) -> None: ...
     @property

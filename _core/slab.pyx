@@ -415,6 +415,7 @@ cdef class Slab:
         return self.pointer == NULL
 
 
+include "parts/geo_database.pxi"
 include "parts/site_rules.pxi"
 include "parts/slab_objects.pxi"
 include "parts/slab_eviction_policy.pxi"

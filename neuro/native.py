@@ -74,6 +74,7 @@ if TYPE_CHECKING:
         VARIANTS,
         CompiledSite,
         Fill,
+        GeoDatabase,
         Object,
         Simulator,
         Slab,
@@ -91,7 +92,7 @@ if TYPE_CHECKING:
     )
     from neuro._core.wal_fsync_thread import SyncThread
 
-ABI_VERSION = 23
+ABI_VERSION = 24
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
@@ -107,7 +108,7 @@ _MODULE_OF_NAME = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NO_DIRECT_HIT PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
-        "CompiledSite remove_dot_segments enable_crash_reports "
+        "CompiledSite GeoDatabase remove_dot_segments enable_crash_reports "
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes filter_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_nonce"
     ),

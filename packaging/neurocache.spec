@@ -15,7 +15,6 @@ analysis = Analysis(
         *collect_data_files("neuro", excludes=["**/*.pyi", "**/*.pxd"]),
         *collect_data_files("tldextract"),  # Some DNS providers read its list of suffixes.
         *copy_metadata("neurocache"),
-        *copy_metadata("maxminddb"),  # It reads its own version on import.
     ],
     # Imported by name, so PyInstaller cannot see them: our compiled modules and subcommands, uvicorn's
     # protocols, shellingham's module for this platform, rich's Unicode width tables, and the DNS

@@ -27,10 +27,11 @@ from neuro.dns.peer_probes import (
     get_bind_addresses,
 )
 from neuro.dns.zone import node_health
-from neuro.dns.zone.geo_routing import GeoIpDatabase, GeoRouter
+from neuro.dns.zone.geo_routing import GeoRouter
 from neuro.dns.zone.node_health import LIVE, Host, Report
 from neuro.dns.zone.responder import Responder, Zone
-from neuro.errors import NeuroCacheError
+from neuro.errors import InvalidArgument, NeuroCacheError
+from neuro.native import GeoDatabase
 from neuro.util.listener import describe_bind_error
 from neuro.util.tasks import keep_running
 
@@ -315,7 +316,7 @@ class DnsService:
             geography, problem = None, ""
             try:
                 if file is not None:
-                    geography = GeoIpDatabase(await asyncio.to_thread(file.read_bytes))
+                    geography = await asyncio.to_thread(lambda: GeoDatabase(file.read_bytes()))
                 elif zone.countries or zone.continents:
                     problem = (
                         "routing by country or continent requires a GeoIP database: set "
@@ -323,7 +324,7 @@ class DnsService:
                     )
             except OSError as error:
                 problem = f"cannot read `{file}`: {error.strerror}"
-            except ValueError:
+            except InvalidArgument:
                 problem = (
                     f"invalid `node.geo_file` `{file}`: expected an uncompressed MaxMind DB "
                     "(.mmdb) with country data"

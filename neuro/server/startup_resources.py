@@ -219,8 +219,6 @@ def import_lazy_modules(config: Config) -> None:
         names += [f"neuro.kvstore.transport.{config.cluster.transport}"]
     if config.https.certificates == ACME or config.cluster.shared_config:
         names += ["neuro.tls.acme_issuer", "netrc"]  # Its HTTP client imports the latter.
-    if config.node.geo_file:
-        names += ["maxminddb"]
     for name in names:
         importlib.import_module(name)
 

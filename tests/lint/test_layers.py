@@ -59,7 +59,6 @@ HEAVY = (
     "onnxruntime",
     "numpy",
     "aioquic",
-    "maxminddb",
     "uvloop",
     "fastapi",
     "pydantic",

@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 23u
+#define NC_ABI_VERSION 24u
 
 uint32_t nc_abi_version(void);
 
@@ -882,6 +882,21 @@ uint8_t nc_site_rule_applies(const nc_site *site, uint32_t match, uint16_t statu
                              uint64_t length);
 /* Remove dot segments from a request target into `out`, which holds `length` bytes. Returns the length. */
 uint64_t nc_remove_dot_segments(const uint8_t *target, uint64_t length, uint8_t *out);
+
+/* A MaxMind DB with country data. It is immutable, so any thread may use it. */
+typedef struct nc_geo_database nc_geo_database;
+/* A network whose addresses have the same location. An unknown code is zero. */
+typedef struct {
+    uint8_t country[2];
+    uint8_t continent[2];
+    uint8_t prefix_bits;
+} nc_geo_network;
+/* Copy and check a file. Fails if it is malformed or has only other data, such as AS numbers. */
+nc_status nc_geo_database_create(const uint8_t *file, uint64_t length, nc_geo_database **out);
+void nc_geo_database_destroy(nc_geo_database *database);
+/* Find the network of an address. Fails unless `length` is 4 or 16. */
+nc_status nc_geo_database_find(const nc_geo_database *database, const uint8_t *address,
+                               uint64_t length, nc_geo_network *out);
 
 /* Return NC_OK if every thread uses the newest site table, else NC_WRONG_STATE. */
 nc_status nc_engine_sites_settled(nc_engine *engine);

@@ -4,7 +4,7 @@ const builtin = @import("builtin");
 const crash_report = @import("crash_report.zig");
 
 pub const panic = crash_report.panic;
-pub const abi_version: u32 = 23;
+pub const abi_version: u32 = 24;
 
 export fn nc_abi_version() u32 {
     return abi_version;
@@ -79,6 +79,7 @@ comptime {
         _ = @import("slab/maintenance/eviction_simulator_abi.zig");
         _ = @import("engine/abi.zig");
         _ = @import("engine/rules_abi.zig");
+        _ = @import("net/geo_database_abi.zig");
         _ = @import("engine/caching_abi.zig");
     }
 }

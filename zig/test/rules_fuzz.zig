@@ -360,6 +360,7 @@ fn locateAddresses(input: []const u8) !void {
         defer database.destroy();
         for ([_][]const u8{ "81.0.0.1", "127.0.0.1", "2a02::1" }) |text| {
             mem.doNotOptimizeAway(database.find(kind, &Address.parse(text).?));
+            mem.doNotOptimizeAway(database.findNetwork(&Address.parse(text).?));
         }
     }
 }

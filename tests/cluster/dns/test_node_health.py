@@ -10,7 +10,7 @@ import zlib
 import pytest
 
 from neuro.dns.peer_probes import PeerProber
-from neuro.dns.zone.geo_routing import GeoIpDatabase, GeoRouter
+from neuro.dns.zone.geo_routing import GeoRouter
 from neuro.dns.zone.node_health import (
     Host,
     Report,
@@ -19,6 +19,8 @@ from neuro.dns.zone.node_health import (
     evaluate_health,
     evaluate_health_locally,
 )
+from neuro.errors import InvalidArgument
+from neuro.native import GeoDatabase
 from tests.support.ports import reserve_port
 
 GEOIP_DATABASE = zlib.decompress(
@@ -117,27 +119,26 @@ def test_the_table_comes_before_the_country_and_that_before_the_continent(
 ) -> None:
     table = [(ipaddress.ip_network("81.1.0.0/16"), "lab")]
     routing = GeoRouter(
-        table, {"TR": "eu"}, {"EU": "eu", "AS": "asia"}, GeoIpDatabase(GEOIP_DATABASE)
+        table, {"TR": "eu"}, {"EU": "eu", "AS": "asia"}, GeoDatabase(GEOIP_DATABASE)
     )
     assert routing.find_region(ipaddress.ip_address(address).packed) == (region, scope)
 
 
-@pytest.mark.slow
 def test_a_corrupt_file_is_rejected_or_knows_less() -> None:
     for at in range(len(GEOIP_DATABASE)):
         geography = None
-        with contextlib.suppress(ValueError):
-            geography = GeoIpDatabase(
+        with contextlib.suppress(InvalidArgument):
+            geography = GeoDatabase(
                 GEOIP_DATABASE[:at] + bytes((GEOIP_DATABASE[at] ^ 0xA5,)) + GEOIP_DATABASE[at + 1 :]
             )
         if geography is not None:
             assert geography.find(bytes((81, 1, 2, 3)))[2] <= 32
-    with pytest.raises(ValueError, match="invalid MaxMind DB"):
-        GeoIpDatabase(GEOIP_DATABASE[-300:])
+    with pytest.raises(InvalidArgument):
+        GeoDatabase(GEOIP_DATABASE[-300:])
 
 
 def test_a_file_of_something_else_than_countries_is_rejected() -> None:
-    with pytest.raises(ValueError, match="no country data"):
-        GeoIpDatabase(
+    with pytest.raises(InvalidArgument):
+        GeoDatabase(
             GEOIP_DATABASE.replace(b"country", b"network").replace(b"continent", b"authority")
         )

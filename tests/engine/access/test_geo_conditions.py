@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import io
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ import maxminddb
 import pytest
 
 from neuro.errors import ConfigError
+from neuro.native import GeoDatabase
 from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import Edge, poll_until
 from tests.support.explain import explain
@@ -59,14 +60,19 @@ async def test_locations_equal_those_of_the_reference_reader(
 ) -> None:
     database.write_bytes(DATABASE if bits == 24 else widen_records(bits))
     reference: Any = maxminddb.Reader(io.BytesIO(database.read_bytes()), maxminddb.MODE_FD)
+    for_dns = GeoDatabase(database.read_bytes())
     rules = 'client = [{ unless = { countries = ["AQ"], asns = [1] } }]'
     networks = ("8.8.8.0/24", "9.9.9.9/32", "81.0.0.0/12", "88.224.0.0/11", "2a02::/16")
     async with open_edge(database.parent, origin.url, rules, FILES) as edge:
         for network in map(ip_network, networks):
             for address in map(str, (network[0] - 1, network[0], network[-1], network[-1] + 1)):
-                record = reference.get(address) or {}
+                found, prefix_bits = reference.get_with_prefix_len(address)
+                record = found or {}
                 country = record.get("country", {}).get("iso_code", "unknown")
                 asn = record.get("autonomous_system_number", "unknown")
+                continent = record.get("continent", {}).get("code", "")
+                location = (country.replace("unknown", ""), continent, prefix_bits)
+                assert for_dns.find(ip_address(address).packed) == location
                 report = explain(edge, b"/", b"X-Forwarded-For: " + address.encode())
                 (rule,) = report["site"]["rules"]
                 assert rule["note"] == f"client country {country}, client AS {asn}"

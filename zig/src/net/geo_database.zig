@@ -1,8 +1,9 @@
-//! Looks up the country and the autonomous system of an address in MaxMind DB files.
+//! Looks up the country, continent and autonomous system of an address in MaxMind DB files.
 //!
 //! A file is a binary search tree over the bits of an address, followed by typed records. Every
 //! read is bounds-checked and the work of a lookup is limited, so undetected damage only makes
-//! locations unknown or wrong. neuro/server/geo_databases.py publishes the files.
+//! locations unknown or wrong. neuro/server/geo_databases.py publishes the files for
+//! site rules, and GeoDNS reads its own copy through geo_database_abi.zig.
 //!
 //! Source: https://maxmind.github.io/MaxMind-DB/
 
@@ -38,6 +39,13 @@ pub const Location = struct {
     }
 };
 
+/// Mirrors `nc_geo_network`. An unknown code is zero.
+pub const Network = extern struct {
+    country: [2]u8 = .{ 0, 0 },
+    continent: [2]u8 = .{ 0, 0 },
+    prefix_bits: u8 = 0,
+};
+
 pub const Database = struct {
     file: []const u8 = "",
     node_count: u32 = 0,
@@ -68,8 +76,19 @@ pub const Database = struct {
 
     /// See `Location.find`.
     pub fn find(self: *const Database, kind: Kind, address: *const Address) u32 {
-        var record = self.findRecord(address) orelse return 0;
+        const record = self.recordAt(self.findLeaf(address)) orelse return 0;
         return record.readField(kind) catch 0;
+    }
+
+    /// Return the network that contains `address`, all of whose addresses have the same record.
+    pub fn findNetwork(self: *const Database, address: *const Address) Network {
+        const leaf = self.findLeaf(address);
+        const record = self.recordAt(leaf) orelse return .{ .prefix_bits = leaf.depth };
+        return .{
+            .country = record.codeAt("country", "iso_code") catch .{ 0, 0 },
+            .continent = record.codeAt("continent", "code") catch .{ 0, 0 },
+            .prefix_bits = leaf.depth,
+        };
     }
 
     fn readMetadata(self: *Database) Error!void {
@@ -88,7 +107,7 @@ pub const Database = struct {
         const end = self.file.len - tail.len + at;
         if (start > end) return error.Invalid;
         self.data = self.file[start..end];
-        if (self.has_ipv6) self.ipv4_root = self.descend(0, &@as([12]u8, @splat(0)));
+        if (self.has_ipv6) self.ipv4_root = self.descend(0, &@as([12]u8, @splat(0))).node;
     }
 
     /// Reject a tree that points to its root or out of the file, as after an incomplete download.
@@ -108,29 +127,28 @@ pub const Database = struct {
         for (0..256) |first| {
             address.bytes[0..4].* = .{ @intCast(first), 1, 2, 3 };
             if (self.find(kind, &address) != 0) return false;
-            has_records = has_records or self.findRecord(&address) != null;
+            has_records = has_records or self.recordAt(self.findLeaf(&address)) != null;
         }
         return has_records;
     }
 
-    fn findRecord(self: *const Database, address: *const Address) ?Decoder {
-        if (address.family == 6 and !self.has_ipv6) return null;
-        const leaf = if (address.family == 6)
-            self.descend(0, &address.bytes)
-        else
-            self.descend(self.ipv4_root, address.bytes[0..4]);
-        const base = @as(usize, self.node_count) + separator_bytes;
-        return if (leaf < base) null else .{ .bytes = self.data, .at = leaf - base };
+    fn findLeaf(self: *const Database, address: *const Address) Position {
+        if (address.family != 6) return self.descend(self.ipv4_root, address.bytes[0..4]);
+        return if (self.has_ipv6) self.descend(0, &address.bytes) else .{ .node = self.node_count };
     }
 
-    /// Follow the bits of `path`. A result of at least `node_count` is a leaf.
-    fn descend(self: *const Database, root: u32, path: []const u8) u32 {
-        var node = root;
-        for (0..8 * path.len) |index| {
-            if (node >= self.node_count) break;
-            node = self.readChild(node, path[index / 8] >> @intCast(7 - index % 8) & 1);
+    fn recordAt(self: *const Database, leaf: Position) ?Decoder {
+        const base = @as(usize, self.node_count) + separator_bytes;
+        return if (leaf.node < base) null else .{ .bytes = self.data, .at = leaf.node - base };
+    }
+
+    /// Follow the bits of `path`, up to a leaf.
+    fn descend(self: *const Database, root: u32, path: []const u8) Position {
+        var at = Position{ .node = root };
+        while (at.depth < 8 * path.len and at.node < self.node_count) : (at.depth += 1) {
+            at.node = self.readChild(at.node, path[at.depth / 8] >> @intCast(7 - at.depth % 8) & 1);
         }
-        return node;
+        return at;
     }
 
     inline fn readChild(self: *const Database, node: usize, bit: usize) u32 {
@@ -144,6 +162,9 @@ pub const Database = struct {
         };
     }
 };
+
+/// A position in the search tree. A node of at least `node_count` is a leaf.
+const Position = struct { node: u32, depth: u8 = 0 };
 
 /// A position in the data section or in the metadata.
 const Decoder = struct {
@@ -166,12 +187,19 @@ const Decoder = struct {
     /// `size` is a number of bytes, entries or items, or the target of a pointer.
     const Head = struct { type: Type, size: usize };
 
-    fn readField(self: *Decoder, kind: Kind) Error!u32 {
+    fn readField(self: Decoder, kind: Kind) Error!u32 {
         if (kind == .asn) return self.numberAt("autonomous_system_number");
-        try self.enter("country");
-        try self.enter("iso_code");
-        const code = try self.readString();
-        return if (code.len == 2) std.mem.readInt(u16, code[0..2], .big) else error.Invalid;
+        const code = try self.codeAt("country", "iso_code");
+        return std.mem.readInt(u16, &code, .big);
+    }
+
+    /// Return the two letters under `key` in the map that is under `map_key`.
+    fn codeAt(self: Decoder, map_key: []const u8, key: []const u8) Error![2]u8 {
+        var value = self;
+        try value.enter(map_key);
+        try value.enter(key);
+        const code = try value.readString();
+        return if (code.len == 2) code[0..2].* else error.Invalid;
     }
 
     /// Return the integer under `key` in the map at this position.
