@@ -3,17 +3,24 @@
 A section or table is a frozen dataclass whose fields are declared with `option`. The parsers, the
 command-line flags, the environment variables and the reference page are all derived from these
 declarations. Options of site tables can be set only in a file.
+
+Each member of a site declares its `CacheEffect`, and each option that names a file of the cluster
+configuration declares its `FileUse`. Neither has a default: a missing declaration raises
+`TypeError` when the server is imported.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar, cast
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from neuro.config.value_types import ValueType
 
 T = TypeVar("T")
@@ -39,6 +46,31 @@ COMMON: Final = {
 }
 """The options that have their own flag, by topic. All others are set with `--set`."""
 COMMON_PATHS: Final = tuple(path for paths in COMMON.values() for path in paths)
+
+
+class CacheEffect(Enum):
+    """What a setting or a kind of rule changes about a site's cached responses."""
+
+    NONE = auto()
+    """Nothing: it applies to each request or at delivery, also for a hit."""
+    CACHEABILITY = auto()
+    """Which requests use the cache."""
+    STORED_RESPONSE = auto()
+    """The cache key, the stored response or its TTL."""
+    ORIGIN_REQUEST = auto()
+    """The request that an origin receives, and therefore its response."""
+    ORIGIN_CONNECTION = auto()
+    """Which server receives the request, and how. Nodes that share objects may differ in it."""
+
+
+class FileUse(NamedTuple):
+    """How a node uses the file that an option names."""
+
+    read_by: Literal["rules", "reload", "watcher"]
+    """`rules` if the content is compiled into a site's rules, `reload` if a reload applies it in
+    another way, and `watcher` if the node applies new content without a reload.
+    """
+    is_secret: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,6 +101,7 @@ class Option:
     """Command-line flag of a node option, if it has one. `--no-NAME` sets it to false."""
     variable: str
     """Name of the environment variable, if it differs from the derived one."""
+    file: FileUse | None
 
     @property
     def path(self) -> str:
@@ -113,11 +146,13 @@ def option(
     maximum: int | None = None,
     derive: Callable[[Values], Any] | None = None,
     variable: str = "",
+    file: FileUse | None = None,
+    effect: CacheEffect | None = None,
 ) -> Any:
     """Declare a dataclass field as a configuration option with the help text `text`.
 
     The other arguments are described in `Option`. `default` is also the default of the field,
-    except that a field with only `derive` has none.
+    except that a field with only `derive` has none. `effect` is required in a site.
     """
     declared = Option(
         key=key,
@@ -132,23 +167,29 @@ def option(
         derive=derive,
         flag=flag,
         variable=variable,
+        file=file,
     )
+    metadata = {"option": declared, "effect": effect}
     if derive is not None and default is None:
-        return dataclasses.field(metadata={"option": declared})
-    return dataclasses.field(default=default, metadata={"option": declared})
+        return dataclasses.field(metadata=metadata)
+    return dataclasses.field(default=default, metadata=metadata)
 
 
-def table(table_type: type[Any]) -> Any:
-    """Declare a dataclass field as a nested TOML table."""
-    return dataclasses.field(default=table_type(), metadata={"table": table_type})
+def table(table_type: type[Any], effect: CacheEffect | None = None) -> Any:
+    """Declare a dataclass field as a nested TOML table. `effect` is required in a site."""
+    return dataclasses.field(default=table_type(), metadata={"table": table_type, "effect": effect})
 
 
-def tables(table_type: type[Any], *, allows_single: bool = False) -> Any:
+def tables(
+    table_type: type[Any], effect: CacheEffect | None = None, *, allows_single: bool = False
+) -> Any:
     """Declare a dataclass field as a nested array of TOML tables, stored as a tuple.
 
-    With `allows_single`, one table may be written without the array around it.
+    With `allows_single`, one table may be written without the array around it. `effect` is
+    required in a site.
     """
-    return dataclasses.field(default=(), metadata={"tables": table_type, "single": allows_single})
+    metadata = {"tables": table_type, "single": allows_single, "effect": effect}
+    return dataclasses.field(default=(), metadata=metadata)
 
 
 def accepts_single(table_type: type[Any], name: str) -> bool:
@@ -181,3 +222,56 @@ def subtables_of(table_type: type[Any]) -> Mapping[str, tuple[type[Any], bool]]:
             if kind in item.metadata:
                 found[item.name] = (item.metadata[kind], kind == "tables")
     return found
+
+
+def select_by_effect(table_type: type[Any], *effects: CacheEffect) -> tuple[str, ...]:
+    """Return the names of the fields that declare one of `effects`.
+
+    Raises:
+        TypeError: A field declares no effect.
+    """
+    declared = {item.name: item.metadata.get("effect") for item in dataclasses.fields(table_type)}
+    for name, effect in declared.items():
+        if effect is None:
+            raise TypeError(f"`{table_type.__name__}.{name}` must declare its `CacheEffect`")
+    return tuple(name for name, effect in declared.items() if effect in effects)
+
+
+def get_file_use(declared: Option) -> FileUse:
+    """Return the declared use of an option that names a file.
+
+    Raises:
+        TypeError: The option declares none.
+    """
+    if declared.file is None:
+        raise TypeError(f"the option `{declared.key}` must declare its `FileUse`")
+    return declared.file
+
+
+def collect_file_keys(table_type: type[Any]) -> dict[str, FileUse]:
+    """Return the dotted keys that name a file in a table and its nested tables.
+
+    Raises:
+        TypeError: Such an option does not declare its use.
+    """
+    options = keys_of(table_type).items()
+    found = {key: get_file_use(each) for key, each in options if each.kind.is_path}
+    for name, (inner, _) in subtables_of(table_type).items():
+        found |= {f"{name}.{key}": use for key, use in collect_file_keys(inner).items()}
+    return found
+
+
+def find_files(values: Any, key: str, prefix: str = "") -> Iterator[tuple[str, Path]]:
+    """Yield the setting and the path of each file that a dotted key names in a parsed table.
+
+    A setting includes the position in each array, counted from 1, as in `route.2.tls_ca_file`.
+    """
+    name, _, rest = key.partition(".")
+    if not rest:
+        if (file := getattr(values, keys_of(type(values))[name].attribute)) is not None:
+            yield prefix + name, file
+    elif isinstance(inner := getattr(values, name), tuple):
+        for position, each in enumerate(inner, 1):
+            yield from find_files(each, rest, f"{prefix}{name}.{position}.")
+    else:
+        yield from find_files(inner, rest, f"{prefix}{name}.")

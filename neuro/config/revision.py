@@ -20,7 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.config.file_snapshot import BundledFiles, config_files
+from neuro.config.option_declaration import get_file_use
+from neuro.config.schema import OPTIONS
 from neuro.config.sections.https import ACME, AUTO, OFF
+from neuro.config.sites.schema import SITE_FILE_KEYS
 from neuro.config.sites.site_loader import FILE_KEY_PATTERN, split_sites
 from neuro.errors import ConfigError
 
@@ -29,22 +32,6 @@ if TYPE_CHECKING:
 
 SHARED_SECTIONS: Final = ("site", "https", "zone", "origin", "cache", "policy")
 CERTIFICATES_KEY: Final = "https.certificates"
-FILE_KEYS: Final = {
-    "site.tls_ca_file": False,
-    "site.route.tls_ca_file": False,
-    "site.forward_auth.tls_ca_file": False,
-    "site.bucket.credentials_file": True,
-    "site.route.bucket.credentials_file": True,
-    "site.error_page.file": False,
-    "site.signed.key.file": True,
-    "site.access.password_file": True,
-    CERTIFICATES_KEY: True,
-    "https.acme_ca_file": False,
-    "https.acme_eab_file": True,
-    "https.client_ca_file": False,
-    "origin.tls_ca_file": False,
-}
-"""Keys whose values are file paths, each mapped to whether the file contains a secret."""
 TEXT_BYTES_MAX: Final = 16 << 20
 """Size limit of a configuration file, enough for 50,000 sites with a few rules each."""
 FILES_BYTES_MAX: Final = 64 << 20
@@ -66,6 +53,20 @@ def is_shared(path: str) -> bool:
     `path` is the option's dotted name, such as `origin.url`.
     """
     return path.partition(".")[0] in SHARED_SECTIONS and path != _LOCAL_OPTION
+
+
+def _collect_file_keys() -> dict[str, bool]:
+    uses = {f"site.{key}": use for key, use in SITE_FILE_KEYS.items()}
+    shared = (each for each in OPTIONS if each.kind.is_path and is_shared(each.path))
+    uses |= {each.path: get_file_use(each) for each in shared}
+    for key in uses.keys() - {CERTIFICATES_KEY}:
+        if not FILE_KEY_PATTERN.search(key.rpartition(".")[2]):
+            raise TypeError(f"the key `{key}` must be named `file` or end in `_file`")
+    return {key: use.is_secret for key, use in uses.items()}
+
+
+FILE_KEYS: Final = _collect_file_keys()
+"""Keys whose values are file paths, each mapped to whether the file contains a secret."""
 
 
 @dataclass(frozen=True, slots=True)

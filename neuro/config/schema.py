@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
-from neuro.config.option_declaration import Values, keys_of, option
+from neuro.config.option_declaration import FileUse, Values, keys_of, option
 from neuro.config.sections.acme_dns import AcmeDnsConfig
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sections.cluster import ClusterConfig, EtcdConfig, SharingConfig
@@ -269,6 +269,7 @@ class OriginConfig:
         PATH,
         "CA certificates for verifying an HTTPS origin, or the origin's own certificate. If unset, "
         "the system trust store is used",
+        file=FileUse("reload", is_secret=False),
     )
     tls_server_name: str | None = option(
         SERVER_NAME,

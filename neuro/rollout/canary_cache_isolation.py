@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.option_declaration import CacheEffect, select_by_effect
+from neuro.config.sites.schema import SiteConfig
 from neuro.engine.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.sites.cache_rules_hash import digest_rules
@@ -27,6 +30,10 @@ if TYPE_CHECKING:
 
 PENDING_PURGE_FILE: Final = "pending-purges"
 ACTOR: Final = "revision rollback"
+_get_origin_settings = attrgetter(
+    *select_by_effect(SiteConfig, CacheEffect.ORIGIN_REQUEST, CacheEffect.ORIGIN_CONNECTION)
+)
+_get_cacheability_rules = attrgetter(*select_by_effect(SiteConfig, CacheEffect.CACHEABILITY))
 
 
 def diff_sites_by_host(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
@@ -43,27 +50,23 @@ def diff_sites_by_host(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
 def changes_origin_requests(old: SiteSettings | None, new: SiteSettings | None) -> bool:
     """Whether a site's new settings change what is sent to the origin, or which origin is used.
 
-    Compares the origins, routes, URL rewrites and request header rules. None means that the site
-    does not exist: removing a site counts as a change, and adding one does not.
+    None means that the site does not exist: removing a site counts as a change, and adding one
+    does not.
     """
     if old is None or new is None or old.rules is None or new.rules is None:
         return old is not None
-    one, other = old.rules, new.rules
-    return (old.origin_sets, one.route, one.rewrite, one.request_headers) != (
-        new.origin_sets,
-        other.route,
-        other.rewrite,
-        other.request_headers,
-    )
+    if old.origin_sets != new.origin_sets:  # They include what the site inherits from `[origin]`.
+        return True
+    return bool(_get_origin_settings(old.rules) != _get_origin_settings(new.rules))
 
 
 def invalidates_cache(old: SiteSettings | None, new: SiteSettings | None) -> bool:
     """Whether objects cached under the old site settings may be wrong under the new ones."""
     if old is None or new is None or old.rules is None or new.rules is None:
         return True
-    if changes_origin_requests(old, new) or old.rules.bypass != new.rules.bypass:
+    if changes_origin_requests(old, new):
         return True
-    if old.rules.forward_auth != new.rules.forward_auth:
+    if _get_cacheability_rules(old.rules) != _get_cacheability_rules(new.rules):
         return True
     return digest_rules(old, old.rules) != digest_rules(new, new.rules)
 

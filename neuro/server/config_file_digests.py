@@ -8,7 +8,9 @@ import ssl
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.option_declaration import find_files
 from neuro.config.revision import make_config_error
+from neuro.config.sites.schema import SITE_FILE_KEYS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -22,6 +24,7 @@ _NOT_COMPARED: Final = (
     *("cluster.tls_", "etcd.tls_certificate_file", "etcd.tls_key_file"),
     *("node.geo_file", "node.asn_file"),
 )
+_SITE_KEYS: Final = [key for key, use in SITE_FILE_KEYS.items() if use.read_by != "watcher"]
 
 FileDigests = dict[str, tuple[Path, bytes]]
 """Path and content digest by setting."""
@@ -73,20 +76,9 @@ def _list_files(loaded: LoadedConfig) -> Iterator[tuple[str, Path]]:
         if isinstance(item.value, Path) and not item.option.path.startswith(_NOT_COMPARED):
             yield item.option.path, item.value
     for site in loaded.config.sites:
-        files = {
-            "tls_ca_file": site.tls_ca_file,
-            **{f"route.{at}.tls_ca_file": r.tls_ca_file for at, r in enumerate(site.route, 1)},
-            **{
-                f"access.{at}.password_file": r.password_file for at, r in enumerate(site.access, 1)
-            },
-            **{
-                f"forward_auth.{at}.tls_ca_file": r.tls_ca_file
-                for at, r in enumerate(site.forward_auth, 1)
-            },
-            **{f"error_page.{at}.file": page.file for at, page in enumerate(site.error_page, 1)},
-            **{f"signed.key.{at}.file": key.file for at, key in enumerate(site.signed.key, 1)},
-        }
-        yield from ((f"site.{site.title}.{key}", file) for key, file in files.items() if file)
+        prefix = f"site.{site.title}."
+        for key in _SITE_KEYS:
+            yield from find_files(site, key, prefix)
 
 
 def _digest_file(file: Path) -> bytes:

@@ -14,22 +14,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.sites.origins import OriginsConfig
+from neuro.config.option_declaration import CacheEffect, select_by_effect
+from neuro.config.sites.origins import OriginsConfig, RouteRule
+from neuro.config.sites.schema import SiteConfig
 
 if TYPE_CHECKING:
-    from neuro.config.sites.schema import SiteConfig
+    from collections.abc import Callable, Collection
+
     from neuro.engine.settings import SiteSettings
 
-_TABLES: Final = (
-    *("origin_host", "pass_host", "key", "cache", "ttl", "rewrite", "request_headers"),
-    *("compression", "error_page", "purge", "images", "bucket"),
+_HASHED: Final = select_by_effect(
+    SiteConfig, CacheEffect.STORED_RESPONSE, CacheEffect.ORIGIN_REQUEST
 )
 _INHERITED: Final = (
     *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),
     "checks_content_type",
 )
-_CONNECTION_SETTINGS: Final = {item.name for item in dataclasses.fields(OriginsConfig)} - {*_TABLES}
-"""Settings of a route that do not change the request that its origins receive."""
+_HASHED_IN_ROUTE: Final = {item.name for item in dataclasses.fields(RouteRule)}.difference(
+    select_by_effect(OriginsConfig, CacheEffect.ORIGIN_CONNECTION)
+)
 _NOT_HASHED: Final = ("credentials_file", "region")
 """Settings that give access to a bucket without selecting its objects."""
 _DIGEST_BYTES: Final = 8
@@ -41,24 +44,31 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     """
     if site.canary_hash:
         return site.canary_hash
-    written = {**_non_default_settings(config, _TABLES), **_non_default_settings(site, _INHERITED)}
-    # What the engine changes at delivery is not stored, so it does not count.
-    if edits := [
-        edit for rule in config.response_headers if not (edit := rule.split()[0]).is_empty
-    ]:
-        written["response_headers"] = _to_plain(tuple(edits))
-    for rule in config.route:
-        names = tuple({item.name for item in dataclasses.fields(rule)} - _CONNECTION_SETTINGS)
-        written.setdefault("route", []).append(_non_default_settings(rule, names))
-    if config.cors.origins and not (config.cors.when or config.cors.unless):
-        written["cors"] = True
+    written = _non_default_settings(config, _HASHED) | _non_default_settings(site, _INHERITED)
+    for name in written.keys() & _HASHED_PARTS.keys():
+        del written[name]
+        if part := _HASHED_PARTS[name](config):
+            written[name] = part
     if not written:
         return b""
     text = json.dumps(written, sort_keys=True)
     return blake2b(text.encode(), digest_size=_DIGEST_BYTES).hexdigest().encode("ascii")
 
 
-def _non_default_settings(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
+def _list_stored_edits(config: SiteConfig) -> Any:
+    edits = (rule.split()[0] for rule in config.response_headers)
+    return [_to_plain(edit) for edit in edits if not edit.is_empty]
+
+
+_HASHED_PARTS: Final[dict[str, Callable[[SiteConfig], Any]]] = {
+    "response_headers": _list_stored_edits,
+    "route": lambda site: [_non_default_settings(rule, _HASHED_IN_ROUTE) for rule in site.route],
+    "cors": lambda site: bool(site.cors.origins) and not (site.cors.when or site.cors.unless),
+}
+"""Tables that are hashed only in part, because the rest applies to connections or at delivery."""
+
+
+def _non_default_settings(table: Any, names: Collection[str] = ()) -> dict[str, Any]:
     """Return the settings that differ from their defaults, so that new settings keep the hash."""
     found = {}
     for item in dataclasses.fields(table):

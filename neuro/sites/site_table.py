@@ -14,7 +14,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.sites.schema import SiteConfig
+from neuro.config.option_declaration import find_files
+from neuro.config.sites.schema import SITE_FILE_KEYS, SiteConfig
 from neuro.engine.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, target_of_key
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.settings import EdgeSettings
@@ -44,6 +45,7 @@ _PER_SITE_SETTINGS: Final[dict[str, Any]] = {
 """Settings that may differ between sites that share engine rules, with neutral values. Their
 origins may differ too, but rules depend on whether there are any.
 """
+_COMPILED_FILE_KEYS: Final = [key for key, use in SITE_FILE_KEYS.items() if use.read_by == "rules"]
 _get_shared_settings = attrgetter(
     *(item.name for item in fields(SiteConfig) if item.name not in (*_PER_SITE_SETTINGS, "origins"))
 )
@@ -244,15 +246,9 @@ class SiteTable:
 
 def _list_files(site: SiteSettings) -> list[str]:
     """Return the files whose content is compiled into a site's rules."""
-    rules = site.rules
-    if rules is None or not (rules.error_page or rules.signed.key or rules.access):
+    if site.rules is None:
         return []
-    files = (
-        *(page.file for page in rules.error_page),
-        *(key.file for key in rules.signed.key),
-        *(rule.password_file for rule in rules.access),
-    )
-    return [str(file) for file in files if file is not None]
+    return [str(file) for key in _COMPILED_FILE_KEYS for _, file in find_files(site.rules, key)]
 
 
 def _fingerprint_file(file: str) -> object:

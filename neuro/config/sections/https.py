@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
 from neuro.config.file_snapshot import BundledFiles
-from neuro.config.option_declaration import option
+from neuro.config.option_declaration import FileUse, option
 from neuro.config.sections.acme_dns import find_acme_dns_conflicts
 from neuro.config.value_types import BOOLEAN, DURATION, PATH, ValueType, choice
 from neuro.errors import UnitError
@@ -135,6 +135,7 @@ class HttpsConfig:
         default=AUTO,
         flag="--tls",
         variable="NEUROCACHE_HTTPS",
+        file=FileUse("reload", is_secret=True),
     )
     names: tuple[str, ...] = option(
         HOST_NAMES,
@@ -158,11 +159,13 @@ class HttpsConfig:
         PATH,
         "CA certificates for verifying a private ACME server. If unset, the system trust store is "
         "used",
+        file=FileUse("reload", is_secret=False),
     )
     acme_eab_file: Path | None = option(
         PATH,
         "File with the key ID and HMAC key for ACME external account binding (EAB). Let's Encrypt "
         "does not require it",
+        file=FileUse("reload", is_secret=True),
     )
     client_certificates: str = option(
         choice(OFF, OPTIONAL, REQUIRED),
@@ -175,6 +178,7 @@ class HttpsConfig:
     client_ca_file: Path | None = option(
         PATH,
         "CA certificates (PEM) for verifying client certificates",
+        file=FileUse("reload", is_secret=False),
     )
     redirect: bool = option(
         BOOLEAN,

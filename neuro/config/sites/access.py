@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.option_declaration import option, tables
+from neuro.config.option_declaration import FileUse, option, tables
 from neuro.config.secret import read_secret
 from neuro.config.sites.conditions import (
     METHODS,
@@ -62,6 +62,7 @@ class AccessRule(RequestRule):
         "File with one line `NAME:PASSWORD` that enables basic auth, for example for a staging "
         "site. Requests without these credentials get a 401. The `Authorization` header is not "
         "forwarded to the origin",
+        file=FileUse("rules", is_secret=True),
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -174,6 +175,7 @@ class SigningKey:
         "File with the secret, 16 to 4096 characters. It must not be world-readable",
         default=Path(),
         is_required=True,
+        file=FileUse("rules", is_secret=True),
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from neuro.config.option_declaration import option
+from neuro.config.option_declaration import FileUse, option
 from neuro.config.secret import Secret
 from neuro.config.sites.conditions import KeyProblem
 from neuro.config.sites.site_value_types import BUCKET_NAME, KEY_PREFIX, OBJECT_KEY
@@ -49,6 +49,7 @@ class BucketConfig:
         "File that sets `aws_access_key_id`, `aws_secret_access_key` and optionally "
         "`aws_session_token`. Changes apply without a reload",
         default_text="required",
+        file=FileUse("watcher", is_secret=True),
     )
     prefix: str = option(KEY_PREFIX, "Start of every object key, such as `www/`", default="")
     index: str = option(

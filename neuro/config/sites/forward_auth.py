@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from neuro.config.option_declaration import option
+from neuro.config.option_declaration import FileUse, option
 from neuro.config.sites.conditions import KeyProblem, RequestRule
 from neuro.config.sites.origins import RetryConfig, RouteRule
 from neuro.config.sites.rules import RESERVED_HEADERS, STORAGE_HEADERS
@@ -76,6 +76,7 @@ class ForwardAuthRule(RequestRule):
         PATH,
         "CA certificates for verifying an HTTPS server, or the server's own certificate. If unset, "
         "the system trust store is used",
+        file=FileUse("reload", is_secret=False),
     )
 
     @property

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.option_declaration import option, table
+from neuro.config.option_declaration import CacheEffect, FileUse, option, table
 from neuro.config.sites.bucket import BucketConfig
 from neuro.config.sites.conditions import KeyProblem
 from neuro.config.sites.rules import OriginRequestRule
@@ -203,31 +203,38 @@ class OriginsConfig:
         "for failover, only while no other origin is available",
         default=(),
         default_text="required, except in a site with a route, a redirect or a fixed response",
+        effect=CacheEffect.ORIGIN_CONNECTION,
     )
-    origin_host: str | None = option(HOST_HEADER, "Fixed `Host` header for origin requests")
+    origin_host: str | None = option(
+        HOST_HEADER, "Fixed `Host` header for origin requests", effect=CacheEffect.ORIGIN_REQUEST
+    )
     pass_host: bool | None = option(
         BOOLEAN,
         "Forward the client's `Host` header to the origins. If `false`, the host of the origin's "
         "URL is sent",
         default_text="`false` for an origin with a public host name such as `example.org`, "
         "otherwise `true`",
+        effect=CacheEffect.ORIGIN_REQUEST,
     )
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificates for verifying HTTPS origins, or the origins' own certificates. If unset, "
         "the system trust store is used",
+        file=FileUse("reload", is_secret=False),
+        effect=CacheEffect.ORIGIN_CONNECTION,
     )
     tls_server_name: str | None = option(
         SERVER_NAME,
         "Server name (SNI) sent to HTTPS origins and verified against their certificates",
         default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
+        effect=CacheEffect.ORIGIN_CONNECTION,
     )
-    balance: BalanceConfig = table(BalanceConfig)
-    timeouts: TimeoutsConfig = table(TimeoutsConfig)
-    retry: RetryConfig = table(RetryConfig)
-    health: HealthConfig = table(HealthConfig)
-    breaker: BreakerConfig = table(BreakerConfig)
-    bucket: BucketConfig = table(BucketConfig)
+    balance: BalanceConfig = table(BalanceConfig, CacheEffect.ORIGIN_CONNECTION)
+    timeouts: TimeoutsConfig = table(TimeoutsConfig, CacheEffect.ORIGIN_CONNECTION)
+    retry: RetryConfig = table(RetryConfig, CacheEffect.ORIGIN_CONNECTION)
+    health: HealthConfig = table(HealthConfig, CacheEffect.ORIGIN_CONNECTION)
+    breaker: BreakerConfig = table(BreakerConfig, CacheEffect.ORIGIN_CONNECTION)
+    bucket: BucketConfig = table(BucketConfig, CacheEffect.ORIGIN_REQUEST)
 
     def find_origin_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for conflicting keys, and for missing origins or CA file."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.option_declaration import option, tables
+from neuro.config.option_declaration import FileUse, option, tables
 from neuro.config.sites.conditions import (
     STATUSES,
     Conditions,
@@ -474,6 +474,7 @@ class ErrorPage(ResponseRule):
         "File with the page, up to 1 MiB. Its extension determines the `Content-Type`",
         default=Path(),
         is_required=True,
+        file=FileUse("rules", is_secret=False),
     )
     replace_origin: bool | None = option(
         BOOLEAN,

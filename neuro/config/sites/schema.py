@@ -12,7 +12,14 @@ from fnmatch import fnmatchcase
 from glob import escape
 from urllib.parse import unquote
 
-from neuro.config.option_declaration import option, subtables_of, table, tables
+from neuro.config.option_declaration import (
+    CacheEffect,
+    collect_file_keys,
+    option,
+    subtables_of,
+    table,
+    tables,
+)
 from neuro.config.sites.access import (
     AccessRule,
     BodyLimitRule,
@@ -297,6 +304,7 @@ class SiteConfig(OriginsConfig):
         "for every host that no other site matches",
         default=(),
         is_required=True,
+        effect=CacheEffect.NONE,
     )
     shield: tuple[OriginEntry, ...] = option(
         array(ORIGIN, plural="nodes", items_max=SHIELDS_MAX),
@@ -304,20 +312,27 @@ class SiteConfig(OriginsConfig):
         "the client's `Host` header. If no shield is available, the origins are used. Routes do "
         "not use the shield",
         default=(),
+        effect=CacheEffect.ORIGIN_CONNECTION,
     )
     name: str = option(
-        NAME, "Site name in logs and metrics", default="", default_text="the first host"
+        NAME,
+        "Site name in logs and metrics",
+        default="",
+        default_text="the first host",
+        effect=CacheEffect.NONE,
     )
     x_cache: bool = option(
         BOOLEAN,
         "Add an `X-Cache` header (`HIT`, `MISS`, ...) to every response, in addition to "
         "`Cache-Status`",
         default=False,
+        effect=CacheEffect.NONE,
     )
     prediction: bool = option(
         BOOLEAN,
         "Allow refresh-ahead and prefetch for this site; see `[prediction]`",
         default=True,
+        effect=CacheEffect.NONE,
     )
     peer_scope: str = option(
         choice("near", "cluster"),
@@ -325,51 +340,61 @@ class SiteConfig(OriginsConfig):
         "little latency, so each region fetches an object once. `cluster` uses all nodes, even if "
         "that makes misses slower",
         default="near",
+        effect=CacheEffect.NONE,
     )
     predictive_delivery: bool = option(
         BOOLEAN,
         "Send browsers what they will need next: likely next pages by speculation rules, Early "
         "Hints, and deltas against files that they already have (compression dictionaries)",
         default=False,
+        effect=CacheEffect.NONE,
     )
     early_hints: bool | None = option(
         BOOLEAN,
         "Announce a page's stylesheets and scripts in a `103 Early Hints` response and in the "
         "page's `Link` headers. Requires prediction",
         default_text="the value of `predictive_delivery`",
+        effect=CacheEffect.NONE,
     )
     speculation_rules: bool | None = option(
         BOOLEAN,
         "Send `Speculation-Rules`, so that browsers prefetch the likely next pages from the "
         "cache. Requires prediction",
         default_text="the value of `predictive_delivery`",
+        effect=CacheEffect.NONE,
     )
-    key: KeyConfig = table(KeyConfig)
-    cache: SiteCacheConfig = table(SiteCacheConfig)
-    purge: PurgeConfig = table(PurgeConfig)
-    ttl: tuple[TtlRule, ...] = tables(TtlRule)
-    stale: tuple[StaleRule, ...] = tables(StaleRule)
-    bypass: tuple[BypassRule, ...] = tables(BypassRule)
-    rewrite: tuple[RewriteRule, ...] = tables(RewriteRule)
-    route: tuple[RouteRule, ...] = tables(RouteRule)
-    redirect: tuple[RedirectRule, ...] = tables(RedirectRule)
-    respond: tuple[RespondRule, ...] = tables(RespondRule)
-    request_headers: tuple[RequestHeaderRule, ...] = tables(RequestHeaderRule)
-    response_headers: tuple[ResponseHeaderRule, ...] = tables(ResponseHeaderRule)
-    compression: CompressionConfig = table(CompressionConfig)
-    images: ImagesConfig = table(ImagesConfig)
-    signed: SignedConfig = table(SignedConfig)
-    limits: LimitsConfig = table(LimitsConfig)
-    cors: CorsConfig = table(CorsConfig)
-    rate_limit: tuple[RateLimitRule, ...] = tables(RateLimitRule)
-    body_limit: tuple[BodyLimitRule, ...] = tables(BodyLimitRule)
-    request_buffering: tuple[RequestBufferingRule, ...] = tables(RequestBufferingRule)
-    access: tuple[AccessRule, ...] = tables(AccessRule, allows_single=True)
-    client: tuple[ClientRule, ...] = tables(ClientRule)
-    challenge: tuple[ChallengeRule, ...] = tables(ChallengeRule)
-    forward_auth: tuple[ForwardAuthRule, ...] = tables(ForwardAuthRule)
-    overload: OverloadConfig = table(OverloadConfig)
-    error_page: tuple[ErrorPage, ...] = tables(ErrorPage)
+    key: KeyConfig = table(KeyConfig, CacheEffect.STORED_RESPONSE)
+    cache: SiteCacheConfig = table(SiteCacheConfig, CacheEffect.STORED_RESPONSE)
+    purge: PurgeConfig = table(PurgeConfig, CacheEffect.STORED_RESPONSE)
+    ttl: tuple[TtlRule, ...] = tables(TtlRule, CacheEffect.STORED_RESPONSE)
+    stale: tuple[StaleRule, ...] = tables(StaleRule, CacheEffect.NONE)
+    bypass: tuple[BypassRule, ...] = tables(BypassRule, CacheEffect.CACHEABILITY)
+    rewrite: tuple[RewriteRule, ...] = tables(RewriteRule, CacheEffect.ORIGIN_REQUEST)
+    route: tuple[RouteRule, ...] = tables(RouteRule, CacheEffect.ORIGIN_REQUEST)
+    redirect: tuple[RedirectRule, ...] = tables(RedirectRule, CacheEffect.NONE)
+    respond: tuple[RespondRule, ...] = tables(RespondRule, CacheEffect.NONE)
+    request_headers: tuple[RequestHeaderRule, ...] = tables(
+        RequestHeaderRule, CacheEffect.ORIGIN_REQUEST
+    )
+    response_headers: tuple[ResponseHeaderRule, ...] = tables(
+        ResponseHeaderRule, CacheEffect.STORED_RESPONSE
+    )
+    compression: CompressionConfig = table(CompressionConfig, CacheEffect.STORED_RESPONSE)
+    images: ImagesConfig = table(ImagesConfig, CacheEffect.STORED_RESPONSE)
+    signed: SignedConfig = table(SignedConfig, CacheEffect.NONE)
+    limits: LimitsConfig = table(LimitsConfig, CacheEffect.NONE)
+    cors: CorsConfig = table(CorsConfig, CacheEffect.STORED_RESPONSE)
+    rate_limit: tuple[RateLimitRule, ...] = tables(RateLimitRule, CacheEffect.NONE)
+    body_limit: tuple[BodyLimitRule, ...] = tables(BodyLimitRule, CacheEffect.NONE)
+    request_buffering: tuple[RequestBufferingRule, ...] = tables(
+        RequestBufferingRule, CacheEffect.NONE
+    )
+    access: tuple[AccessRule, ...] = tables(AccessRule, CacheEffect.NONE, allows_single=True)
+    client: tuple[ClientRule, ...] = tables(ClientRule, CacheEffect.NONE)
+    challenge: tuple[ChallengeRule, ...] = tables(ChallengeRule, CacheEffect.NONE)
+    forward_auth: tuple[ForwardAuthRule, ...] = tables(ForwardAuthRule, CacheEffect.CACHEABILITY)
+    overload: OverloadConfig = table(OverloadConfig, CacheEffect.NONE)
+    error_page: tuple[ErrorPage, ...] = tables(ErrorPage, CacheEffect.STORED_RESPONSE)
 
     @property
     def title(self) -> str:
@@ -445,6 +470,10 @@ class SiteConfig(OriginsConfig):
             for name, value in lines:
                 longest[name.lower()] = max(longest.get(name.lower(), 0), len(name + value) + 4)
         return sum(longest.values()) + sum(len(name) + 2 for name in self.cors.expose)
+
+
+SITE_FILE_KEYS = collect_file_keys(SiteConfig)
+"""The keys of a site that name a file, such as `route.tls_ca_file`."""
 
 
 def _describe_shared_effect(rule: Conditions) -> str | None:

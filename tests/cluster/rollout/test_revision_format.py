@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import tomllib
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.config import OPTIONS, load_config
+from neuro.config import load_config
 from neuro.config.diff import LINES_MAX, diff_revisions
-from neuro.config.option_declaration import keys_of, subtables_of
-from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
-from neuro.config.sites.schema import SiteConfig
+from neuro.config.option_declaration import (
+    CacheEffect,
+    collect_file_keys,
+    option,
+    select_by_effect,
+    tables,
+)
+from neuro.config.revision import Revision, complete_files, gather_files
 from neuro.config.sites.site_loader import parse_text, read_sites
+from neuro.config.value_types import PATH
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    pass
 
 
 def site(host: str, more: str = "") -> str:
@@ -32,15 +39,19 @@ def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
     return caught.value.faults
 
 
-def test_every_key_that_names_a_file_has_it_taken_along() -> None:
-    def walk(table: type[Any], path: str) -> Iterator[str]:
-        yield from (f"{path}.{key.key}" for key in keys_of(table).values() if key.kind.is_path)
-        for name, (inner, _) in subtables_of(table).items():
-            yield from walk(inner, f"{path}.{name}")
+def test_rule_without_declared_effect_or_file_use_is_an_error() -> None:
+    @dataclass(frozen=True)
+    class Rule:
+        file: Path | None = option(PATH, "A file")  # noqa: RUF009 (it makes a field)
 
-    options = {one.path for one in OPTIONS if one.kind.is_path and is_shared(one.path)}
-    current = options | set(walk(SiteConfig, "site"))
-    assert set(FILE_KEYS) == current
+    @dataclass(frozen=True)
+    class Site:
+        rule: tuple[Rule, ...] = tables(Rule)
+
+    with pytest.raises(TypeError, match=r"`Site\.rule` must declare its `CacheEffect`"):
+        select_by_effect(Site, CacheEffect.STORED_RESPONSE)
+    with pytest.raises(TypeError, match="`file` must declare its `FileUse`"):
+        collect_file_keys(Site)
 
 
 def test_sites_in_local_file_and_revision_are_an_error(tmp_path: Path) -> None:
