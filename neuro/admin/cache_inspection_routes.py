@@ -10,6 +10,7 @@ from fastapi import Query, Request
 from neuro.admin.routing import NUMBER_MAX, Access, ApiError, Json, Router, Services
 from neuro.server.reports.node_status import describe_slab_pages
 from neuro.server.reports.object_search import search_objects
+from neuro.server.reports.request_summary import summarize_traffic
 from neuro.server.reports.services import NodeServices
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.schemas import SCHEMA_VERSION
@@ -99,7 +100,7 @@ async def get_analytics(
     node: Annotated[int, Query(ge=0, le=NUMBER_MAX, description="Node ID; 0 for all nodes")] = 0,
 ) -> Json[Analytics]:
     """Get the traffic of the cluster by site, by node and over time."""
-    return Json(await services.monitors.analytics.describe(span, site, node))
+    return Json(await summarize_traffic(services, span, site, node))
 
 
 @router.route("GET", "/api/v1/sites", Access.READ)

@@ -7,9 +7,14 @@ from fastapi import Query
 from neuro.admin.routing import Access, Json, Router, Services
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.server.reports.request_summary import summarize_latency, summarize_requests
-from neuro.telemetry.request_history_store import Kind, Selection
+from neuro.telemetry.request_history_store import (
+    HOUR_S,
+    MINUTE_S,
+    Kind,
+    Selection,
+    list_period_starts,
+)
 from neuro.telemetry.schemas.request_history import Latency, RequestSummary
-from neuro.telemetry.site_rollups import HOUR_S, MINUTE_S, SPANS, list_starts
 
 router = Router()
 
@@ -47,5 +52,5 @@ async def get_latency(
 def _find_bounds(span: str, now_s: int) -> tuple[int, int]:
     """Return the same range as `/api/v1/analytics`, with a margin for other nodes' clocks."""
     if span == "5m":
-        return list_starts(0, now_s)[-5], now_s + MINUTE_S
-    return list_starts(list(SPANS).index(span), now_s)[0], now_s + MINUTE_S
+        return list_period_starts("hour", now_s)[-5], now_s + MINUTE_S
+    return list_period_starts(span, now_s)[0], now_s + MINUTE_S

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from neuro.rollout.canary_cache_isolation import diff_sites_by_host
 from neuro.rollout.state_machine import ALL_CHANGED, SiteCanaryCounts, SiteResponseCounts
 from neuro.sites.host_routing import ENGINE_ROWS_MAX
-from neuro.telemetry.site_rollups import STATUS_2XX
+from neuro.telemetry.site_metrics import STATUS_2XX
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from neuro.engine.settings import EdgeSettings
     from neuro.overload.admission_registry import AdmissionRegistry
-    from neuro.telemetry.site_rollups import SiteCounts
+    from neuro.telemetry.site_metrics import SiteCounts
 
 SITES_MAX: Final = 32
 """Sites in one report, which goes through the Raft log every second. The rest are only summed."""

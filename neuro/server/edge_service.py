@@ -57,7 +57,7 @@ from neuro.sites.site import Site
 from neuro.sites.site_origins import SiteOrigins
 from neuro.sites.site_policy_builder import make_policy
 from neuro.sites.site_table import SiteTable
-from neuro.telemetry.site_rollups import SiteCounts
+from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.tasks import keep_running, wait_until
 
 if TYPE_CHECKING:

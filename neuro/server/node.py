@@ -39,7 +39,6 @@ from neuro.server.reports.member_monitor import MemberMonitor
 from neuro.server.reports.node_status import describe_status
 from neuro.server.reports.readiness import ClusterServices, NodeReadiness
 from neuro.server.reports.services import Identity, Monitors, NodeServices
-from neuro.server.reports.site_analytics import SiteAnalytics
 from neuro.server.reports.stats_sampler import StatsSampler
 from neuro.server.request_history import RequestHistory
 from neuro.server.startup_resources import (
@@ -252,7 +251,7 @@ class Node:
         readiness = self._make_readiness(cluster, edge)
         dns = self._publish_readiness(stack, edge, readiness)
         await https.start(self.control, dns)
-        monitors = self._start_monitors(stack, edge, store, lag, readiness, dns)
+        monitors = self._start_monitors(stack, edge, store, lag, readiness, dns, history=history)
         self.services = NodeServices(
             identity=identity,
             clock=self._clock,
@@ -398,13 +397,12 @@ class Node:
         lag: LoopLag,
         readiness: NodeReadiness,
         dns: DnsService,
+        *,
+        history: RequestHistory,
     ) -> Monitors:
-        """Start the cluster-wide analytics and the exchange of health reports."""
+        """Create the monitors, and start the exchange of health reports."""
         assert self.capacity_monitor is not None
-        sampler = StatsSampler(self._config.node.data_dir, store.find_key, self._clock)
-        analytics = SiteAnalytics(self._config, edge, self.control, self._clock)
-        analytics.start()
-        stack.push_async_callback(analytics.stop)
+        sampler = StatsSampler(history, store.find_key, self._clock)
         self._monitor = monitor = MemberMonitor(
             self._config,
             self.control,
@@ -420,7 +418,6 @@ class Node:
             stack.callback(keep_running(topology.run, "topology").cancel)
         return Monitors(
             sampler=sampler,
-            analytics=analytics,
             capacity=self.capacity_monitor,
             members=monitor,
             failures=self._failures,

@@ -1,7 +1,8 @@
-"""Background service that moves the engine's request samples to SQLite, and queries them.
+"""Background service that moves the engine's samples and counters to SQLite, and queries them.
 
 The engine samples (zig/src/shared/request_history.zig), so the work here does not follow the
-request rate. One thread decodes and writes. While the disk fails or stalls, samples are dropped.
+request rate. One thread decodes, writes and reads. While the disk fails or stalls, samples are
+dropped, but exact counts are not. `log.history` turns off only the samples and histograms.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ import sqlite3
 import struct
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
+from neuro.server.reports.savings import SavingsCounter
 from neuro.telemetry.access_log_tail import TapInvalid
 from neuro.telemetry.access_records import (
     SYNTHETIC_REASONS,
@@ -26,26 +28,33 @@ from neuro.telemetry.access_records import (
 )
 from neuro.telemetry.metrics import OUTCOMES
 from neuro.telemetry.miss_causes import list_causes
-from neuro.telemetry.request_history_store import HistoryStore, Sample, Selection
+from neuro.telemetry.request_history_store import MINUTE_S, HistoryStore, Sample, Selection
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 
     from neuro.config import Config
     from neuro.server.edge_service import EdgeService
+    from neuro.telemetry.site_metrics import SiteCounts
     from neuro.util.clock import Clock
 
 FILE_BYTES_MAX: Final = 64 << 20
 """Size of the history on disk, which holds about 250,000 samples."""
-WRITE_INTERVAL_S: Final = 5.0
-_IDLE_INTERVAL_S: Final = 600
-"""How often a node without traffic deletes expired requests."""
-_FINAL_WRITE_TIMEOUT_S: Final = 0.5
-"""Short, because new connections wait for this during a restart."""
+WRITE_INTERVAL_S: Final = 5
+_WRITE_TIMEOUT_S: Final = 3.0
+"""Bounds how long a stalled disk delays a shutdown or a restart."""
 _DURATION: Final = struct.Struct("=III")  # NC_HISTORY_DURATIONS of zig/include/neurocache.h
 _MISS_OUTCOMES: Final = ("miss", "revalidated", "bypass")
 _log = logging.getLogger("neuro.server")
+
+
+class _Counters(NamedTuple):
+    """The node's cumulative counters, and a time in the minute of their latest increments."""
+
+    time_s: int
+    sites: SiteCounts
+    savings: Counter[str]
 
 
 class RequestHistory:
@@ -55,30 +64,32 @@ class RequestHistory:
         self._get_config, self._edge, self._clock = get_config, edge, clock
         data_dir, log = get_config().node.data_dir, get_config().log
         self._is_enabled = log.history
-        self._store = HistoryStore(data_dir, FILE_BYTES_MAX, log.history_age_ms // 1_000)
+        age_s_max = log.history_age_ms // 1_000 if log.history else None
+        self._store = HistoryStore(data_dir, FILE_BYTES_MAX, age_s_max)
         self._thread = ThreadPoolExecutor(1, "request-history")
         self._task: asyncio.Task[None] | None = None
-        self._written_s = clock.wall_s()
+        self._savings = SavingsCounter(edge)
+        self._counted_s = clock.wall_s()
+        # What the store includes. Only the thread uses it, so a canceled write loses no counts.
+        self._stored_sites, self._stored_savings = b"", Counter[str]()
         self.error: str | None = None
-        """Why the last write, or the deletion of a disabled history, has failed."""
+        """Why the last write has failed."""
 
     def start(self) -> None:
-        """Start recording. If the history is disabled, delete it, because nothing would expire."""
-        if self._is_enabled:
-            self._task = keep_running(self._run, "request history")
-        else:
-            self._thread.submit(self._delete)
+        """Start recording. If the history is disabled, delete its samples first."""
+        self._task = keep_running(self._run, "request history")
 
     async def stop(self) -> None:
-        """Write the pending samples, and stop."""
+        """Write the pending samples and counts, and stop."""
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._flush(), _FINAL_WRITE_TIMEOUT_S)
-        self._thread.shutdown(wait=False, cancel_futures=True)
+                await asyncio.wait_for(self._flush(with_counts=True), _WRITE_TIMEOUT_S)
+        self._thread.submit(self._store.close)
+        self._thread.shutdown(wait=False)
 
     async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then the result's tables and `error` as a JSON array.
+        """Yield an empty string, and then the result's tables and an error as a JSON array.
 
         This is the form that `neuro.peers.access_log_relay` carries between nodes.
 
@@ -86,50 +97,85 @@ class RequestHistory:
             parameters: `selection` is a `Selection` as a JSON array.
 
         Raises:
-            TapInvalid: The history is disabled.
+            TapInvalid: The selection is malformed, or needs the history and that is disabled.
         """
-        if not self._is_enabled:
-            raise TapInvalid("the request history is disabled by `log.history`")
-        yield ""
-        await self._flush()
         try:
             selection = Selection(*json.loads(parameters["selection"]))
-            tables = await asyncio.wrap_future(self._thread.submit(self._store.query, selection))
-        except (OSError, sqlite3.Error, KeyError, TypeError, ValueError) as error:
-            yield json.dumps([{}, f"cannot read the request history: {error}"])
-        else:
-            yield json.dumps([tables, self.error])
+        except (KeyError, TypeError, ValueError) as error:
+            raise TapInvalid(f"invalid selection: {error}") from error
+        if not (self._is_enabled or selection.kind == "totals"):
+            raise TapInvalid("the request history is disabled by `log.history`")
+        yield ""
+        await self._flush(with_counts=selection.kind == "totals")
+        yield await asyncio.wrap_future(self._thread.submit(self._read, selection))
+
+    async def save_rates(self, rows: Sequence[Sequence[float]]) -> None:
+        """Replace the stored request rates. A failure only sets `error`."""
+        with contextlib.suppress(TimeoutError):
+            write = self._write_in_thread(lambda: self._store.save_rates(rows))
+            await asyncio.wait_for(write, _WRITE_TIMEOUT_S)
+
+    async def load_rates(self) -> list[tuple[float, ...]]:
+        """Return the stored request rates, or none if the file is unreadable."""
+        try:
+            return await asyncio.wrap_future(self._thread.submit(self._store.load_rates))
+        except (OSError, sqlite3.Error):
+            return []
 
     async def _run(self) -> None:
+        if not self._is_enabled:
+            await self._write_in_thread(lambda: self._store.add(self._clock.wall_s(), (), {}))
         while True:
-            await asyncio.sleep(WRITE_INTERVAL_S)
-            await self._flush()
+            # Waking in step with the wall clock takes the counters just after a minute has ended.
+            await asyncio.sleep(
+                WRITE_INTERVAL_S + 0.1 - self._clock.wall_ms() / 1_000 % WRITE_INTERVAL_S
+            )
+            await self._flush(with_counts=False)
 
-    async def _flush(self) -> None:
-        batch, now_s = self._edge.drain_history(), self._clock.wall_s()
-        if not (any(batch) or self.error) and abs(now_s - self._written_s) < _IDLE_INTERVAL_S:
-            return
-        self._written_s = now_s
+    async def _flush(self, *, with_counts: bool) -> None:
+        """Write the pending samples, and the counts if they are requested or a minute has ended."""
+        now_s, counters = self._clock.wall_s(), None
+        batch = self._edge.drain_history() if self._is_enabled else (b"", b"")
+        if with_counts or now_s // MINUTE_S != self._counted_s // MINUTE_S:
+            counters = _Counters(
+                self._counted_s, self._edge.read_site_counts(), self._savings.read()
+            )
+            self._counted_s = now_s
+        if counters or any(batch) or self.error:
+            await self._write_in_thread(lambda: self._write(now_s, counters, *batch))
+
+    async def _write_in_thread(self, write: Callable[[], None]) -> None:
         try:
-            await asyncio.wrap_future(self._thread.submit(self._write, now_s, *batch))
+            await asyncio.wrap_future(self._thread.submit(write))
         except (OSError, sqlite3.Error) as error:
             if self.error is None:
                 _log.warning("request history paused", extra={"reason": str(error)})
-            self.error = (
-                f"the request history is paused: cannot write `{self._store.file}`: {error}"
+            problem = (
+                "the request history is paused: cannot write"
+                if self._is_enabled
+                else "cannot delete the disabled request history or write the traffic statistics in"
             )
+            self.error = f"{problem} `{self._store.file}`: {error}"
         else:
             if self.error is not None:
                 _log.info("request history resumed")
             self.error = None
 
-    def _delete(self) -> None:
+    def _read(self, selection: Selection) -> str:
         try:
-            self._store.delete()
-        except OSError as error:
-            self.error = f"cannot delete the disabled request history: {error}"
+            if selection.kind == "totals":
+                return json.dumps(self._store.query_totals(selection))
+            return json.dumps([self._store.query(selection), self.error])
+        except (OSError, sqlite3.Error, TypeError) as error:
+            return json.dumps([{}, f"cannot read the request history: {error}"])
 
-    def _write(self, now_s: int, samples: bytes, durations: bytes) -> None:
+    def _write(
+        self, now_s: int, counters: _Counters | None, samples: bytes, durations: bytes
+    ) -> None:
+        if counters is not None:
+            sites = counters.sites.since(self._stored_sites)
+            self._store.count(counters.time_s, sites, counters.savings - self._stored_savings)
+            self._stored_sites, self._stored_savings = counters.sites.data, counters.savings
         titles, counts = list(self._edge.sites.rows), Counter[tuple[str, int]]()
         for row, duration_us, count in _DURATION.iter_unpack(durations):
             counts[titles[row], duration_us] += count

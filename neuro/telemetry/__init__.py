@@ -2,8 +2,8 @@
 
 `logging_setup` configures logging, and `access_log_tail` streams the access log. `metrics`,
 `cluster_metrics` and `site_metrics` export metrics, many of them declared through
-`stat_declarations`. `request_stats_history`, `site_rollups` and `top_k` keep the dashboard's
-statistics. `spans` and `span_export` implement OpenTelemetry tracing.
+`stat_declarations`. `request_history_store` and `top_k` keep the dashboard's statistics.
+`spans` and `span_export` implement OpenTelemetry tracing.
 
 Telemetry never blocks the event loop: threads write the logs, and counters are read only on demand.
 """

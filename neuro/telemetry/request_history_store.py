@@ -1,34 +1,77 @@
-"""A node's sampled requests and latency histograms in SQLite, bounded in size and age.
+"""A node's traffic statistics in SQLite, bounded in size and age.
 
-All methods block. Each opens its own connection, so an idle node holds no page cache, and a deleted
-file is created again. Nothing is synced, because that would delay the Raft log on the same disk. A
-file that a power failure has corrupted is discarded.
+| Table | Content |
+|---|---|
+| `requests`, `durations` | Sampled requests and latency histograms |
+| `totals`, `savings` | Exact counts by site, and of avoided waits, for each period of each span |
+| `rates` | The dashboard's request rates of the last day |
+
+Exact counts first go to a database in memory, and move to the file with the next successful write.
+Queries read both, so the counts stay complete while the disk is full.
+
+All methods block, and only one thread at a time may call them. Each opens its own connection to the
+file, so an idle node holds no page cache, and a deleted file is created again. Nothing is synced,
+because that would delay the Raft log on the same disk. A file that a power failure has corrupted is
+discarded.
 """
 
+# ruff: noqa: S608 (statements are built from constants, and values are parameters)
 from __future__ import annotations
 
 import contextlib
 import errno
 import shutil
 import sqlite3
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from neuro.telemetry.site_rollups import DAY_S, HOUR_S, MINUTE_S
+from neuro.telemetry.site_metrics import REQUESTS, add_counts
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from neuro.telemetry.site_metrics import Counts
+
+MINUTE_S, HOUR_S, DAY_S = 60, 3_600, 86_400
+SPANS: Final = {"hour": 60, "day": 24, "month": 30, "year": 12}
+"""Periods per span, including the current one: minutes, hours, days and months in UTC."""
 FILE_NAME: Final = "requests.sqlite"
 FREE_BYTES_MIN: Final = 16 << 20
 """Disk space that the history leaves to the Raft and purge logs."""
 GROUPS_MAX: Final = 200
 """Most frequent values that a node contributes to a ranking."""
+SITES_MAX: Final = 2_000
+"""Busiest sites that keep their names in one write or reply. The rest count under the empty name.
+"""
+UNSAVED_ROWS_MAX: Final = 50_000
+"""Rows of `totals` that stay in memory while the file cannot be written: about 5 MiB."""
+RATE_COLUMNS: Final = (
+    *("time", "requests", "lookups", "hits", "errors", "sent_bytes"),
+    *("origin_requests", "origin_bytes", "p50_s", "p95_s", "p99_s"),
+)
+"""The columns of a point: end of the interval (Unix seconds), rates per second, and latencies."""
+_COUNT_COLUMNS: Final = {
+    "totals": (  # In the order of `Counts`.
+        *("requests", "bytes", "hits", "lookups"),
+        *(f"status_{digit}xx" for digit in range(2, 6)),
+        *("duration_us", *(f"bucket_{index}" for index in range(7))),
+    ),
+    "savings": ("count",),
+}
 _RETENTION_S: Final = {MINUTE_S: 2 * HOUR_S, HOUR_S: 2 * DAY_S, DAY_S: 367 * DAY_S}
 """How long histograms are kept, by the length of their period. They identify no client."""
 _SAMPLE_SIZE_RATIO: Final = 5
 """A sample takes about as much space as this many histogram buckets."""
-_SCHEMA: Final = """
+_TOTAL_SIZE_RATIO: Final = 2
+"""A row of `totals` takes about as much space as this many histogram buckets."""
+_COUNTS_SCHEMA: Final = "".join(
+    f"CREATE TABLE IF NOT EXISTS {table} (span TEXT, time_s INTEGER, name TEXT, "
+    f"{' INTEGER, '.join(columns)} INTEGER, PRIMARY KEY (span, time_s, name)) WITHOUT ROWID;"
+    for table, columns in _COUNT_COLUMNS.items()
+)
+_SCHEMA: Final = f"""{_COUNTS_SCHEMA}
+CREATE TABLE IF NOT EXISTS rates (interval_s INTEGER, {" REAL, ".join(RATE_COLUMNS)} REAL);
 CREATE TABLE IF NOT EXISTS requests (
     time_s INTEGER, kind TEXT, weight INTEGER, site TEXT, client TEXT, agent TEXT, method TEXT,
     url TEXT, status INTEGER, outcome TEXT, reason TEXT, causes TEXT);
@@ -72,32 +115,77 @@ class Sample(NamedTuple):
 class Selection(NamedTuple):
     """The requests that a query covers. Times are Unix seconds, and an empty string matches all."""
 
-    kind: Kind | Literal["durations"]
+    kind: Kind | Literal["durations", "totals"]
     since_s: int
     until_s: int
     site: str = ""
     client: str = ""
+    span: str = ""
+    """For `totals`: the key in `SPANS` that selects the length of a period."""
+
+
+def list_period_starts(span: str, now_s: int) -> list[int]:
+    """Return the Unix start times of a span's periods, oldest first. The last contains `now_s`."""
+    starts = [_find_period_start(span, now_s)]
+    while len(starts) < SPANS[span]:
+        starts.append(_find_period_start(span, starts[-1] - 1))
+    return starts[::-1]
+
+
+def _find_period_start(span: str, time_s: int) -> int:
+    start_s = time_s - time_s % {"hour": MINUTE_S, "day": HOUR_S}.get(span, DAY_S)
+    days = datetime.fromtimestamp(time_s, UTC).day - 1 if span == "year" else 0
+    return start_s - days * DAY_S
 
 
 class HistoryStore:
-    """The history's database. Its methods raise `OSError` or `sqlite3.Error`."""
+    """The history's database. Its methods raise `OSError` or `sqlite3.Error`.
 
-    def __init__(self, data_dir: Path, bytes_max: int, age_s_max: int) -> None:
+    Args:
+        age_s_max: How long samples are kept. None keeps neither samples nor histograms.
+    """
+
+    def __init__(self, data_dir: Path, bytes_max: int, age_s_max: int | None) -> None:
         self.file = data_dir / FILE_NAME
         self._bytes_max = bytes_max
         self._age_s_max = age_s_max
+        self._unsaved = sqlite3.connect(":memory:", check_same_thread=False)
+        self._unsaved.executescript(f"PRAGMA temp_store = MEMORY; {_COUNTS_SCHEMA}")
+
+    def close(self) -> None:
+        """Discard the counts that are not in the file."""
+        self._unsaved.close()
+
+    def count(self, time_s: int, sites: Mapping[str, Counts], savings: Mapping[str, int]) -> None:
+        """Add exact counts to the periods that contain `time_s`. The next `add` writes them."""
+        totals = _keep_busiest((name, *counts) for name, counts in sites.items())
+        with self._unsaved as database:
+            for span in SPANS:
+                period = span, _find_period_start(span, time_s)
+                _add_rows(database, "totals", ((*period, *row) for row in totals))
+                _add_rows(database, "savings", ((*period, *row) for row in savings.items()))
+            _expire_counts(database, time_s)
+            while sum(rows for rows, _ in _count_site_rows(database)) > UNSAVED_ROWS_MAX:
+                _merge_quiet_sites(database)
 
     def add(
         self, now_s: int, samples: Sequence[Sample], durations: Mapping[tuple[str, int], int]
     ) -> None:
-        """Store samples and response counts by site and duration, and enforce the limits."""
-        if not (samples or durations or self.file.exists()):
+        """Write samples, responses by site and duration, and the counts; enforce the limits."""
+        unsaved = {
+            table: self._unsaved.execute(f"SELECT * FROM {table}").fetchall()
+            for table in _COUNT_COLUMNS
+        }
+        if not (samples or durations or any(unsaved.values()) or self.file.exists()):
             return
         with self._connect() as database:
             self._expire(database, now_s)
             database.commit()
-            if shutil.disk_usage(self.file).free < FREE_BYTES_MIN:
-                raise OSError(errno.ENOSPC, "the disk is full or nearly full")
+            self._check_free_space()
+            if any(unsaved.values()):
+                for table, rows in unsaved.items():
+                    _add_rows(database, table, rows)
+                _expire_counts(database, now_s)
             database.executemany("INSERT INTO requests VALUES (?,?,?,?,?,?,?,?,?,?,?,?)", samples)
             for period_s in _RETENTION_S:
                 start_s = now_s - now_s % period_s
@@ -107,6 +195,7 @@ class HistoryStore:
                     ((period_s, start_s, *key, count) for key, count in durations.items()),
                 )
             database.commit()
+            self._unsaved.executescript("DELETE FROM totals; DELETE FROM savings;")
             while self.file.stat().st_size > self._bytes_max and _evict(database):
                 database.commit()
 
@@ -125,12 +214,45 @@ class HistoryStore:
                 for name, statement in _list_statements(selection.kind)
             }
 
-    def delete(self) -> None:
-        """Delete the database, if it exists."""
-        self.file.with_name(f"{FILE_NAME}-journal").unlink(missing_ok=True)
-        self.file.unlink(missing_ok=True)
+    def query_totals(self, selection: Selection) -> tuple[Tables, str | None]:
+        """Return the exact counts, and an error if they lack the counts in the file.
+
+        The tables are `sites` and `savings`, by name, and `periods`, by start time. Only `periods`
+        is restricted to the selected site. A name or time can have several rows.
+        """
+        tables, error = _read_counts(self._unsaved, selection), None
+        try:
+            if self.file.exists() and self.file.stat().st_size:
+                with self._connect() as database:
+                    for name, rows in _read_counts(database, selection).items():
+                        tables[name] += rows
+        except (OSError, sqlite3.Error) as failure:
+            error = f"cannot read `{self.file}`: {failure}"
+        return tables, error
+
+    def save_rates(self, rows: Sequence[Sequence[float]]) -> None:
+        """Replace the stored rates. A row has an interval in seconds, and then `RATE_COLUMNS`."""
+        with self._connect() as database:
+            self._check_free_space()
+            database.execute("DELETE FROM rates")
+            database.executemany(f"INSERT INTO rates VALUES (?{',?' * len(RATE_COLUMNS)})", rows)
+            database.commit()
+
+    def load_rates(self) -> list[tuple[float, ...]]:
+        """Return the rows of the last `save_rates`."""
+        if not self.file.exists():
+            return []
+        with self._connect() as database:
+            return database.execute("SELECT * FROM rates ORDER BY rowid").fetchall()
+
+    def _check_free_space(self) -> None:
+        if shutil.disk_usage(self.file).free < FREE_BYTES_MIN:
+            raise OSError(errno.ENOSPC, "the disk is full or nearly full")
 
     def _expire(self, database: sqlite3.Connection, now_s: int) -> None:
+        if self._age_s_max is None:
+            database.executescript("DELETE FROM requests; DELETE FROM durations;")
+            return
         database.executemany(
             "DELETE FROM requests WHERE kind = ? AND time_s < ?",
             [(kind, now_s - self._age_s_max) for kind in _KINDS],
@@ -157,20 +279,91 @@ class HistoryStore:
             if getattr(error, "sqlite_errorname", "").startswith(
                 ("SQLITE_CORRUPT", "SQLITE_NOTADB")
             ):
-                self.delete()
+                self.file.with_name(f"{FILE_NAME}-journal").unlink(missing_ok=True)
+                self.file.unlink(missing_ok=True)
             raise
+
+
+def _add_rows(database: sqlite3.Connection, table: str, rows: Iterable[Sequence[Any]]) -> None:
+    """Add rows, each with a span, a start time, a name and counts, to `totals` or `savings`."""
+    columns = _COUNT_COLUMNS[table]
+    sums = ", ".join(f"{name} = {name} + excluded.{name}" for name in columns)
+    values = "?,?,?" + ",?" * len(columns)
+    database.executemany(
+        f"INSERT INTO {table} VALUES ({values}) ON CONFLICT DO UPDATE SET {sums}", rows
+    )
+
+
+def _read_counts(database: sqlite3.Connection, selection: Selection) -> Tables:
+    def read(table: str, key: str, condition: str = "TRUE") -> list[Any]:
+        sums = ", ".join(f"sum({name})" for name in _COUNT_COLUMNS[table])
+        return database.execute(
+            f"SELECT {key}, {sums} FROM {table} WHERE span = :span AND time_s >= :since_s "
+            f"AND time_s < :until_s AND {condition} GROUP BY 1",
+            selection._asdict(),
+        ).fetchall()
+
+    return {
+        "sites": _keep_busiest(read("totals", "name")),
+        "periods": read("totals", "time_s", ":site IN ('', name)"),
+        "savings": read("savings", "name"),
+    }
+
+
+def _keep_busiest(rows: Iterable[Sequence[Any]]) -> list[Sequence[Any]]:
+    """Given rows with a site and its counts, sum all but `SITES_MAX` under the empty name."""
+    ranked = sorted(rows, key=lambda row: -row[1 + REQUESTS])
+    rest = [row[1:] for row in ranked[SITES_MAX:]]
+    return [*ranked[:SITES_MAX], ("", *add_counts(rest))] if rest else ranked
+
+
+def _expire_counts(database: sqlite3.Connection, now_s: int) -> None:
+    """Keep the newest periods of each span, separately for the past and the future.
+
+    Limiting their number instead of their age means that a wrong clock deletes no valid counts.
+    """
+    for table in _COUNT_COLUMNS:
+        for side in ("span = :span AND time_s <= :now", "span = :span AND time_s > :now"):
+            database.executemany(
+                f"DELETE FROM {table} WHERE {side} AND time_s < (SELECT DISTINCT time_s "
+                f"FROM {table} WHERE {side} ORDER BY time_s DESC LIMIT 1 OFFSET :count)",
+                [{"span": span, "now": now_s, "count": count} for span, count in SPANS.items()],
+            )
+
+
+def _count_site_rows(database: sqlite3.Connection) -> list[tuple[int, str]]:
+    """Return each span that has totals of named sites, after the number of those rows."""
+    return database.execute(
+        "SELECT count(*), span FROM totals WHERE name != '' GROUP BY 2"
+    ).fetchall()
+
+
+def _merge_quiet_sites(database: sqlite3.Connection) -> None:
+    """Move the 10% least busy rows of the largest span to the empty name, which keeps all sums."""
+    count, span = max(_count_site_rows(database))
+    rows = database.execute(
+        "SELECT * FROM totals WHERE span = ? AND name != '' ORDER BY requests LIMIT ?",
+        (span, count // 10 + 1),
+    ).fetchall()
+    database.executemany(
+        "DELETE FROM totals WHERE (span, time_s, name) = (?,?,?)", (row[:3] for row in rows)
+    )
+    _add_rows(database, "totals", ((*row[:2], "", *row[3:]) for row in rows))
 
 
 def _evict(database: sqlite3.Connection) -> bool:
     """Delete the oldest 10% of the largest kind of data, so that rare errors stay longest.
 
-    Returns False if the database is empty.
+    Totals are merged instead of deleted. Returns False if nothing is left to evict.
     """
     kinds = database.execute("SELECT count(*), kind FROM requests GROUP BY kind")
     samples, kind = max(kinds, default=(0, ""))
     periods = database.execute("SELECT count(*), period_s FROM durations GROUP BY period_s")
     buckets, period_s = max(periods, default=(0, 0))
-    if buckets > samples * _SAMPLE_SIZE_RATIO:
+    totals, _ = max(_count_site_rows(database), default=(0, ""))
+    if totals * _TOTAL_SIZE_RATIO > max(buckets, samples * _SAMPLE_SIZE_RATIO):
+        _merge_quiet_sites(database)
+    elif buckets > samples * _SAMPLE_SIZE_RATIO:
         database.execute(
             "DELETE FROM durations WHERE period_s = :period AND time_s <= (SELECT time_s "
             "FROM durations WHERE period_s = :period ORDER BY time_s LIMIT 1 OFFSET :count)",
@@ -182,7 +375,7 @@ def _evict(database: sqlite3.Connection) -> bool:
             "(SELECT rowid FROM requests WHERE kind = ? ORDER BY time_s LIMIT ?)",
             (kind, samples // 10 + 1),
         )
-    return bool(samples or buckets)
+    return bool(samples or buckets or totals)
 
 
 def _list_statements(kind: str) -> Iterator[tuple[str, str]]:

@@ -7,7 +7,7 @@ ACME has no entry, because its tests need a certificate authority from a system 
 FEATURES = {
     "access log": ("operations/server/test_node", "the_access_log_has_a_line"),
     "admin API": ("operations/server/test_node", "status_has_the_same_values_in_every_format"),
-    "analytics": ("operations/telemetry/test_site_rollups", "ctl_top_shows_the_sums"),
+    "analytics": ("operations/telemetry/test_site_totals", "ctl_top_shows_the_sums"),
     "bot challenge": ("engine/access/test_challenge", "pass_admits_its_client"),
     "buffer budget": ("operations/server/test_buffer_budget", "paused_download_survives"),
     "cache persistence": (

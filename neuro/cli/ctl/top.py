@@ -183,6 +183,9 @@ def _print_totals(
         )
     site_name = filters.get("site", "")
     found = node.get(admin_endpoints.ANALYTICS.with_query(span=span, site=site_name))
+    for gap in found["gaps"]:
+        text = f"warning: the totals of node {gap['node']} are missing: {gap['error']}"
+        print(escape(text.encode()), file=sys.stderr)
     is_known = site_name in ("", *(site["name"] for site in found["sites"]))
     if not is_known and not found["total"]["requests"]:
         fail(

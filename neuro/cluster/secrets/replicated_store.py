@@ -27,7 +27,7 @@ KEPT: Final = ("account/", "certificate/", "failure/", "tickets")
 """Prefixes of secrets that are also kept in files and never deleted. ACME challenge responses are
 not, since they are valid for only a minute.
 """
-_IGNORED_PREFIXES: Final = ("config/", "analytics/", "dns/")
+_IGNORED_PREFIXES: Final = ("config/", "dns/")
 """Prefixes that other components use. They change often and are ignored here."""
 _WAIT_S: Final = 5.0
 """Seconds that a write waits for the cluster before it fails."""

@@ -13,13 +13,18 @@ from typing import TYPE_CHECKING, Final
 from neuro.explain.config_suggestions import suggest_for_miss
 from neuro.explain.reason_codes import REASONS
 from neuro.peers.node_requests import REQUEST_HISTORY_PATH
+from neuro.telemetry import site_metrics
 from neuro.telemetry.access_log_tail import TapInvalid
+from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
+from neuro.telemetry.schemas import SCHEMA_VERSION
+from neuro.telemetry.schemas.stats import SavingsTotal
+from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from neuro.server.reports.services import NodeServices
-    from neuro.telemetry.request_history_store import Selection, Tables
+    from neuro.telemetry.request_history_store import Tables
     from neuro.telemetry.schemas.request_history import (
         HistoryCount,
         HistoryGap,
@@ -27,8 +32,14 @@ if TYPE_CHECKING:
         MissGroup,
         RequestSummary,
     )
+    from neuro.telemetry.schemas.stats import Analytics, Traffic, TrafficSite
+    from neuro.telemetry.site_metrics import Counts
+
+    Replies = Mapping[int, tuple[Tables, str | None]]
+    """Tables and error by node ID."""
 
 QUERY_TIMEOUT_S: Final = 15
+SITES_SHOWN_MAX: Final = 1_000
 _ROWS_SHOWN: Final = 10
 _REASONS_SHOWN: Final = 30
 _REPLY_BYTES_MAX: Final = 4 << 20
@@ -39,7 +50,7 @@ async def summarize_requests(
     services: NodeServices, selection: Selection, node: int
 ) -> RequestSummary:
     """Rank the selected requests of a member, or of all members if `node` is 0."""
-    tables, gaps = await _query_members(services, selection, node)
+    tables, gaps = _merge(await _query_members(services, selection, node))
 
     def rank(name: str) -> list[HistoryCount]:
         rows = _add_up(tables, name).most_common(_ROWS_SHOWN)
@@ -59,7 +70,7 @@ async def summarize_requests(
 
 async def summarize_latency(services: NodeServices, selection: Selection, node: int) -> Latency:
     """Compute nearest-rank percentiles for a member, or for all members if `node` is 0."""
-    tables, gaps = await _query_members(services, selection, node)
+    tables, gaps = _merge(await _query_members(services, selection, node))
     buckets = sorted(tables.get("durations", ()))
     ranks = list(accumulate(count for _, count in buckets))
     p50_s, p99_s = (
@@ -67,6 +78,73 @@ async def summarize_latency(services: NodeServices, selection: Selection, node: 
         for percent in (50, 99)
     )
     return {"p50_s": p50_s, "p99_s": p99_s, "gaps": gaps}
+
+
+async def summarize_traffic(services: NodeServices, span: str, site: str, node: int) -> Analytics:
+    """Sum the exact counts of the members that respond.
+
+    An empty `site` selects all sites, and `node` 0 selects all nodes. Per-site rows are restricted
+    to the node, per-node rows to the site, and the total and the points to both.
+    """
+    now_s, titles = services.clock.wall_s(), services.edge.sites.titles
+    starts = list_period_starts(span, now_s)
+    # Another node's clock may be slightly ahead. Its next period counts as the current one.
+    selection = Selection("totals", starts[0], now_s + MINUTE_S, site, span=span)
+    replies = await _query_members(services, selection, 0)
+
+    def describe() -> Analytics:
+        tables, _ = _merge({each: reply for each, reply in replies.items() if node in (0, each)})
+        periods: dict[int, list[Counts]] = {start_s: [] for start_s in starts}
+        for start_s, *counts in tables.get("periods", ()):
+            periods[min(start_s, starts[-1])].append(counts)
+        savings = dict.fromkeys(SavingsTotal.__annotations__, 0) | _add_up(tables, "savings")
+        savings["requests"] = _add_up(tables, "sites").total()
+        return {
+            "schema_version": SCHEMA_VERSION,
+            "span": span,
+            "now": now_s,
+            "total": _sum_traffic(row[1:] for row in tables.get("periods", ())),
+            "savings": copy_stats(SavingsTotal, savings),
+            "sites": _describe_sites(tables, titles),
+            "nodes": [
+                {"node": each, **_sum_traffic(row[1:] for row in own["periods"])}
+                for each, (own, _) in replies.items()
+                if own
+            ],
+            "points": [{"time": time_s, **_sum_traffic(rows)} for time_s, rows in periods.items()],
+            "gaps": _merge(replies)[1],
+        }
+
+    return await asyncio.to_thread(describe)
+
+
+def _describe_sites(tables: Tables, titles: Collection[str]) -> list[TrafficSite]:
+    """Return the active sites, busiest first, and a last unnamed row for all remaining traffic."""
+    requests = _add_up(tables, "sites")
+    shown = sorted(titles, key=lambda title: -requests[title])[:SITES_SHOWN_MAX]
+    rows: dict[str, list[Counts]] = {title: [] for title in shown}
+    for name, *counts in tables.get("sites", ()):
+        rows.setdefault(name if name in rows else "", []).append(counts)
+    return [{"name": name, **_sum_traffic(counts)} for name, counts in rows.items()]
+
+
+def _sum_traffic(rows: Iterable[Counts]) -> Traffic:
+    counts = site_metrics.add_counts(rows)
+    durations = list(counts[site_metrics.TIMES :])
+    return {
+        "requests": counts[site_metrics.REQUESTS],
+        "bytes": counts[site_metrics.BYTES],
+        "hits": counts[site_metrics.HITS],
+        "lookups": counts[site_metrics.LOOKUPS],
+        "status_2xx": counts[site_metrics.STATUS_2XX],
+        "status_3xx": counts[site_metrics.STATUS_2XX + 1],
+        "status_4xx": counts[site_metrics.STATUS_2XX + 2],
+        "status_5xx": counts[site_metrics.STATUS_2XX + 3],
+        "mean_s": counts[site_metrics.TIME_SUM_US] / sum(durations) / 1e6
+        if any(durations)
+        else None,
+        "durations": durations,
+    }
 
 
 def _add_up(tables: Tables, name: str) -> Counter[str]:
@@ -93,16 +171,18 @@ def _describe_misses(tables: Tables) -> Iterator[MissGroup]:
         }
 
 
-async def _query_members(
-    services: NodeServices, selection: Selection, node: int
-) -> tuple[Tables, list[HistoryGap]]:
+async def _query_members(services: NodeServices, selection: Selection, node: int) -> Replies:
     members = services.monitors.members.list_members()
     serving = {services.identity.id, *(row["node"] for row in members if row["role"] != "witness")}
     nodes = [node] if node else sorted(serving)
     replies = await asyncio.gather(*(_query_member(services, selection, each) for each in nodes))
+    return dict(zip(nodes, replies, strict=True))
+
+
+def _merge(replies: Replies) -> tuple[Tables, list[HistoryGap]]:
     merged: Tables = {}
     gaps: list[HistoryGap] = []
-    for each, (tables, error) in zip(nodes, replies, strict=True):
+    for each, (tables, error) in replies.items():
         for name, rows in tables.items():
             merged.setdefault(name, []).extend(rows)
         if error:

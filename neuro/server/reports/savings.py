@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections import Counter
+from typing import TYPE_CHECKING, cast
 
 from neuro.telemetry.schemas.prediction import PREFETCH_KINDS, Outcomes, Prediction
-from neuro.telemetry.site_rollups import SAVINGS_FIELDS, ZERO_COUNTS
 
 if TYPE_CHECKING:
     from neuro.server.edge_service import EdgeService
     from neuro.telemetry.schemas.stats import Savings
-    from neuro.telemetry.site_rollups import Counts
 
 
 class SavingsCounter:
@@ -18,16 +17,15 @@ class SavingsCounter:
 
     def __init__(self, edge: EdgeService) -> None:
         self._edge = edge
-        self._previous = dict.fromkeys(SAVINGS_FIELDS, 0)
-        self._totals = list(ZERO_COUNTS)
+        self._previous = Counter[str]()
+        self._totals = Counter[str]()
 
-    def read(self) -> Counts:
-        """Return the totals as a row of a rollup, in the order of `SAVINGS_FIELDS`."""
-        for name, count in self._collect().items():
-            assert isinstance(count, int)
-            self._totals[SAVINGS_FIELDS.index(name)] += max(0, count - self._previous[name])
-            self._previous[name] = count
-        return tuple(self._totals)
+    def read(self) -> Counter[str]:
+        """Return the totals by the keys of `Savings`, without those that are zero."""
+        current = Counter(cast("dict[str, int]", self._collect()))
+        self._totals += current - self._previous
+        self._previous = current
+        return self._totals.copy()
 
     def _collect(self) -> Savings:
         edge, scheduler = self._edge, self._edge.prediction

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from neuro.server.reports.capacity_monitor import CapacityMonitor
     from neuro.server.reports.member_monitor import MemberMonitor
     from neuro.server.reports.readiness import ClusterServices, NodeReadiness
-    from neuro.server.reports.site_analytics import SiteAnalytics
     from neuro.server.reports.stats_sampler import StatsSampler
     from neuro.server.request_history import RequestHistory
     from neuro.telemetry.metrics import NodeMetrics
@@ -49,7 +48,6 @@ class Monitors:
     """The collectors of a node's statistics and health."""
 
     sampler: StatsSampler
-    analytics: SiteAnalytics
     capacity: CapacityMonitor
     members: MemberMonitor
     failures: UnhandledErrorCounter

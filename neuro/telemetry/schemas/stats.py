@@ -8,6 +8,7 @@ from typing_extensions import TypedDict
 
 from neuro.telemetry.schemas.overload import Overload
 from neuro.telemetry.schemas.prediction import Prediction
+from neuro.telemetry.schemas.request_history import HistoryGap
 from neuro.telemetry.schemas.status import Alert, Status
 from neuro.telemetry.schemas.tuning import Policy
 
@@ -162,7 +163,6 @@ class TrafficPeriod(Traffic):
 class Savings(TypedDict):
     """Waits for an origin that were avoided, and the origin requests that this took."""
 
-    # Stored analytics depend on the order of these fields. Add new ones at the end.
     origin_requests: Annotated[int, "All requests to origins, including background requests"]
     prefetches: int
     prefetch_avoided: int
@@ -181,7 +181,7 @@ class SavingsTotal(Savings):
 
 
 class Analytics(TypedDict):
-    """Traffic of the whole cluster. Data from other nodes lags by up to one minute."""
+    """Traffic of the members that respond."""
 
     schema_version: int
     span: str
@@ -191,8 +191,11 @@ class Analytics(TypedDict):
     sites: Annotated[
         list[TrafficSite], "All sites, busiest first; restricted to the `node` parameter if given"
     ]
-    nodes: Annotated[list[TrafficNode], "All nodes; restricted to the `site` parameter if given"]
+    nodes: Annotated[
+        list[TrafficNode], "Responding nodes; restricted to the `site` parameter if given"
+    ]
     points: Annotated[list[TrafficPeriod], "Oldest first; the last period is incomplete"]
+    gaps: Annotated[list[HistoryGap], "Members whose counts are missing or incomplete"]
 
 
 class Setting(TypedDict):

@@ -12,7 +12,8 @@ from neuro.explain.query_parser import parse_explain_query
 from neuro.overload.client_history import JS_CHECK_COOKIE, compute_js_check
 from neuro.overload.concurrency_limit import RECOVERY_S
 from neuro.rollout.state_machine import Counts
-from neuro.telemetry.request_stats_history import COLUMNS, read_counters
+from neuro.server.reports.stats_sampler import read_counters
+from neuro.telemetry.request_history_store import RATE_COLUMNS
 from tests.engine.overload.overloaded_edge import (
     BROWSER,
     PAGE,
@@ -127,7 +128,7 @@ async def test_shed_request_is_not_a_node_or_revision_error(site: OverloadedSite
     await site.start_request(b"/page", b"Sec-Purpose: prefetch")
     await poll_until(lambda: site.edge.service.stats()["status_class"][5] == 3)
     rates = read_counters(site.edge.service.stats(), {}).rates
-    assert dict(zip(COLUMNS[1:], rates, strict=False))["errors"] == 1
+    assert dict(zip(RATE_COLUMNS[1:], rates, strict=False))["errors"] == 1
     assert Counts.from_stats(site.edge.service.stats()) == Counts(requests=1, failures=1)
 
 

@@ -135,8 +135,6 @@ def test_cluster_fetches_a_warmed_or_purged_page_once_and_sums_its_origin_reques
         for path in paths:
             view(third, path)
         assert [origin.count(path.encode()) for path in paths] == [2] * 6
-        for node in (second, third):
-            node.replace_worker()  # It writes its counters without waiting for the minute to end.
         wait_until(
             lambda: read(first, "analytics?span=hour")["savings"]["origin_requests"] == 13, "summed"
         )

@@ -27,8 +27,12 @@ from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
 from neuro.telemetry.schemas.prediction import Hints
-from neuro.telemetry.site_metrics import ConfigLoadCollector, DnsCollector, SiteCollector
-from neuro.telemetry.site_rollups import SiteCounts
+from neuro.telemetry.site_metrics import (
+    ConfigLoadCollector,
+    DnsCollector,
+    SiteCollector,
+    SiteCounts,
+)
 from neuro.telemetry.supervisor_metrics import SupervisorCollector
 from neuro.tls.metrics import CertificateCollector
 

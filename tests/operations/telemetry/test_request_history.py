@@ -27,6 +27,11 @@ def summarize(node: ServedNode, kind: str) -> Any:
     return node.get_private_json(f"/api/v1/requests?kind={kind}")
 
 
+def read_total(node: ServedNode) -> tuple[int, Any]:
+    found = node.get_private_json("/api/v1/analytics")
+    return found["total"]["requests"], found["gaps"]
+
+
 def count(store: HistoryStore, kind: Any) -> Any:
     return store.query(Selection(kind, 0, 1 << 32))["total"][0][1]
 
@@ -64,26 +69,26 @@ def test_rare_error_survives_sampling_and_percentiles_match_the_log(tmp_path: Pa
 
 
 def test_size_limit_evicts_frequent_requests_and_age_limit_evicts_all(tmp_path: Path) -> None:
-    store = HistoryStore(tmp_path, 256 << 10, 3_600)
-    store.add(1_000, [ERROR], {})
-    for time_s in range(1_060, 2_200, 60):
-        durations = {("site", duration_us): 1 for duration_us in range(500)}
-        store.add(time_s, [ERROR._replace(time_s=time_s, kind="other")] * 200, durations)
-        assert store.file.stat().st_size <= 256 << 10
-    assert count(store, "5xx") == 1
-    assert count(store, "all") > 200
-    store.add(6_000, [], {})
-    assert count(store, "all") == 0
-    assert ERROR.client.encode() not in store.file.read_bytes()
+    with contextlib.closing(HistoryStore(tmp_path, 256 << 10, 3_600)) as store:
+        store.add(1_000, [ERROR], {})
+        for time_s in range(1_060, 2_200, 60):
+            durations = {("site", duration_us): 1 for duration_us in range(500)}
+            store.add(time_s, [ERROR._replace(time_s=time_s, kind="other")] * 200, durations)
+            assert store.file.stat().st_size <= 256 << 10
+        assert count(store, "5xx") == 1
+        assert count(store, "all") > 200
+        store.add(6_000, [], {})
+        assert count(store, "all") == 0
+        assert ERROR.client.encode() not in store.file.read_bytes()
 
 
 def test_corrupt_file_is_replaced(tmp_path: Path) -> None:
-    store = HistoryStore(tmp_path, 1 << 20, 3_600)
-    store.file.write_bytes(b"x" * 8_192)
-    with pytest.raises(sqlite3.DatabaseError):
+    with contextlib.closing(HistoryStore(tmp_path, 1 << 20, 3_600)) as store:
+        store.file.write_bytes(b"x" * 8_192)
+        with pytest.raises(sqlite3.DatabaseError):
+            store.add(1_000, [ERROR], {})
         store.add(1_000, [ERROR], {})
-    store.add(1_000, [ERROR], {})
-    assert count(store, "5xx") == 1
+        assert count(store, "5xx") == 1
 
 
 @pytest.mark.root
@@ -107,11 +112,23 @@ def test_full_disk_pauses_the_history_and_fails_no_request(tmp_path: Path) -> No
             assert node.get(path)[0] == 200
             summary = summarize(node, "all")
             assert summary["requests"] == 1 and "disk is full" in summary["gaps"][0]["error"]
+        wait_until(lambda: read_total(node) == (4, []), "the counts in memory")
         assert "history is paused" in str(node.get_json("/api/v1/status")[1]["alerts"])
         (data / "filler").unlink()
         node.get("/after")
         summary = summarize(node, "all")
         assert (summary["requests"], summary["gaps"]) == (2, [])
+        wait_until(lambda: read_total(node) == (5, []), "the counts in the file")
+
+
+def test_disabling_the_history_deletes_the_samples_and_keeps_counting(tmp_path: Path) -> None:
+    with running_origin() as origin:
+        for total, setting in enumerate(("log.history=true", "log.history=false"), 1):
+            with served(tmp_path, "--origin", origin.url, "--no-cluster", "--set", setting) as node:
+                node.get("/private-path")
+                wait_until(lambda: read_total(node) == (total, []), "the total")  # noqa: B023
+                stored = (tmp_path / "data" / FILE_NAME).read_bytes()
+                assert (b"/private-path" in stored) == (total == 1)
 
 
 @pytest.mark.slow

@@ -54,7 +54,7 @@ export interface Alert {
   page: string;
 }
 
-/** Traffic of the whole cluster. Data from other nodes lags by up to one minute. */
+/** Traffic of the members that respond. */
 export interface Analytics {
   schema_version: number;
   span: string;
@@ -65,10 +65,12 @@ export interface Analytics {
   savings: SavingsTotal;
   /** All sites, busiest first; restricted to the `node` parameter if given */
   sites: TrafficSite[];
-  /** All nodes; restricted to the `site` parameter if given */
+  /** Responding nodes; restricted to the `site` parameter if given */
   nodes: TrafficNode[];
   /** Oldest first; the last period is incomplete */
   points: TrafficPeriod[];
+  /** Members whose counts are missing or incomplete */
+  gaps: HistoryGap[];
 }
 
 /** Cache contents and hit ratio. */

@@ -85,7 +85,7 @@ export function clock(seconds: number): string {
   return new Date(1000 * seconds).toLocaleTimeString("en-GB");
 }
 
-/** Format a Unix time as a date in UTC, the time zone of the daily and monthly rollups. */
+/** Format a Unix time as a date in UTC, the time zone of the daily and monthly totals. */
 export function day(seconds: number): string {
   return new Date(1000 * seconds).toLocaleDateString("en-GB", { day: "numeric", month: "short", timeZone: "UTC" });
 }

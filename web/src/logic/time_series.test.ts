@@ -32,7 +32,7 @@ test("smoothing omits the unfinished period, and downtime has no seconds", () =>
   assert.deepEqual(smoothHistory(make(), "5m"), []);
 });
 
-test("analytics omit the periods that some nodes may not have reported yet", () => {
+test("analytics omit the periods that may not have ended on all nodes", () => {
   const points = [0, 7, 0, 9, 1].map((requests, index) => ({ time: 60 * index, requests }) as TrafficPeriod);
   const list = (now: number) => listEndedPeriods({ points, now }).map(({ requests, seconds }) => [requests, seconds]);
   assert.deepEqual(list(241), [[7, 60], [0, 60]]);

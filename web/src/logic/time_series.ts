@@ -13,8 +13,8 @@ export type Sums = Record<(typeof COUNTERS)[number] | "time" | "seconds" | "p50_
 const RETENTION_S = [300, 3600, 86_400];
 /** Length of a chart's periods for each tier, which gives 48 to 60 points. */
 const SMOOTHING_S = [5, 60, 1800];
-/** Time within which all nodes publish a period's counts after it ends. */
-const REPLICATION_S = 5;
+/** Time by which another node's clock may be behind, so that it still adds to a period. */
+const CLOCK_SKEW_S = 5;
 /** Upper bounds of the response time histogram in the analytics. */
 export const DURATION_BOUNDS_MS = [1, 4, 16, 64, 256, 1024];
 
@@ -88,11 +88,11 @@ function interpolateCdf(marks: number[], value: number): number {
   return CUMULATIVE_SHARES[above - 1]! + part * (CUMULATIVE_SHARES[above]! - CUMULATIVE_SHARES[above - 1]!);
 }
 
-/** Return the periods for which all nodes have reported, starting at the first one with traffic. */
+/** Return the periods that have ended on all nodes, starting at the first one with traffic. */
 export function listEndedPeriods({ points, now }: Pick<Analytics, "points" | "now">): (TrafficPeriod & { seconds: number })[] {
   const ended = points.flatMap((point, index) => {
     const end = points[index + 1]?.time ?? Infinity;
-    return end + REPLICATION_S <= now ? [{ ...point, seconds: end - point.time }] : [];
+    return end + CLOCK_SKEW_S <= now ? [{ ...point, seconds: end - point.time }] : [];
   });
   const first = ended.findIndex(({ requests }) => requests > 0);
   return first < 0 ? [] : ended.slice(first);

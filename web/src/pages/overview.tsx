@@ -46,6 +46,7 @@ export function Overview({ live, history, scope: { site, node, range } }: PagePr
     <>
       <Alerts rows={live.alerts} />
       <ErrorNotice text={errorText} />
+      {data?.gaps.map((gap) => <p key={gap.node} className="muted" role="status"><Prose text={`The totals of node ${gap.node} are missing: ${gap.error}`} /></p>)}
       {summary && <SummaryTiles summary={{ ...summary, ...percentiles }} members={members} />}
       {data && <SavingsTables savings={data.savings} note={`${RANGES[span]}, all sites, ${range !== "5m" && node ? `node ${node}` : "all nodes"}`} />}
       {summary && <Charts summary={summary} isByDay={span === "month" || span === "year"} isLog={range === "5m"} />}

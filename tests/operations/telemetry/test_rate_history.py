@@ -2,31 +2,33 @@
 
 from __future__ import annotations
 
-from neuro.telemetry.metrics import OUTCOMES
-from neuro.telemetry.request_stats_history import (
-    COLUMNS,
-    TIERS,
-    Counters,
-    History,
+from contextlib import closing
+from pathlib import Path
+
+from neuro.server.reports.stats_sampler import (
+    RateCounters,
+    RateHistory,
     estimate_quantile,
     read_counters,
 )
+from neuro.telemetry.metrics import OUTCOMES
+from neuro.telemetry.request_history_store import RATE_COLUMNS, HistoryStore
 from tests.operations.telemetry.samples import engine_stats, upstream_stats
 
 WALL_S = 1_800_000_000.0
 
 
-def counters(requests: int, durations: tuple[int, ...] = (0,) * 24) -> Counters:
-    return Counters((requests, *[0] * 6), durations)
+def counters(requests: int, durations: tuple[int, ...] = (0,) * 24) -> RateCounters:
+    return RateCounters((requests, *[0] * 6), durations)
 
 
-def fill(history: History, seconds: int, start: int = 0) -> None:
+def fill(history: RateHistory, seconds: int, start: int = 0) -> None:
     for second in range(start, start + seconds + 1):
         history.add(float(second), WALL_S + second, counters(10 * second))
 
 
 def test_each_resolution_has_its_points_and_no_more() -> None:
-    history = History()
+    history = RateHistory()
     fill(history, 5_000)
     tiers = history.describe()["tiers"]
     assert [len(tier["points"]) for tier in tiers] == [300, 360, 83]
@@ -38,14 +40,14 @@ def test_each_resolution_has_its_points_and_no_more() -> None:
 
 
 def test_a_late_reading_does_not_change_the_rate() -> None:
-    history = History()
+    history = RateHistory()
     history.add(0.0, WALL_S, counters(0))
     history.add(1.25, WALL_S + 1.25, counters(100))
     assert history.newest()[0] == (WALL_S + 1.2, 80.0, *[0.0] * 9)
 
 
 def test_an_origin_that_is_gone_makes_no_rate_below_nothing() -> None:
-    history = History()
+    history = RateHistory()
     history.add(0.0, WALL_S, counters(100))
     history.add(1.0, WALL_S + 1, counters(40))
     point = history.newest()[0]
@@ -53,24 +55,15 @@ def test_an_origin_that_is_gone_makes_no_rate_below_nothing() -> None:
     assert point[1] == 0.0
 
 
-def test_points_are_taken_over_unless_they_are_too_old_or_corrupt() -> None:
-    history = History()
+def test_stored_points_are_restored_unless_they_have_expired(tmp_path: Path) -> None:
+    history, later = RateHistory(), RateHistory()
     fill(history, 600)
-    packed = history.pack()
-    later = History()
-    assert later.restore(packed, WALL_S + 600 + 120)
-    first, second, third = (len(tier["points"]) for tier in later.describe()["tiers"])
-    assert (first, second, third) == (181, 60, 10)
-    for damaged in (
-        b"",
-        b"x",
-        packed[:-9],
-        packed.replace(b"p99_s", b"p98_s"),
-        b"\x93\x01\x90\x91\x91\x01",
-    ):
-        empty = History()
-        assert not empty.restore(damaged, WALL_S)
-        assert empty.newest() == [None] * len(TIERS)
+    with closing(HistoryStore(tmp_path, 1 << 20, None)) as store:
+        for _ in range(2):
+            store.save_rates(history.list_rows())
+        later.restore(store.load_rates(), WALL_S + 600 + 120)
+    assert [len(tier["points"]) for tier in later.describe()["tiers"]] == [181, 60, 10]
+    assert later.newest() == history.newest()
 
 
 def test_quantiles_lie_in_the_bucket_that_holds_them() -> None:
@@ -92,7 +85,7 @@ def test_readings_count_hits_and_errors_as_the_status_document_does() -> None:
     found = read_counters(
         engine, {"a": upstream_stats(requests=2), "b": upstream_stats(requests=3)}
     )
-    assert dict(zip(COLUMNS[1:8], found.rates, strict=True)) == {
+    assert dict(zip(RATE_COLUMNS[1:8], found.rates, strict=True)) == {
         "requests": 99, "lookups": 12, "hits": 8, "errors": 4, "sent_bytes": 7,
         "origin_requests": 5, "origin_bytes": 0,
     }  # fmt: skip

@@ -1,4 +1,4 @@
-"""Tests of per-site rollups against plain sums, and of real nodes against their access logs."""
+"""Tests of per-site totals against plain sums, and of real nodes against their access logs."""
 
 from __future__ import annotations
 
@@ -7,32 +7,28 @@ import random
 import signal
 import struct
 from collections import Counter
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from neuro.cli.main import main
-from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.overload.metrics import OverloadCollector
 from neuro.sites.site_table import EAGER_SITES_MAX
+from neuro.telemetry import request_history_store
 from neuro.telemetry.metrics import ORIGINS_MAX
-from neuro.telemetry.site_metrics import SITES_MAX, SiteCollector
-from neuro.telemetry.site_rollups import (
+from neuro.telemetry.request_history_store import (
     DAY_S,
     HOUR_S,
-    OTHERS,
-    SAVINGS,
-    Rollup,
-    SiteCounts,
-    add_counts,
-    hash_site_name,
-    list_starts,
-    period_start,
+    SPANS,
+    HistoryStore,
+    Selection,
+    list_period_starts,
 )
+from neuro.telemetry.site_metrics import SITES_MAX, SiteCollector, SiteCounts
 from tests.operations.telemetry.samples import make_metrics, overload_state, upstream_stats
-from tests.support.node_process import request, served, wait_until
+from tests.support.node_process import request, wait_until
 from tests.support.revision_cluster import revision_cluster, site_table
-from tests.support.stepped_clock import clock, step  # noqa: F401  (a fixture)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -40,83 +36,65 @@ if TYPE_CHECKING:
 START_S = 1_800_000_000
 
 
-def write(
-    values: dict[str, bytes], time_s: int, sites: Any, size_max: int = SECRET_BYTES_MAX
-) -> int:
-    """The size of the minute's value."""
-    values.update(Rollup(values, size_max).close_periods(time_s))
-    name, values[name] = Rollup(values, size_max).add_minute(time_s, sites)
-    return len(values[name])
+def read_sums(store: HistoryStore, span: str, now_s: int, table: str) -> Counter[Any]:
+    since_s = list_period_starts(span, now_s)[0]
+    tables, error = store.query_totals(Selection("totals", since_s, now_s + 1, span=span))
+    assert error is None
+    return sum((Counter({row[0]: row[1]}) for row in tables[table]), Counter())
 
 
-def add_up(values: dict[str, bytes], tier: int) -> Counter[tuple[int, int]]:
-    periods = Rollup(values, 0).read(tier).items()
-    return Counter(
-        {(start, site): row[0] for start, sites in periods for site, row in sites.items()}
-    )
+def test_every_span_has_the_plain_sums_whether_or_not_they_are_written(tmp_path: Path) -> None:
+    chance, now_s = random.Random(1), START_S
+    added: list[tuple[int, str, int]] = []
+    with closing(HistoryStore(tmp_path, 1 << 20, None)) as store:
+        for turn in range(300):
+            now_s += chance.choice((0, 60, 60, 60, 600, HOUR_S, HOUR_S, 5 * HOUR_S, 19 * DAY_S))
+            site, count = chance.choice(("", "a", "b")), chance.randrange(1, 99)
+            added.append((now_s, site, count))
+            store.count(now_s, {site: (count,) * 16}, {"prefetches": count})
+            if chance.random() < 0.3:
+                store.add(now_s, (), {})
+            for span in SPANS if turn % 20 == 19 else ():
+                starts = list_period_starts(span, now_s)
+                periods, sites = Counter[int](), Counter[str]()
+                for time_s, site, count in added:
+                    if time_s >= starts[0]:
+                        periods[max(each for each in starts if each <= time_s)] += count
+                        sites[site] += count
+                assert read_sums(store, span, now_s, "periods") == periods
+                assert read_sums(store, span, now_s, "sites") == sites
+                assert read_sums(store, span, now_s, "savings") == {"prefetches": sites.total()}
+        assert now_s > START_S + 400 * DAY_S
+        store.add(now_s, (), {})
+        for span, count in SPANS.items():
+            tables, _ = store.query_totals(Selection("totals", 0, now_s + 1, span=span))
+            assert len(tables["periods"]) == count + 1
 
 
-@pytest.mark.slow
-def test_every_span_has_the_plain_sums_whenever_a_node_is_away_or_cut_short() -> None:
-    chance, time_s, values = random.Random(1), START_S, dict[str, bytes]()
-    told: list[tuple[int, int, int]] = []
-    for turn in range(500):
-        time_s += chance.choice((0, 60, 60, 60, 600, HOUR_S, HOUR_S, 5 * HOUR_S, 9 * DAY_S))
-        due = list(Rollup(values, SECRET_BYTES_MAX).close_periods(time_s).items())
-        if chance.random() < 0.2:  # it dies between two writes
-            values.update(due[: chance.randrange(3)])
-        else:
-            told.append((time_s, chance.randrange(3), chance.randrange(1, 99)))
-            write(values, time_s, {told[-1][1]: (told[-1][2],) * 16})
-        for tier in range(4) if turn % 10 == 0 else ():
-            first_s, wanted = list_starts(tier, time_s)[0], Counter[tuple[int, int]]()
-            for at_s, site, count in told:
-                if at_s >= first_s:
-                    wanted[period_start(tier, at_s), site] += count
-            assert {k: v for k, v in add_up(values, tier).items() if k[0] >= first_s} == wanted
-    assert time_s > START_S + 400 * DAY_S and len(values) <= 63
+def test_a_clock_that_was_far_ahead_or_behind_moves_no_other_count(tmp_path: Path) -> None:
+    with closing(HistoryStore(tmp_path, 1 << 20, None)) as store:
+        for days, count in ((0, 1), (800, 10), (0, 2), (-800, 100)):
+            store.count(START_S + days * DAY_S, {"a": (count,) * 16}, {})
+            store.add(START_S + days * DAY_S, (), {})
+        sums = [read_sums(store, span, START_S + 3 * HOUR_S, "sites").total() for span in SPANS]
+        assert sums == [0, 3, 3, 3]
 
 
-def test_nothing_is_lost_by_a_clock_that_goes_back_or_with_the_minutes_of_a_gone_node() -> None:
-    values: dict[str, bytes] = {}
-    for time_s in (START_S, START_S + 2 * HOUR_S, START_S, START_S + HOUR_S):
-        write(values, time_s, {1: (1,) * 16})
-    values.update(Rollup(values, SECRET_BYTES_MAX).close_periods(START_S + DAY_S))
-    for name in Rollup(values, 0).list_stale(START_S + DAY_S):
-        del values[name]
-    assert values.keys() == {"hours", "days"} and add_up(values, 3).total() == 4
-    assert Rollup(values, 0).list_stale(START_S + 400 * DAY_S) == list(values)
-
-
-@pytest.mark.slow
-def test_a_year_of_twenty_sites_on_ten_nodes_fits_into_two_mebibytes() -> None:
-    chance, values, time_s = random.Random(1), dict[str, bytes](), START_S
-    for count, step_s in ((13, 31 * DAY_S), (32, DAY_S), (25, HOUR_S), (60, 60)):
-        for _ in range(count):  # every figure of every site is busy, at 1,000 requests a second
-            rows = (
-                [chance.randrange(step_s * 1_000) << 14 * (at in (1, 8)) for at in range(16)]
-                for _ in range(20)
-            )
-            time_s += step_s
-            write(
-                values,
-                time_s,
-                {hash_site_name(f"s{n}"): row for n, row in enumerate(rows)},
-            )
-    assert all(
-        len(sites) == 20 for tier in range(4) for sites in Rollup(values, 0).read(tier).values()
-    )
-    assert 10 * sum(map(len, values.values())) < 2 << 20
-
-
-def test_sites_that_do_not_fit_count_as_others_and_the_busiest_stay() -> None:
-    values: dict[str, bytes] = {}
-    assert (
-        write(values, START_S, {hash_site_name(f"s{n}"): (n,) * 16 for n in range(5_000)}) <= 2_048
-    )
-    found = {site: count for (_, site), count in add_up(values, 0).items()}
-    assert sum(found.values()) == sum(range(5_000))
-    assert found[hash_site_name("s4999")] == 4_999 < found[OTHERS]
+@pytest.mark.parametrize("limit", ["SITES_MAX", "UNSAVED_ROWS_MAX", "file"])
+def test_sites_that_do_not_fit_count_as_others_and_the_busiest_stay(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    if limit != "file":
+        monkeypatch.setattr(request_history_store, limit, 100)
+    bytes_max = 64 << 10 if limit == "file" else 1 << 20
+    with closing(HistoryStore(tmp_path, bytes_max, None)) as store:
+        store.count(START_S, {f"s{n}": (n,) * 16 for n in range(1_000)}, {})
+        store.add(START_S, (), {})
+        assert store.file.stat().st_size <= bytes_max
+        for span in SPANS:
+            found = read_sums(store, span, START_S, "sites")
+            assert found.total() == sum(range(1_000))
+            assert found["s999"] == 999 < found[""]
 
 
 def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
@@ -192,16 +170,12 @@ def test_each_node_has_the_sums_of_all_access_logs(
             request(group.nodes[1 + turn % 2].edge, "GET", path, headers=headers)
             if turn == 60:  # sites keep their counts where they change their places
                 assert group.push(1, "".join(reversed(sites)), "--canary", "0s") == 0
-        second = group.nodes[2]
-        wait_until(lambda: b"no_leader" not in second.get("/readyz", admin=True)[2], "a leader")
-        second.signal(signal.SIGTERM)  # it tells its last minute, unless there is an election
-        assert second.wait() == 0
 
         def read_log(node: int) -> list[dict[str, Any]]:
             lines = (tmp_path / str(node) / "access.log").read_text().split("\n")[:-1]
             return [json.loads(line) | {"node": node} for line in lines]
 
-        wait_until(lambda: len(read_log(1)) == 60, "the log")
+        wait_until(lambda: len(read_log(1) + read_log(2)) == 120, "the logs")
         lines = read_log(1) + read_log(2)
 
         def show(*words: str) -> Any:
@@ -219,7 +193,8 @@ def test_each_node_has_the_sums_of_all_access_logs(
                 sum(line["status"] == 404 for line in mine),
             )
 
-        wait_until(lambda: show().startswith("all\t120\t"), "the other node's minute")
+        group.nodes[2].replace_worker()  # Only its last write saves the current minute.
+        wait_until(lambda: show().startswith("all\t120\t"), "the counts of the new worker")
         for span in ("hour", "day", "month", "year"):
             found = json.loads(show("--span", span, "-o", "json"))
             compare(found["total"], lines)
@@ -241,34 +216,10 @@ def test_each_node_has_the_sums_of_all_access_logs(
             in group.nodes[1].get("/metrics", admin=True)[2]
         )
 
-
-@pytest.mark.slow
-def test_a_clock_that_was_far_ahead_or_behind_moves_no_other_count(
-    tmp_path: Path,
-    clock: Path,  # noqa: F811
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    words = ("--origin", "http://127.0.0.1:1", "--no-cluster", "--set", "prediction.enabled=false")
-    for count, wall_s in ((1, 800 * DAY_S), (2, 0), (3, -800 * DAY_S)):
-        step(clock, wall_s=wall_s)
-        with served(tmp_path, *words) as node:
-            for _ in range(count):
-                request(node.edge, "GET", "/")
-            node.signal(signal.SIGTERM)  # it tells its last minute
-            assert node.wait() == 0
-    step(clock, wall_s=3 * HOUR_S)
-    with served(tmp_path, *words) as node:
-        for span, count in (("hour", 0), ("day", 2)):
-            assert (
-                main(["ctl", "site", "top", "--all", "--admin", str(node.admin), "--span", span])
-                == 0
-            )
-            assert capsys.readouterr().out.startswith(f"all\t{count}\t")
-
-
-def test_savings_are_never_merged_into_the_other_sites() -> None:
-    sites = {site: (1_000 + site,) * 16 for site in range(1, 100)}
-    savings, now_s = (1,) * 16, 1_800_000_000
-    name, value = Rollup({}, 0).add_minute(now_s, {**sites, SAVINGS: savings})
-    stored = Rollup({name: value}, 0).read(0)[now_s]
-    assert stored == {SAVINGS: savings, OTHERS: add_counts(sites.values())}
+        group.nodes[2].signal(signal.SIGTERM)
+        assert group.nodes[2].wait() == 0
+        found = json.loads(show("-o", "json"))
+        compare(found["total"], read_log(1))
+        assert [row["node"] for row in found["nodes"] + found["gaps"]] == [1, 3, 2]
+        assert main(["ctl", "site", "top", "--all", "--admin", str(group.nodes[1].admin)]) == 0
+        assert "the totals of node 2 are missing" in capsys.readouterr().err
