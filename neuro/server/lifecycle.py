@@ -29,7 +29,6 @@ from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.tls.internal_ca import get_local_ca_path
-from neuro.util.huge_pages import collapse_heap_while_busy
 from neuro.util.tasks import keep_running, sleep_until_tick
 from neuro.util.units import format_duration_ms
 
@@ -180,7 +179,6 @@ async def _serve(
     signals = _Signals(link)
     signals.install(node)
     heartbeat = keep_running(lambda: _send_heartbeats(node, link.channel), "heartbeat")
-    huge_pages = keep_running(collapse_heap_while_busy, "huge pages")
     # Objects created at startup live until exit, so exclude them from garbage collection.
     gc.collect()
     gc.freeze()
@@ -207,7 +205,6 @@ async def _serve(
         return await _run_until_stopped(node, config, link, signals)
     finally:
         heartbeat.cancel()
-        huge_pages.cancel()
         # Closing the loop restores the default actions, and a signal may still be repeated.
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
