@@ -79,7 +79,7 @@ comptime {
         _ = @import("slab/maintenance/eviction_simulator_abi.zig");
         _ = @import("engine/abi.zig");
         _ = @import("engine/rules_abi.zig");
-        _ = @import("net/geo_database_abi.zig");
+        _ = @import("engine/geo_database_abi.zig");
         _ = @import("engine/caching_abi.zig");
     }
 }

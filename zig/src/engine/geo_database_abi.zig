@@ -1,8 +1,8 @@
 //! C ABI of a GeoIP database: `nc_geo_database_*`, documented in neurocache.h.
 
 const abi_types = @import("../shared/abi_types.zig");
-const geo_database = @import("geo_database.zig");
-const Address = @import("remote_address.zig").Address;
+const geo_database = @import("../net/geo_database.zig");
+const Address = @import("../net/remote_address.zig").Address;
 const Database = geo_database.Database;
 
 export fn nc_geo_database_create(
