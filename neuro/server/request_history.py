@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
-from neuro.server.reports.savings import SavingsCounter
+from neuro.server.savings import SavingsCounter
 from neuro.telemetry.access_log_tail import TapInvalid
 from neuro.telemetry.access_records import (
     SYNTHETIC_REASONS,

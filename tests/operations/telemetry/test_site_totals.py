@@ -147,6 +147,16 @@ def test_ctl_top_shows_the_sums_of_a_node(
         wait_until(lambda: read_total() == (3, 1, 1), "the sums")
 
 
+def compare(row: dict[str, Any], mine: list[dict[str, Any]]) -> None:
+    assert mine
+    assert (row["requests"], row["bytes"], row["hits"], row["status_4xx"]) == (
+        len(mine),
+        sum(line["bytes"] for line in mine),
+        sum(line["cache"] in ("HIT", "PREFETCHED") for line in mine),
+        sum(line["status"] == 404 for line in mine),
+    )
+
+
 @pytest.mark.slow
 def test_each_node_has_the_sums_of_all_access_logs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -183,15 +193,6 @@ def test_each_node_has_the_sums_of_all_access_logs(
             options = ["--all", "--admin", str(group.nodes[1].admin), *words]
             assert main(["ctl", "site", "top", *options]) == 0
             return capsys.readouterr().out
-
-        def compare(row: dict[str, Any], mine: list[dict[str, Any]]) -> None:
-            assert mine
-            assert (row["requests"], row["bytes"], row["hits"], row["status_4xx"]) == (
-                len(mine),
-                sum(line["bytes"] for line in mine),
-                sum(line["cache"] in ("HIT", "PREFETCHED") for line in mine),
-                sum(line["status"] == 404 for line in mine),
-            )
 
         group.nodes[2].replace_worker()  # Only its last write saves the current minute.
         wait_until(lambda: show().startswith("all\t120\t"), "the counts of the new worker")
