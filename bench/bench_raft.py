@@ -10,7 +10,7 @@ import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
 from neuro.raft import Entry, EntryKind, LogStore
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 ENTRY_COUNT = 1_000
 ENTRIES = tuple(
@@ -36,7 +36,7 @@ def test_slice_of_entries(benchmark: BenchmarkFixture) -> None:
 
 @pytest.mark.parametrize("batch", [1, 64])
 def test_commit_in_a_three_node_cluster(benchmark: BenchmarkFixture, batch: int) -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     payloads = (b"v" * 256,) * batch
 

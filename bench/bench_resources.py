@@ -6,7 +6,6 @@ limits therefore apply only to `make bench`. The test suite runs each workload o
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import random
@@ -23,9 +22,10 @@ from tests.engine.disk import kernel, mixed_site
 from tests.engine.disk.small_memory_slab import MEMORY_BYTES, noise, open_scarce, push_out
 from tests.engine.engine_driver import Client
 from tests.engine.slab.slab_driver import MIB, put
-from tests.soak import stampede
-from tests.soak.stress.runner import stress
+from tests.soak.stress.runner import read_resident_bytes, run_workload
 from tests.soak.stress.state import Run
+from tests.soak.stress.workloads.bursts import SlowExchanges
+from tests.soak.stress.workloads.mixed import Mixed
 from tests.support.node_process import ServedNode, served
 from tests.support.recording_origin import RecordingOrigin, build_response
 
@@ -69,12 +69,6 @@ def node(folder: Path, site: RecordingOrigin) -> Iterator[ServedNode]:
         for kind in ("clip", "plain", "chunked", "varied"):
             mixed_site.check(running, f"/{kind}/1200000/warm-up")
         yield running
-
-
-def read_heap_bytes(node: ServedNode) -> int:
-    """Return the node's anonymous resident memory, which excludes the slab's file mapping."""
-    text = Path(f"/proc/{node.process.worker_pid}/status").read_text()
-    return int(text.split("RssAnon:")[1].split()[0]) * 1024
 
 
 def fetch_site_twice(node: ServedNode) -> None:
@@ -134,7 +128,7 @@ def test_heap_bytes_of_1000_idle_connections(measure: Measure, node: ServedNode)
         mixed_site.check(node, "/plain/1000/a")
 
     with contextlib.ExitStack() as stack:
-        measure(connect, lambda: read_heap_bytes(node), 1000 * 16_384)
+        measure(connect, lambda: read_resident_bytes(node), 1000 * 16_384)
 
 
 def test_heap_bytes_of_20_unread_pipelines(measure: Measure, node: ServedNode) -> None:
@@ -148,7 +142,7 @@ def test_heap_bytes_of_20_unread_pipelines(measure: Measure, node: ServedNode) -
                     client.send(b"GET /plain/1000/a HTTP/1.1\r\nHost: site.test\r\n\r\n" * 100)
 
     with contextlib.ExitStack() as stack:
-        measure(send_until_blocked, lambda: read_heap_bytes(node), 20 * 256 * 1024)
+        measure(send_until_blocked, lambda: read_resident_bytes(node), 20 * 256 * 1024)
 
 
 @pytest.mark.parametrize("directive", [b"max-age=600", b"no-store"])
@@ -165,25 +159,26 @@ def test_heap_bytes_of_4_large_downloads(
 
     args = ("--origin", site.url, "--set", "cache.object_bytes_max=120MiB")
     with served(folder, *args, memory="256MiB") as running:
-        measure(download, lambda: read_heap_bytes(running), 64 * MIB)
+        measure(download, lambda: read_resident_bytes(running), 64 * MIB)
 
 
-def test_heap_bytes_of_slow_exchanges(benchmark: Any) -> None:
-    args = ["slow", "--clients", "100", "--seconds", "1"]
-    args += [] if benchmark.enabled else ["--no-memory-check"]
-    assert benchmark.pedantic(stampede.main, [args]) == 0
+def test_heap_bytes_of_slow_exchanges(benchmark: Any, tmp_path: Path) -> None:
+    workload = SlowExchanges(clients=100, hold_s=1)
+    workload.exchange_bytes_max *= benchmark.enabled
+    assert benchmark.pedantic(run_workload, [workload, 1, tmp_path]).failures == []
 
 
 def test_heap_growth_behind_a_faulty_origin(benchmark: Any, tmp_path: Path) -> None:
-    run, samples = Run(5), list[int]()
+    samples = list[int]()
     sample_count, requests_per_sample = (80, 500) if benchmark.enabled else (4, 10)
 
-    def take_sample(node: ServedNode) -> bool:
-        if run.counts["requests"] >= requests_per_sample * len(samples):
-            samples.append(read_heap_bytes(node))
-        return len(samples) >= sample_count
+    class Sampled(Mixed):
+        def is_done(self, run: Run, node: ServedNode) -> bool:
+            if run.counts["requests"] >= requests_per_sample * len(samples):
+                samples.append(read_resident_bytes(node))
+            return len(samples) >= sample_count
 
-    benchmark.pedantic(lambda: asyncio.run(stress(run, tmp_path, take_sample)))
+    run = benchmark.pedantic(run_workload, [Sampled(), 5, tmp_path])
     assert not run.failures
     # The first quarter is the warm-up, and the minimum leaves out the requests in progress.
     quarter = sample_count // 4

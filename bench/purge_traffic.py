@@ -25,10 +25,15 @@ from neuro.engine.cache.http_messages import TAGGED
 from neuro.native import TIME_NEVER, Slab
 from neuro.util.fd_limits import raise_limit
 from neuro.util.units import Address
+from tests.support.cluster import Cluster
 from tests.support.program import SOURCES
 from tests.support.purge_client import TOKEN
 from tests.support.recording_origin import RecordingOrigin, start_tagging_origin
-from tests.support.sharing_cluster import NODES, SharingCluster, running_cluster, wait_until_joined
+from tests.support.sharing import (
+    NODES,
+    get_body,
+    run_sharing_cluster,
+)
 
 CPU_RATIO_MAX: Final = 1.5
 REQUESTS_PER_URL_MAX: Final = 1.1
@@ -90,11 +95,11 @@ async def send_purges(
     return statuses
 
 
-def list_edges(cluster: SharingCluster) -> list[Address]:
+def list_edges(cluster: Cluster) -> list[Address]:
     return [node.edge for node in cluster.nodes.values()]
 
 
-def measure_cpu_ms(cluster: SharingCluster) -> float:
+def measure_cpu_ms(cluster: Cluster) -> float:
     """Return the CPU milliseconds of all nodes per purge, without what they use while idle."""
 
     def read_cpu_ms() -> float:
@@ -112,7 +117,7 @@ def measure_cpu_ms(cluster: SharingCluster) -> float:
     return (read_cpu_ms() - before - idle_ms_per_s * (time.monotonic() - started_s)) / count
 
 
-def restart_with_objects(cluster: SharingCluster, count: int, options: dict[str, Any]) -> None:
+def restart_with_objects(cluster: Cluster, count: int, options: dict[str, Any]) -> None:
     """Stop each node, add objects to its cache file, and start it again."""
     for number in NODES:
         cluster.nodes[number].signal(signal.SIGTERM)
@@ -122,38 +127,36 @@ def restart_with_objects(cluster: SharingCluster, count: int, options: dict[str,
         fill(slab, count)
         slab.close()
         cluster.spawn(number, **options)
-        wait_until_joined(cluster)
+        cluster.wait_until_joined()
 
 
-async def measure_sharing(cluster: SharingCluster, origin: RecordingOrigin) -> float:
+async def measure_sharing(cluster: Cluster, origin: RecordingOrigin) -> float:
     """Request new URLs at every node during a stream of purges; return origin requests per URL."""
     count, paths = SHARING_RATE * PHASE_S, []
     purges = asyncio.create_task(send_purges(list_edges(cluster), count, SHARING_RATE, 60))
     while not (await asyncio.wait([purges], timeout=0.01))[0]:
         paths.append(f"/page/{next(_NUMBERS)}")
         for node in NODES:
-            await asyncio.to_thread(cluster.get, node, paths[-1])
+            await asyncio.to_thread(get_body, cluster, node, paths[-1])
     return sum(origin.request_counts[path] for path in paths) / len(paths)
 
 
-def measure_absence(cluster: SharingCluster, options: dict[str, Any]) -> tuple[bool, float]:
+def measure_absence(cluster: Cluster, options: dict[str, Any]) -> tuple[bool, float]:
     """Purge while a node is down. Return whether it keeps its cache, and its start time in s."""
     cluster.kill(3)
     asyncio.run(send_purges(list_edges(cluster), MISSED_COUNT, float("inf"), BURST_CONNECTIONS))
     started_s = time.monotonic()
     node = cluster.spawn(3, **options)
-    wait_until_joined(cluster)
+    cluster.wait_until_joined()
     is_kept = node.find("cluster purges missed, entire cache purged") is None
     return is_kept and count_objects(cluster) > 0, time.monotonic() - started_s
 
 
-def count_objects(cluster: SharingCluster) -> float:
+def count_objects(cluster: Cluster) -> float:
     return min(node.read_metric('cache_objects{state="live"}') for node in cluster.nodes.values())
 
 
-def run(
-    cluster: SharingCluster, origin: RecordingOrigin, count: int, options: dict[str, Any]
-) -> bool:
+def run(cluster: Cluster, origin: RecordingOrigin, count: int, options: dict[str, Any]) -> bool:
     """Print each result, and return whether all targets are met."""
     empty_ms = measure_cpu_ms(cluster)
     restart_with_objects(cluster, count, options)
@@ -185,7 +188,7 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory() as directory,
         start_tagging_origin() as origin,
-        running_cluster(Path(directory), origin, args.control_plane, **options) as cluster,
+        run_sharing_cluster(Path(directory), origin, args.control_plane, **options) as cluster,
     ):
         return 0 if run(cluster, origin, args.objects, options) else 1
 

@@ -40,7 +40,7 @@ pytest_plugins = (
 )
 STARTS_NODES = (
     r"tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
-    r"|cluster_processes|nginx|node_process|pebble|program|(peer|revision|sharing)_cluster)\b"
+    r"|cluster|nginx|node_process|pebble|program|peer_cluster|revisions|sharing)\b"
 )
 IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster)|engine\.\w+\.(invariants|overloaded_edge))"
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")

@@ -1,4 +1,4 @@
-"""A local cluster of real `neurocache serve` processes: startup, fault injection and shutdown.
+"""A local cluster of real `neurocache serve` processes: startup and shutdown.
 
 This module builds each node's command line and decides the order in which processes start and stop.
 The state is saved after every step, so `stop` can find all processes even if the command that
@@ -31,7 +31,6 @@ from neuro.testbed.detached_processes import (
 )
 from neuro.testbed.errors import LocalClusterError, NotReady
 from neuro.testbed.http_client import fetch_json, has_discovered_all
-from neuro.testbed.network_partition_proxy import isolate, read_partition, set_partition
 from neuro.testbed.port_reservation import reserve_port, share_reservations
 
 if TYPE_CHECKING:
@@ -77,9 +76,7 @@ class LocalCluster:
         transport: str = "tcp",
         origin_url: str = "",
         memory: str = "64MiB",
-        has_faults: bool = False,
         extra: Sequence[str] = (),
-        program: Sequence[str] = (),
         count_max: int = NODES_MAX,
     ) -> LocalCluster:
         """Assign ports and command lines for a new cluster, without starting any process.
@@ -90,9 +87,7 @@ class LocalCluster:
             count: Number of nodes.
             has_auto_ports: Whether to pick free ports instead of the default ones.
             origin_url: Origin to proxy; empty to run the demo origin.
-            has_faults: Whether to enable network partitions.
             extra: Additional arguments for `neurocache serve`.
-            program: Command that starts a different build; empty for this one.
 
         Raises:
             PortsTaken: The default ports are in use.
@@ -109,16 +104,13 @@ class LocalCluster:
         if not origin_url:
             origin_port = reserve_port() if has_auto_ports else cluster_port_assignment.ORIGIN_PORT
         if not has_auto_ports:
-            cluster_port_assignment.check_free(
-                nodes, origin_port=origin_port, has_relays=has_faults
-            )
+            cluster_port_assignment.check_free(nodes, origin_port=origin_port)
         state = ClusterState(
             name=location.name,
             transport=transport,
             origin_url=origin_url or f"http://127.0.0.1:{origin_port}",
             origin_port=origin_port,
             memory=memory,
-            has_faults=has_faults,
             created_at=datetime.now(UTC).isoformat(timespec="seconds"),
             nodes=nodes,
         )
@@ -127,22 +119,18 @@ class LocalCluster:
         if transport == "quic":
             cluster._make_certificates()
         for node in nodes:
-            node.command, node.program = [*cluster._make_command(node), *extra], [*program]
+            node.command = [*cluster._make_command(node), *extra]
         return cluster
 
     def start(self, report: Callable[[str], None] = lambda _: None) -> None:
         """Start all processes, and wait until every node is ready and has discovered its peers.
 
         Raises:
-            NotReady: A node timed out, or exited; in that case the message includes the end of its
-                log.
+            NotReady: A node timed out or exited. The message includes the end of its log.
         """
         self.save()
         if self.state.origin_port:
             self.state.origin = self.spawn_role("origin", str(self.state.origin_port))
-            self.save()
-        if self.state.has_faults:
-            self.state.relays = self.spawn_role("relays", str(self.location.directory))
             self.save()
         for node in self.state.nodes:
             self.spawn_node(node.id)
@@ -150,8 +138,6 @@ class LocalCluster:
             self.wait_until_ready(node.id)
             report(f"node {node.id} is ready")
         self._wait_for_discovery()
-        if self.state.has_faults:
-            set_partition(self.location, self.state, ())
 
     def stop(self) -> list[str]:
         """Stop all processes and delete the cluster's directory.
@@ -173,19 +159,16 @@ class LocalCluster:
 
     # -- Node control
 
-    def spawn_node(self, node_id: int, command: Sequence[str] | None = None) -> None:
-        """Start or restart a node's process. `command`, if given, replaces its saved arguments."""
+    def spawn_node(self, node_id: int) -> None:
+        """Start or restart a node's process."""
         node = self.state.find_node(node_id)
-        if command is not None:
-            node.command = list(command)
         node.process = spawn(
-            [*(node.program or program_command()), *node.command],
+            [*program_command(), *node.command],
             directory=self.location.directory,
             log=self.location.log_path(f"node-{node_id}"),
             environment=program_environment(),
             inherited_fds=self._share_reservations(),
         )
-        node.is_paused = False
         self.save()
 
     def wait_until_ready(self, node_id: int) -> None:
@@ -199,10 +182,7 @@ class LocalCluster:
         reasons = "no response"
         while time.monotonic() < until_s:
             if not node.process.is_running():
-                raise NotReady(
-                    f"node {node_id} exited: {self._tail(node_id)}",
-                    hint=f"neurocache test logs {node_id}",
-                )
+                raise NotReady(f"node {node_id} exited: {self._tail(node_id)}")
             document = fetch_json(node.admin, "/readyz")
             if document is not None and document.get("ready") is True:
                 return
@@ -210,8 +190,8 @@ class LocalCluster:
                 reasons = ", ".join(document.get("reasons", ()))
             time.sleep(_POLL_S)
         raise NotReady(
-            f"node {node_id} is not ready after {READY_DEADLINE_S:.0f} s: {reasons}",
-            hint=f"neurocache test logs {node_id}",
+            f"node {node_id} is not ready after {READY_DEADLINE_S:.0f} s: {reasons}\n"
+            f"  {self._tail(node_id)}"
         )
 
     def _wait_for_discovery(self) -> None:
@@ -222,78 +202,14 @@ class LocalCluster:
         for node in self.state.nodes:
             while not has_discovered_all(self.status(node.id), len(self.state.nodes)):
                 if time.monotonic() > until_s:
-                    hint = f"neurocache test logs {node.id}"
-                    raise NotReady(f"node {node.id} has not discovered all other nodes", hint=hint)
+                    raise NotReady(
+                        f"node {node.id} has not discovered all other nodes: {self._tail(node.id)}"
+                    )
                 time.sleep(_POLL_S)
-
-    def is_running(self, node_id: int) -> bool:
-        """Whether the node's process exists, even if it is paused."""
-        return self.state.find_node(node_id).process.is_running()
-
-    def kill(self, node_id: int) -> None:
-        """Kill a node with SIGKILL and wait for it to exit."""
-        self.state.find_node(node_id).process.kill()
-        self.save()
 
     def stop_node(self, node_id: int) -> bool:
         """Stop a node with SIGTERM, and return whether it exited without needing SIGKILL."""
         return self.state.find_node(node_id).process.stop()
-
-    def pause(self, node_id: int) -> None:
-        """Pause a node with SIGSTOP. Its connections stay open, but it stops responding."""
-        node = self.state.find_node(node_id)
-        node.is_paused = node.process.signal(signal.SIGSTOP)
-        self.save()
-
-    def resume(self, node_id: int) -> None:
-        """Resume a paused node with SIGCONT."""
-        node = self.state.find_node(node_id)
-        node.process.signal(signal.SIGCONT)
-        node.is_paused = False
-        self.save()
-
-    def partition(self, node_id: int) -> None:
-        """Block Raft traffic between a node and all others, in both directions.
-
-        Clients can still reach every node.
-
-        Raises:
-            LocalClusterError: The cluster was started without fault injection.
-        """
-        pairs = read_partition(self.location)[1] | isolate(self.state, node_id)
-        set_partition(self.location, self.state, pairs)
-
-    def heal(self) -> list[str]:
-        """Remove all injected faults, restart dead nodes, and wait until every node is ready.
-
-        Returns:
-            A description of each action taken.
-        """
-        done = []
-        if self.state.has_faults and read_partition(self.location)[1]:
-            set_partition(self.location, self.state, ())
-            done.append("healed the network partition")
-        for node in self.state.nodes:
-            if node.is_paused and node.process.is_running():
-                self.resume(node.id)
-                done.append(f"resumed node {node.id}")
-            if not node.process.is_running():
-                self.spawn_node(node.id)
-                done.append(f"restarted node {node.id}")
-        for node in self.state.nodes:
-            self.wait_until_ready(node.id)
-        return done
-
-    def list_faults(self, node_id: int) -> list[str]:
-        """Return labels for the faults that currently affect a node, such as `paused`."""
-        node, found = self.state.find_node(node_id), []
-        if not node.process.is_running():
-            return ["dead"]
-        if node.is_paused:
-            found.append("paused")
-        if isolate(self.state, node_id) <= read_partition(self.location)[1]:
-            found.append("partitioned")
-        return found
 
     # -- Node queries
 
@@ -306,8 +222,6 @@ class LocalCluster:
         """Return the ID of the node that claims leadership in the highest term, or else 0."""
         leaders = []
         for node in self.state.nodes:
-            if node.is_paused:
-                continue
             document = self.status(node.id)
             store = document.get("store") if document else None
             if store and store["role"] == "leader":
@@ -334,11 +248,8 @@ class LocalCluster:
 
     def _make_command(self, node: NodeState) -> list[str]:
         """Build the `neurocache` arguments for one node, as an operator would type them."""
-        host, has_relays = "127.0.0.1", self.state.has_faults
-        peers = ",".join(
-            f"{each.id}={host}:{each.relay if has_relays else each.raft}/{each.client}"
-            for each in self.state.nodes
-        )
+        host = "127.0.0.1"
+        peers = ",".join(f"{each.id}={host}:{each.raft}/{each.client}" for each in self.state.nodes)
         args = [
             *("serve", "--id", str(node.id), "--origin", self.state.origin_url),
             *("--edge", f"{host}:{node.edge}", "--admin", f"{host}:{node.admin}"),
@@ -358,8 +269,6 @@ class LocalCluster:
             ),
             *("--set", f"cluster.name=test-{self.state.name}", "--peers", peers),
         ]
-        if has_relays:
-            args += ["--raft-bind", f"{host}:{node.raft}"]
         if node.content != node.raft + CONTENT_PORT_OFFSET:
             args += ["--content-bind", f"{host}:{node.content}"]
         if self.state.transport == "quic":

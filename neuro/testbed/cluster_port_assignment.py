@@ -15,7 +15,6 @@ EDGE_BASE: Final = 8079
 CLIENT_BASE: Final = 3000
 RAFT_BASE: Final = 7000
 ADMIN_BASE: Final = 9000
-RELAY_BASE: Final = 17_000
 ORIGIN_PORT: Final = 9000
 
 
@@ -28,7 +27,6 @@ def plan_default(count: int) -> list[NodeState]:
             client=CLIENT_BASE + node,
             raft=RAFT_BASE + node,
             admin=ADMIN_BASE + node,
-            relay=RELAY_BASE + node,
             content=RAFT_BASE + CONTENT_PORT_OFFSET + node,
         )
         for node in range(1, count + 1)
@@ -37,16 +35,14 @@ def plan_default(count: int) -> list[NodeState]:
 
 def plan_free(count: int) -> list[NodeState]:
     """Return the states of nodes 1 to `count`, with newly reserved free ports."""
-    ports = iter(reserve_ports(6 * count))
+    ports = iter(reserve_ports(5 * count))
     return [
-        NodeState(
-            node, next(ports), next(ports), next(ports), next(ports), next(ports), next(ports)
-        )
+        NodeState(node, next(ports), next(ports), next(ports), next(ports), next(ports))
         for node in range(1, count + 1)
     ]
 
 
-def check_free(nodes: list[NodeState], *, origin_port: int, has_relays: bool) -> None:
+def check_free(nodes: list[NodeState], *, origin_port: int) -> None:
     """Verify that all ports the cluster needs are free.
 
     Raises:
@@ -54,7 +50,7 @@ def check_free(nodes: list[NodeState], *, origin_port: int, has_relays: bool) ->
     """
     wanted = [(origin_port, "the demo origin")] if origin_port else []
     for node in nodes:
-        names = ["edge", "client", "raft", "admin", "content", *(["relay"] if has_relays else [])]
+        names = ["edge", "client", "raft", "admin", "content"]
         wanted += [(getattr(node, name), f"{name} of node {node.id}") for name in names]
     taken = [_describe(port, purpose) for port, purpose in wanted if not _is_free(port)]
     if taken:

@@ -22,7 +22,7 @@ from neuro.testbed.errors import LocalClusterError, NoSuchCluster
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-SCHEMA_VERSION: Final = 2
+SCHEMA_VERSION: Final = 3
 DEFAULT_NAME: Final = "default"
 _FILE_NAME: Final = "cluster.json"
 _LOCK_NAME: Final = "lock"
@@ -38,19 +38,14 @@ class NodeState:
     client: int
     raft: int
     admin: int
-    relay: int = 0
-    content: int = 0
+    content: int
     command: list[str] = field(default_factory=list)
-    program: list[str] = field(default_factory=list)
-    """Command that starts the node's executable; empty for the current program."""
     process: ProcessId = NO_PROCESS
-    is_paused: bool = False
 
     @property
     def ports(self) -> list[int]:
         """The ports that are assigned to the node."""
-        ports = (self.edge, self.client, self.raft, self.admin, self.relay, self.content)
-        return [port for port in ports if port]
+        return [self.edge, self.client, self.raft, self.admin, self.content]
 
     @property
     def endpoint(self) -> str:
@@ -67,11 +62,9 @@ class ClusterState:
     origin_url: str = ""
     origin_port: int = 0
     memory: str = ""
-    has_faults: bool = False
     created_at: str = ""
     nodes: list[NodeState] = field(default_factory=list)
     origin: ProcessId = NO_PROCESS
-    relays: ProcessId = NO_PROCESS
     monitor: ProcessId = NO_PROCESS
 
     def find_node(self, node: int) -> NodeState:
@@ -89,9 +82,9 @@ class ClusterState:
         )
 
     def processes(self) -> list[ProcessId]:
-        """Return all processes in shutdown order: monitor, nodes, relays, origin."""
+        """Return all processes in shutdown order: monitor, nodes, origin."""
         nodes = (node.process for node in self.nodes)
-        return [self.monitor, *nodes, self.relays, self.origin]
+        return [self.monitor, *nodes, self.origin]
 
     @property
     def is_running(self) -> bool:
@@ -118,7 +111,7 @@ class ClusterState:
                     f"version {version}, expected {SCHEMA_VERSION})",
                     hint="stop it with the version that started it",
                 )
-            for name in ("origin", "relays", "monitor"):
+            for name in ("origin", "monitor"):
                 document[name] = ProcessId(**document[name])
             document["nodes"] = [
                 NodeState(**{**node, "process": ProcessId(**node["process"])})
@@ -210,7 +203,7 @@ class ClusterLocation:
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def log_path(self, component: str) -> Path:
-        """Return the log file path of a component, such as `node-1`, `origin` or `relays`."""
+        """Return the log file path of a component, such as `node-1`, `origin` or `monitor`."""
         return self.directory / f"{component}.log"
 
 

@@ -15,7 +15,6 @@ import uvloop
 
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo_origin import Origin
-from neuro.testbed.network_partition_proxy import run_relays
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -30,9 +29,6 @@ def run_role(args: Sequence[str]) -> int:
     name, *rest = args
     if name == "origin":
         return _run_until_stopped(Origin().serve(int(rest[0])))
-    if name == "relays":
-        directory = Path(rest[0])
-        return _run_until_stopped(run_relays(ClusterLocation(directory.name, directory.parent)))
     if name == "monitor":
         from neuro.testbed.monitoring.monitor import run_monitor  # noqa: PLC0415 (imports most of the rest)
         from neuro.testbed.monitoring.prometheus_grafana import ToolPorts  # noqa: PLC0415

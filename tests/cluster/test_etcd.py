@@ -11,11 +11,18 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.cluster.pki import ca
+from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import request, wait_until
 from tests.support.purge_client import purge
 from tests.support.recording_origin import RecordingOrigin, start_tagging_origin
-from tests.support.sharing_cluster import SharingCluster, purge_everywhere
+from tests.support.sharing import (
+    get_body,
+    make_sharing_cluster,
+    purge_everywhere,
+    read_shared,
+    wait_until_listed,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -41,56 +48,52 @@ def origin() -> Iterator[RecordingOrigin]:
 
 
 @pytest.fixture
-def group(server: EtcdServer, origin: RecordingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
-    words = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
-    made = SharingCluster(tmp_path, origin, *words)
-    try:
-        for node in NODES:  # one after the other: on a busy machine each has its own deadline
-            running = made.spawn(node)
-            wait_until(functools.partial(running.find, "ready"), f"node {node} has started")
-        for node in NODES:
-            made.nodes[node].wait_until_ready()
-        wait_until(lambda: all(len(made.shared(n)["nodes"]) == 2 for n in NODES), "all nodes")
+def group(server: EtcdServer, origin: RecordingOrigin, tmp_path: Path) -> Iterator[Cluster]:
+    with make_sharing_cluster(tmp_path, origin, count=2, etcd=server) as made:
+        made.start()
+        made.wait_until_joined()
         yield made
-    finally:
-        for node in list(made.nodes):
-            made.kill(node)
 
 
 def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
-    group: SharingCluster, origin: RecordingOrigin, server: EtcdServer
+    group: Cluster, origin: RecordingOrigin, server: EtcdServer
 ) -> None:
-    assert {group.get(node, path) for node in NODES for path in ("/a", "/c")} == {"/a 1", "/c 1"}
+    assert {get_body(group, node, path) for node in NODES for path in ("/a", "/c")} == {
+        "/a 1",
+        "/c 1",
+    }
     assert origin.request_counts == {"/a": 1, "/c": 1}, "a miss was served by the other node"
-    group.wait_until_listed(2, *((node, path) for node in NODES for path in ("/a", "/c")))
+    wait_until_listed(group, 2, *((node, path) for node in NODES for path in ("/a", "/c")))
     group.kill(2)
     pending, down = purge_everywhere(group.nodes[1], [1], tags=["page-a"])
     assert pending + down == [2]
-    assert group.get(1, "/a") == "/a 2"
+    assert get_body(group, 1, "/a") == "/a 2"
     back = group.spawn(2)
     wait_until(functools.partial(back.find, "ready"), "node 2 has started again")
     back.wait_until_ready()
-    assert number_of(group.get(2, "/a")) >= 2, "not what it held when it went down"
-    wait_until(lambda: len(group.shared(1)["nodes"]) == 2, "all nodes")
+    assert number_of(get_body(group, 2, "/a")) >= 2, "not what it held when it went down"
+    wait_until(lambda: len(read_shared(group, 1)["nodes"]) == 2, "all nodes")
     purge_and_look(group, origin)
-    held = {node: group.get(node, "/a") for node in NODES}  # the second request leaves a copy
+    held = {node: get_body(group, node, "/a") for node in NODES}  # the second request leaves a copy
 
     server.kill()
-    wait_until(lambda: not group.shared(1)["control_plane"]["following"], "etcd is missed")
-    assert {node: group.get(node, "/a") for node in NODES} == held
-    assert group.get(1, "/new") == "/new 1"
+    wait_until(lambda: not read_shared(group, 1)["control_plane"]["following"], "etcd is missed")
+    assert {node: get_body(group, node, "/a") for node in NODES} == held
+    assert get_body(group, 1, "/new") == "/new 1"
     status, response = purge(group.nodes[1], tags=["page-a"])
     assert (status, response["code"]) == (503, "purge_no_quorum")
     assert group.nodes[1].get_json("/readyz")[0] == 200
 
     server.start()
-    wait_until(lambda: all(group.shared(n)["control_plane"]["following"] for n in NODES), "back")
+    wait_until(
+        lambda: all(read_shared(group, n)["control_plane"]["following"] for n in NODES), "back"
+    )
     purge_and_look(group, origin)
 
 
 @pytest.mark.slow
 def test_a_purge_that_a_node_missed_holds_after_etcd_is_wiped(
-    group: SharingCluster, server: EtcdServer, tmp_path: Path
+    group: Cluster, server: EtcdServer, tmp_path: Path
 ) -> None:
     def is_hit(node: int) -> bool:
         headers = request(group.nodes[node].edge, "GET", "/a", headers={"Host": "example.org"})[1]
@@ -103,13 +106,13 @@ def test_a_purge_that_a_node_missed_holds_after_etcd_is_wiped(
     shutil.rmtree(tmp_path / "etcd")
     server.start()
     group.spawn(2).wait_until_ready()
-    wait_until(lambda: not group.shared(2)["purge_catchup"], "the end of the catch-up")
-    assert number_of(group.get(2, "/a")) > 1
+    wait_until(lambda: not read_shared(group, 2)["purge_catchup"], "the end of the catch-up")
+    assert number_of(get_body(group, 2, "/a")) > 1
 
     wait_until(lambda: is_hit(2), "a new copy")
     group.kill(2)
     group.spawn(2).wait_until_ready()
-    wait_until(lambda: not group.shared(2)["purge_catchup"], "the end of the catch-up")
+    wait_until(lambda: not read_shared(group, 2)["purge_catchup"], "the end of the catch-up")
     assert is_hit(2), "the cache is purged only once"
 
 
@@ -118,16 +121,16 @@ def number_of(page: str) -> int:
     return int(page.split()[1])
 
 
-def purge_and_look(group: SharingCluster, origin: RecordingOrigin) -> None:
+def purge_and_look(group: Cluster, origin: RecordingOrigin) -> None:
     """Purge, and check that no node serves the old response. A slow peer causes an origin fetch."""
     before = origin.request_counts["/a"]
     assert purge_everywhere(group.nodes[2], [1, 2], tags=["page-a"]) == ([], [])
-    assert all(number_of(group.get(node, "/a")) > before for node in NODES)
+    assert all(number_of(get_body(group, node, "/a")) > before for node in NODES)
 
 
 @pytest.mark.slow
 def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
-    group: SharingCluster, capsys: pytest.CaptureFixture[str]
+    group: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = group.nodes[1]
     _, document = node.get_json("/api/v1/status")
@@ -152,28 +155,28 @@ def test_new_etcd_ca_is_trusted_without_a_restart(origin: RecordingOrigin, tmp_p
         scheme="https",
     )
     server.start()
-    words = ["--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0"]
-    words += [
+    words = [
         "--set",
         f"etcd.tls_ca_file={used / 'ca.pem'}",
         "--set",
         f"etcd.tls_certificate_file={used / 'client-edge.pem'}",
     ]
-    group = SharingCluster(
-        tmp_path, origin, *words, "--set", f"etcd.tls_key_file={used / 'client-edge.key'}"
-    )
+    words += ["--set", f"etcd.tls_key_file={used / 'client-edge.key'}"]
+    group = make_sharing_cluster(tmp_path, origin, *words, etcd=server)
     try:
         node = group.spawn(1)
         node.wait_until_ready()
-        wait_until(lambda: group.shared(1)["control_plane"]["following"], "etcd is followed")
+        wait_until(lambda: read_shared(group, 1)["control_plane"]["following"], "etcd is followed")
         files = [row["file"] for row in node.get_json("/api/v1/status")[1]["certificates"]]
         assert files == [str(used / "ca.pem"), str(used / "client-edge.pem")]
         server.kill()
         copy_new_certificates(tmp_path / "second", used)
         wait_until(lambda: node.find("cluster certificates reloaded"), "new certificates")
-        wait_until(lambda: not group.shared(1)["control_plane"]["following"], "etcd is missed")
+        wait_until(
+            lambda: not read_shared(group, 1)["control_plane"]["following"], "etcd is missed"
+        )
         server.start()
-        wait_until(lambda: group.shared(1)["control_plane"]["following"], "back")
+        wait_until(lambda: read_shared(group, 1)["control_plane"]["following"], "back")
     finally:
         group.kill(1)
         server.kill()

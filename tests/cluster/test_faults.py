@@ -13,18 +13,33 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.client_protocol.errors import ClientError
-from neuro.testbed.checks.faults import History
-from neuro.testbed.linearizability import UNKNOWN_END
 from tests.soak import rounds
-from tests.soak.cluster import Cluster, can_mount
 from tests.soak.faults import FAULTS, Fault
-from tests.soak.networks import create_network
+from tests.soak.members import (
+    can_mount,
+    fill_disk,
+    free_disk,
+    get_raft_directory,
+    heal,
+    run_members,
+    wipe,
+)
+from tests.support.cluster import Cluster
+from tests.support.kv_history import History
+from tests.support.networks import create_network
 from tests.support.node_process import clean_environment
+from tests.support.raft_members import (
+    wait_for_leader,
+    wait_until_caught_up,
+    wait_until_equal,
+)
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -36,71 +51,42 @@ CALM_CALL_COUNT = 15
 
 
 @contextlib.asynccontextmanager
-async def running(
-    directory: Path,
-    *,
-    kind: str = "relays",
-    small_disks: bool = False,
-) -> AsyncIterator[Cluster]:
-    """Three members over TCP that have a leader."""
+async def running(directory: Path, *, kind: str = "relays", **disks: Any) -> AsyncIterator[Cluster]:
+    """Yield three members over TCP that have a leader."""
     network, _ = await create_network(NODES, is_udp=False, kind=kind)
-    cluster = Cluster(directory, network, len(NODES), "tcp", small_disks=small_disks)
-    try:
-        await cluster.start()
+    async with run_members(directory, network, **disks) as cluster:
         yield cluster
-    finally:
-        await cluster.close()
-        await network.close()
-
-
-async def eventually(find: Callable[[], object]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not find():
-            await asyncio.sleep(0.05)
-
-
-async def leader_among(cluster: Cluster, *nodes: int) -> int:
-    """A member of these that leads."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            for node in nodes:
-                status = await cluster.status(node)
-                if status is not None and status["role"] == "leader":
-                    return node
-            await asyncio.sleep(0.05)
 
 
 async def work_on(history: History) -> None:
     """Wait until more calls have completed."""
-    done = sum(op.end != UNKNOWN_END for op in history.operations)
-    await eventually(
-        lambda: sum(op.end != UNKNOWN_END for op in history.operations) > done + CALM_CALL_COUNT
-    )
+    done = len(history.list_completed())
+    await wait_for(lambda: len(history.list_completed()) > done + CALM_CALL_COUNT)
 
 
 async def cut_in_turn(cluster: Cluster, history: History) -> None:
     """Partition the leader in each way until another member leads, then heal the network."""
     is_exact = cluster.network.is_exact
     for cut in ("both ways", "deaf", "mute") if is_exact else ("deaf",):
-        victim = await cluster.wait_for_leader()
+        victim = await wait_for_leader(cluster)
         others = [node for node in NODES if node != victim]
         for other in others:
             if cut != "mute":
                 cluster.network.block(victim, other)
             if cut != "deaf":
                 cluster.network.block(other, victim)
-        await leader_among(cluster, *others)
+        await wait_for_leader(cluster, *others)
         cluster.network.heal()
         await work_on(history)
     if is_exact:
         for node in NODES:
             cluster.network.lose(node, 20)
         await work_on(history)
-    victim = await cluster.wait_for_leader()
+    victim = await wait_for_leader(cluster)
     cluster.kill(victim)
-    await leader_among(cluster, *[node for node in NODES if node != victim])
+    await wait_for_leader(cluster, *[node for node in NODES if node != victim])
     await work_on(history)
-    cluster.heal()
+    heal(cluster)
 
 
 async def test_history_is_linearizable_under_any_partition(
@@ -109,17 +95,9 @@ async def test_history_is_linearizable_under_any_partition(
     async with running(tmp_path, kind="auto") as cluster:
         record_property("network", cluster.network.name)
         history = History(seed=3, pause_s_max=0.05)
-        clients = [cluster.client(timeout_ms=4_000) for _ in range(4)]
-        workers = [asyncio.create_task(history.run_client(c, n)) for n, c in enumerate(clients)]
-        try:
+        async with history.record([cluster.client(timeout_ms=4_000) for _ in range(4)]):
             await cut_in_turn(cluster, history)
-        finally:
-            history.stop()
-            await asyncio.gather(*workers)
-            for client in clients:
-                await client.close()
-        statuses = await cluster.wait_until_caught_up()
-        assert len({status["state_hash"] for status in statuses}) == 1
+        await wait_until_equal(cluster)
         history.check()
 
 
@@ -130,7 +108,7 @@ async def test_a_full_disk_rejects_puts_only_and_clears_itself(tmp_path: Path) -
         await client.put("kept", b"1")
         await client.put("gone", b"1")
         for node in NODES:
-            cluster.fill_disk(node, 20 << 20)
+            fill_disk(cluster, node, 20 << 20)
         async with asyncio.timeout(DEADLINE_S):
             with pytest.raises(ClientError) as caught:
                 while True:
@@ -143,7 +121,7 @@ async def test_a_full_disk_rejects_puts_only_and_clears_itself(tmp_path: Path) -
         assert (await client.get("kept"))["value"] == b"1"
         await client.delete("gone")
         for node in NODES:
-            cluster.free_disk(node)
+            free_disk(cluster, node)
         async with asyncio.timeout(DEADLINE_S):
             # Each member looks at its disk by itself: one may begin its alarm when another ends it.
             while (await client.call("alarms"))["alarms"] or not await has_space(client):
@@ -172,7 +150,7 @@ async def test_a_round_of_every_disk_fault_loses_nothing(
     record_property: Callable[[str, object], None],
 ) -> None:
     """A round of the soak as it is, but for its choice of faults."""
-    async with running(tmp_path, small_disks=not can_mount(tmp_path)) as cluster:
+    async with running(tmp_path, small_disks=not can_mount(tmp_path), slow_disks=True) as cluster:
         faults = [fault for fault in FAULTS if fault.name in DISK_FAULTS and fault.needs(cluster)]
         record_property("faults", [fault.name for fault in faults])
 
@@ -217,27 +195,24 @@ async def test_a_corrupt_member_rejects_loudly_and_is_brought_back_as_documented
         async with cluster.client() as client:
             for number in range(30):
                 await client.put(f"key/{number}", b"v" * 200)
-        await cluster.wait_until_caught_up()
-        leader = await cluster.wait_for_leader()
+        await wait_until_equal(cluster)
+        leader = await wait_for_leader(cluster)
         victim = next(node for node in NODES if node != leader)
         cluster.kill(victim)
-        directory = cluster.raft_directory(victim)
+        directory = get_raft_directory(cluster, victim)
         log = flip_a_byte(directory)
 
         result = await asyncio.to_thread(run_ctl, "cluster", "verify", str(directory))
         assert result.returncode == 1
         assert log.name in result.stderr
-        cluster.spawn(victim)
-        await eventually(lambda: not cluster.is_running(victim))
-        assert cluster.processes[victim].returncode == 1
-        said = cluster.log_of(victim)
+        assert await asyncio.to_thread(cluster.spawn(victim).wait) == 1
+        said = cluster.nodes[victim].log_file.read_text()
         assert log.name in said
         assert "docs/guides/cluster/cluster-operations.md" in said
 
-        cluster.wipe(victim)
+        wipe(cluster, victim)
         cluster.spawn(victim)
-        await cluster.wait_until_voting(victim)
-        statuses = await cluster.wait_until_caught_up()
-        assert len({status["state_hash"] for status in statuses}) == 1
+        await wait_until_caught_up(cluster)
+        await wait_until_equal(cluster)
         async with cluster.client(victim) as client:
             assert (await client.get("key/29", local=True))["value"] == b"v" * 200

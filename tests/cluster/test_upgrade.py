@@ -15,27 +15,20 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.peers.settings import SharingRules
-from neuro.testbed.cluster import LocalCluster, running_cluster
-from neuro.testbed.cluster_state import NodeState
-from neuro.testbed.detached_processes import program_command
 from neuro.testbed.http_client import fetch
-from tests.support.balancer import HOST, Balancer, Page, is_hit
-from tests.support.cluster_processes import purge
-from tests.support.node_process import wait_until
-
-if TYPE_CHECKING:
-    from neuro.telemetry.schemas.kv_stats import Store
-    from neuro.telemetry.schemas.status import Status
+from tests.support.balancer import HOST, Balancer, Page, is_hit, purge, run_balanced_cluster
+from tests.support.cluster import Cluster
+from tests.support.node_process import ServedNode, wait_until
+from tests.support.program import SOURCES
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
-OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_command()]
+OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *SOURCES]
 PAUSE_S = 0.02
 """Pause between writes, which leaves CPU time for starting nodes."""
 WRITES_COMPARED = 1_100
@@ -70,18 +63,17 @@ priority_paths = ["/checkout*"]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     config = tmp_path / "old.toml"
     config.write_text(CONFIG, encoding="utf-8")
-    extra = ("--set", "node.drain_delay=2s", "--config", str(config))
-    with running_cluster(tmp_path, count=3, memory="32MiB", extra=extra, program=OLDER) as running:
+    with run_balanced_cluster(tmp_path, "--config", str(config), program=OLDER) as running:
         yield running
 
 
 class Writer:
     """Writes numbers to the store from a thread of its own, and keeps what was acknowledged."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._stop = threading.Event()
         self.count = 0
@@ -113,8 +105,8 @@ class Writer:
 
 
 @pytest.mark.slow
-def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluster) -> None:
-    nodes, chance = cluster.state.nodes, random.Random(3)
+def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: Cluster) -> None:
+    nodes, chance = cluster.nodes, random.Random(3)
     cold = (Page(f"/cold/{number}", 5_000) for number in itertools.count())
     lock = threading.Lock()
 
@@ -122,68 +114,55 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluste
         with lock:
             return next(cold) if chance.random() < 0.2 else chance.choice(HOT)
 
-    for node, page in itertools.product(nodes, HOT):
-        while not is_hit(node, page):
+    for served, page in itertools.product(nodes.values(), HOT):
+        while not is_hit(served, page):
             pass
-    writer, balancer = Writer(cluster), Balancer(nodes, next_page)
+    writer, balancer = Writer(cluster), Balancer(cluster, next_page)
     with balancer.running(2) as seen, writer.running():
-        for node in nodes:
+        for node in cluster.ids:
             rare = upgrade(cluster, node)
-            check_inherited(node, rare)
-            purge(cluster, HOT[node.id], *nodes)
-            assert all(is_hit(node, page) for page in HOT[4:]), "it has what it had"
-            check_sharing(nodes, f"/shared/{node.id}")
+            check_inherited(nodes[node], rare)
+            purge(cluster, HOT[node])
+            assert all(is_hit(nodes[node], page) for page in HOT[4:]), "it has what it had"
+            check_sharing(list(nodes.values()), f"/shared/{node}")
             writer.wait_until_compared()
             assert find_alarms(cluster) == []
         wait_until(lambda: find_versions(cluster) == {1: VERSION, 2: VERSION, 3: VERSION}, "told")
-        restart(cluster, nodes[1], OLDER)
+        cluster.stop(2)
+        cluster.spawn(2).wait_until_ready()  # The cluster's own program is the older one.
         writer.wait_until_compared()
         assert find_alarms(cluster) == []
     assert seen.failures == []
     assert asyncio.run(count_written(cluster)) == writer.count
-    versions = cluster.status(1)
-    assert versions is not None
-    assert get_store(versions)["version"] == FIRST_VERSION, "nothing newer was used"
+    assert cluster.read_status(1)["store"]["version"] == FIRST_VERSION, "nothing newer was used"
 
 
-def restart(cluster: LocalCluster, node: NodeState, program: list[str]) -> None:
-    """Ends a node and starts another build on its data."""
-    assert cluster.stop_node(node.id), "it ended by itself"
-    node.program = program
-    cluster.spawn_node(node.id)
-    cluster.wait_until_ready(node.id)
-
-
-def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
+def upgrade(cluster: Cluster, node: int) -> list[str]:
     """Restart the node on this build, and return URLs it owns that were requested while it was
     down.
     """
-    nodes = [each.id for each in cluster.state.nodes]
-    others = [each for each in cluster.state.nodes if each is not node]
+    nodes = list(cluster.ids)
+    others = [each for each in nodes if each != node]
     pages = (f"/rare/{number}?bytes=700" for number in itertools.count())
-    own = (
-        page for page in pages if rank_nodes(f"http://{HOST}{page}".encode(), nodes)[0] == node.id
-    )
+    own = (page for page in pages if rank_nodes(f"http://{HOST}{page}".encode(), nodes)[0] == node)
     rare = list(itertools.islice(own, RARE_COUNT + 4))
-    assert cluster.stop_node(node.id), "it ended by itself"
+    cluster.stop(node)
     wait_until(lambda: all(count_live(cluster, each) == len(others) for each in others), "it left")
     for page, other in zip(rare, itertools.cycle(others)):
-        assert fetch(other.edge, page, headers={"Host": HOST}).status == 200
-    node.program = []
-    cluster.spawn_node(node.id)
-    cluster.wait_until_ready(node.id)
+        assert fetch(cluster.nodes[other].edge.port, page, headers={"Host": HOST}).status == 200
+    cluster.spawn(node, program=SOURCES).wait_until_ready()
     wait_until(lambda: count_live(cluster, node) == len(nodes), "it is back")
     return rare
 
 
-def check_inherited(node: NodeState, pages: list[str]) -> None:
+def check_inherited(node: ServedNode, pages: list[str]) -> None:
     """Check that the node fetches these URLs from their previous owner. Delayed fetches are
     ignored.
     """
     told = []
     for page in pages:
         began_s = time.monotonic()
-        status = fetch(node.edge, page, headers={"Host": HOST}).headers["cache-status"]
+        status = fetch(node.edge.port, page, headers={"Host": HOST}).headers["cache-status"]
         if (
             "detail=peer-" in status
             or time.monotonic() - began_s < SharingRules().lookup_timeout_ms / 1_000
@@ -192,39 +171,33 @@ def check_inherited(node: NodeState, pages: list[str]) -> None:
     assert len(told) >= RARE_COUNT and all("detail=peer-" in status for status in told), told
 
 
-def count_live(cluster: LocalCluster, node: NodeState) -> int:
+def count_live(cluster: Cluster, node: int) -> int:
     """Return the number of live peers as this node sees it."""
-    document = cluster.status(node.id)
-    shared = document["shared"] if document else None
+    shared = cluster.read_status(node)["shared"]
     return len(shared["nodes"]) if shared and shared["epoch"] else 0
 
 
-def check_sharing(nodes: list[NodeState], path: str) -> None:
+def check_sharing(nodes: list[ServedNode], path: str) -> None:
     """The nodes get a page from each other."""
-    responses = [fetch(node.edge, f"{path}?bytes=900", headers={"Host": HOST}) for node in nodes]
+    responses = [
+        fetch(node.edge.port, f"{path}?bytes=900", headers={"Host": HOST}) for node in nodes
+    ]
     told = [response.headers.get("cache-status", "") for response in responses]
     assert sum("detail=peer-" in status for status in told) == len(nodes) - 1, told
 
 
-def get_store(status: Status) -> Store:
-    assert status["store"] is not None
-    return status["store"]
-
-
-def find_alarms(cluster: LocalCluster) -> list[object]:
+def find_alarms(cluster: Cluster) -> list[object]:
     """Return the alarms of all nodes."""
-    documents = [cluster.status(node.id) for node in cluster.state.nodes]
-    return [alarm for found in documents if found for alarm in get_store(found)["alarms"]]
+    return [alarm for node in cluster.ids for alarm in cluster.read_status(node)["store"]["alarms"]]
 
 
-def find_versions(cluster: LocalCluster) -> dict[int, int]:
+def find_versions(cluster: Cluster) -> dict[int, int]:
     """Return each member's protocol version as the first node sees it."""
-    document = cluster.status(1)
-    members = get_store(document)["members"] if document else ()
+    members = cluster.read_status(1)["store"]["members"]
     return {member["node"]: member["version"] for member in members}
 
 
-async def count_written(cluster: LocalCluster) -> int:
+async def count_written(cluster: Cluster) -> int:
     """How many keys there are."""
     async with cluster.client() as client:
         return len([item async for item in client.scan("upgrade/")])

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from bench.compiler import find_c_compiler
 from tests.soak.stress.exchanges import Exchange
-from tests.soak.stress.runner import build_guard_library, stress
+from tests.soak.stress.runner import run_workload
 from tests.soak.stress.site import Resource, Version
 from tests.soak.stress.state import Run
+from tests.soak.stress.workloads.mixed import Mixed, build_guard_library
+from tests.support.node_process import ServedNode
 from tests.support.program import find_single_binary
 from tests.support.repository import ROOT
 
@@ -34,18 +34,17 @@ void use_after_free(void) { volatile char *block = malloc(32); free((void *)bloc
 
 @pytest.mark.slow
 def test_single_binary_survives_faulty_traffic_under_guard_pages(tmp_path: Path) -> None:
-    run, deadline_s = Run(1), time.monotonic() + DEADLINE_S
-
-    def list_missing() -> list[str]:
+    def list_missing(run: Run) -> list[str]:
         return [name for name, count in COUNTS_MIN.items() if run.counts[name] < count]
 
-    def is_enough(_node: object) -> bool:
-        return not list_missing() or time.monotonic() > deadline_s
+    class UntilCovered(Mixed):
+        def is_done(self, run: Run, node: ServedNode) -> bool:
+            return not list_missing(run) or super().is_done(run, node)
 
-    asyncio.run(stress(run, tmp_path, is_enough, [str(find_single_binary())]))
+    run = run_workload(UntilCovered(requests=20_000), 1, tmp_path, [str(find_single_binary())])
 
     assert run.failures == []
-    assert list_missing() == []
+    assert list_missing(run) == []
     assert run.counts["reloads"] > 0
 
 

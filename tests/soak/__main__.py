@@ -12,10 +12,14 @@ import traceback
 from collections import Counter
 from pathlib import Path
 
-from neuro.testbed.checks.faults import HistoryImpossible
-from tests.soak.cluster import Cluster, can_mount
-from tests.soak.networks import create_network
+from tests.soak.members import (
+    can_mount,
+    has_slow_disks,
+    run_members,
+)
 from tests.soak.rounds import Report, read_all, run_round
+from tests.support.cluster import Cluster
+from tests.support.networks import create_network
 from tests.support.program import SOURCES
 
 ROUND_S = 20.0
@@ -54,25 +58,22 @@ async def soak(options: argparse.Namespace, directory: Path) -> int:
     is_udp = options.transport == "quic"
     network, why_not = await create_network(nodes, is_udp=is_udp, kind=options.network)
     why_no_disks = can_mount(directory)
-    cluster = Cluster(
-        directory,
-        network,
-        options.members,
-        options.transport,
-        small_disks=not why_no_disks,
-        program=(str(options.program.resolve()),) if options.program else SOURCES,
-    )
     say(f"{options.members} members over {options.transport}, seed {options.seed}, {network.name}")
     for what, why in (("namespaces", why_not), ("full disks", why_no_disks)):
         if why:
             say(f"without {what}: {why}")
-    if not cluster.can_slow_disks:
-        say("without slow and failing disks: no C compiler")
-    try:
+    async with run_members(
+        directory,
+        network,
+        count=options.members,
+        transport=options.transport,
+        small_disks=not why_no_disks,
+        slow_disks=True,
+        program=(str(options.program.resolve()),) if options.program else SOURCES,
+    ) as cluster:
+        if not has_slow_disks(cluster):
+            say("without slow and failing disks: no C compiler")
         return await _run_rounds(options, cluster)
-    finally:
-        await cluster.close()
-        await network.close()
 
 
 async def _run_rounds(options: argparse.Namespace, cluster: Cluster) -> int:
@@ -80,7 +81,6 @@ async def _run_rounds(options: argparse.Namespace, cluster: Cluster) -> int:
     started_s = time.monotonic()
     reports: list[Report] = []
     try:
-        await cluster.start()
         while time.monotonic() - started_s < 60 * options.minutes:
             number = len(reports) + 1
             report = await run_round(cluster, number, chance, ROUND_S)
@@ -93,7 +93,7 @@ async def _run_rounds(options: argparse.Namespace, cluster: Cluster) -> int:
         for report in reports:
             found = await read_all(cluster, f"round-{report.number}/")
             assert found == report.final, f"round {report.number} changed afterwards: {found}"
-    except (AssertionError, HistoryImpossible, TimeoutError) as error:
+    except (AssertionError, TimeoutError) as error:
         _explain(error, cluster, options)
         return 1
     _praise(reports, started_s)
@@ -115,7 +115,7 @@ def _explain(error: BaseException, cluster: Cluster, options: argparse.Namespace
     traceback.print_exception(error)
     for node in cluster.nodes:
         say(f"-- the end of node {node}'s log")
-        say("\n".join(cluster.log_of(node).splitlines()[-15:]))
+        say("\n".join(cluster.nodes[node].log_file.read_text().splitlines()[-15:]))
     words = f"--seed {options.seed} --members {options.members} --transport {options.transport}"
     say(f"FAILED: {str(error) or type(error).__name__}")
     say(f"the same faults again: python -m tests.soak {words} --minutes {options.minutes:g}")

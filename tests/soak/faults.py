@@ -10,11 +10,26 @@ import asyncio
 import contextlib
 import errno
 import random
+import signal
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from neuro.kvstore.client_protocol.errors import ClientError
-from tests.soak.cluster import Cluster
+from tests.soak.members import (
+    fill_disk,
+    free_disk,
+    has_slow_disks,
+    has_small_disks,
+    heal,
+    set_sync_faults,
+    wipe,
+)
+from tests.support.cluster import Cluster
+from tests.support.raft_members import (
+    find_leader,
+    wait_for_leader,
+    wait_until_caught_up,
+)
 
 SLOW_SYNC_US = 150_000
 
@@ -31,10 +46,10 @@ class Fault:
 async def _pick_victim(cluster: Cluster, chance: random.Random) -> int:
     """Pick a member, the leader half of the time."""
     if chance.random() < 0.5:
-        leader = await cluster.find_leader()
+        leader = await find_leader(cluster)
         if leader:
             return leader
-    return chance.choice(cluster.nodes)
+    return chance.choice(cluster.ids)
 
 
 async def _last(chance: random.Random, low_s: float, high_s: float) -> None:
@@ -49,25 +64,24 @@ async def kill_one(cluster: Cluster, chance: random.Random) -> None:
 
 
 async def kill_all(cluster: Cluster, chance: random.Random) -> None:
-    for node in cluster.nodes:
+    for node in cluster.ids:
         cluster.kill(node)
-    for node in chance.sample(cluster.nodes, len(cluster.nodes)):
+    for node in chance.sample(cluster.ids, len(cluster.ids)):
         await _last(chance, 0.0, 0.5)
         cluster.spawn(node)
-    await cluster.wait_for_leader()
+    await wait_for_leader(cluster)
 
 
 async def pause_one(cluster: Cluster, chance: random.Random) -> None:
     node = await _pick_victim(cluster, chance)
-    if cluster.is_running(node):
-        cluster.pause(node)
-        await _last(chance, 0.2, 6.0)
-        cluster.resume(node)
+    cluster.nodes[node].signal(signal.SIGSTOP)
+    await _last(chance, 0.2, 6.0)
+    cluster.nodes[node].signal(signal.SIGCONT)
 
 
 async def isolate_one(cluster: Cluster, chance: random.Random) -> None:
     node = await _pick_victim(cluster, chance)
-    for other in cluster.nodes:
+    for other in cluster.ids:
         if other != node:
             cluster.network.block(node, other)
             cluster.network.block(other, node)
@@ -78,7 +92,7 @@ async def isolate_one(cluster: Cluster, chance: random.Random) -> None:
 async def deafen_one(cluster: Cluster, chance: random.Random) -> None:
     """Drop all packets to one member."""
     node = await _pick_victim(cluster, chance)
-    for other in cluster.nodes:
+    for other in cluster.ids:
         if other != node:
             cluster.network.block(node, other)
     await _last(chance, 0.5, 8.0)
@@ -88,7 +102,7 @@ async def deafen_one(cluster: Cluster, chance: random.Random) -> None:
 async def silence_one(cluster: Cluster, chance: random.Random) -> None:
     """Drop all packets from one member."""
     node = await _pick_victim(cluster, chance)
-    for other in cluster.nodes:
+    for other in cluster.ids:
         if other != node:
             cluster.network.block(other, node)
     await _last(chance, 0.5, 8.0)
@@ -96,7 +110,7 @@ async def silence_one(cluster: Cluster, chance: random.Random) -> None:
 
 
 async def cut_one_direction(cluster: Cluster, chance: random.Random) -> None:
-    hearer, speaker = chance.sample(cluster.nodes, 2)
+    hearer, speaker = chance.sample(cluster.ids, 2)
     cluster.network.block(hearer, speaker)
     await _last(chance, 0.5, 8.0)
     cluster.network.heal()
@@ -104,7 +118,7 @@ async def cut_one_direction(cluster: Cluster, chance: random.Random) -> None:
 
 async def bridge(cluster: Cluster, chance: random.Random) -> None:
     """Two members do not hear each other; the rest hears both."""
-    one, other = chance.sample(cluster.nodes, 2)
+    one, other = chance.sample(cluster.ids, 2)
     cluster.network.block(one, other)
     cluster.network.block(other, one)
     await _last(chance, 0.5, 8.0)
@@ -112,59 +126,59 @@ async def bridge(cluster: Cluster, chance: random.Random) -> None:
 
 
 async def lose_packets(cluster: Cluster, chance: random.Random) -> None:
-    for node in chance.sample(cluster.nodes, chance.randint(1, len(cluster.nodes))):
+    for node in chance.sample(cluster.ids, chance.randint(1, len(cluster.ids))):
         cluster.network.lose(node, chance.choice((5, 20, 40)))
     await _last(chance, 1.0, 6.0)
     cluster.network.heal()
 
 
 async def fill_disks(cluster: Cluster, chance: random.Random) -> None:
-    count = chance.choice((1, 1, len(cluster.nodes)))
-    victims = chance.sample(cluster.nodes, count)
+    count = chance.choice((1, 1, len(cluster.ids)))
+    victims = chance.sample(cluster.ids, count)
     for node in victims:
-        cluster.fill_disk(node, chance.choice((0, 1 << 20, 40 << 20)))
+        fill_disk(cluster, node, chance.choice((0, 1 << 20, 40 << 20)))
     await _last(chance, 2.0, 8.0)
     for node in victims:
-        cluster.free_disk(node)
+        free_disk(cluster, node)
 
 
 async def slow_disk(cluster: Cluster, chance: random.Random) -> None:
     node = await _pick_victim(cluster, chance)
-    cluster.slow_disk(node, chance.choice((20_000, SLOW_SYNC_US, 2_000_000)))
+    set_sync_faults(cluster, node, chance.choice((20_000, SLOW_SYNC_US, 2_000_000)))
     await _last(chance, 1.0, 7.0)
-    cluster.slow_disk(node, 0)
+    set_sync_faults(cluster, node, 0)
 
 
 async def fail_sync(cluster: Cluster, chance: random.Random) -> None:
     """The next sync fails: the member must end itself rather than try again."""
     node = await _pick_victim(cluster, chance)
-    failure_count = cluster.log_of(node).count("raft member failed")
-    cluster.slow_disk(node, 0, next_errno=errno.EIO)
+    failure_count = cluster.nodes[node].log_file.read_text().count("raft member failed")
+    set_sync_faults(cluster, node, 0, next_errno=errno.EIO)
     for _ in range(100):
-        if cluster.log_of(node).count("raft member failed") > failure_count:
+        if cluster.nodes[node].log_file.read_text().count("raft member failed") > failure_count:
             break
         await asyncio.sleep(0.1)
     else:
         raise AssertionError(f"node {node} went on after a failed sync")
-    assert cluster.is_running(node), f"node {node} exited with its Raft member"
+    assert cluster.nodes[node].process.poll() is None, f"node {node} exited with its Raft member"
     cluster.kill(node)
-    cluster.slow_disk(node, 0)
+    set_sync_faults(cluster, node, 0)
     await _last(chance, 0.0, 2.0)
     cluster.spawn(node)
 
 
 async def wipe_one(cluster: Cluster, chance: random.Random) -> None:
     """Replace one member's disk while all others are healthy."""
-    cluster.heal()
-    await cluster.wait_until_nearly_caught_up()
+    heal(cluster)
+    await wait_until_caught_up(cluster)
     node = await _pick_victim(cluster, chance)
-    cluster.wipe(node)
+    wipe(cluster, node)
     cluster.spawn(node)
-    await cluster.wait_until_voting(node)
+    await wait_until_caught_up(cluster)
 
 
 async def take_snapshot(cluster: Cluster, chance: random.Random) -> None:
-    async with cluster.client(chance.choice(cluster.nodes), timeout_ms=4_000) as client:
+    async with cluster.client(chance.choice(cluster.ids), timeout_ms=4_000) as client:
         with contextlib.suppress(ClientError):
             await client.call("snapshot_take")
 
@@ -172,7 +186,7 @@ async def take_snapshot(cluster: Cluster, chance: random.Random) -> None:
 async def transfer(cluster: Cluster, chance: random.Random) -> None:
     async with cluster.client(timeout_ms=4_000) as client:
         with contextlib.suppress(ClientError):
-            await client.call("transfer", target=chance.choice(cluster.nodes))
+            await client.call("transfer", target=chance.choice(cluster.ids))
 
 
 def _is_exact(cluster: Cluster) -> bool:
@@ -189,9 +203,9 @@ FAULTS = (
     Fault("one-way cut", cut_one_direction, _is_exact),
     Fault("bridge", bridge, _is_exact),
     Fault("packet loss", lose_packets, _is_exact),
-    Fault("full disk", fill_disks, lambda cluster: cluster.has_small_disks),
-    Fault("slow disk", slow_disk, lambda cluster: cluster.can_slow_disks),
-    Fault("failed sync", fail_sync, lambda cluster: cluster.can_slow_disks),
+    Fault("full disk", fill_disks, has_small_disks),
+    Fault("slow disk", slow_disk, has_slow_disks),
+    Fault("failed sync", fail_sync, has_slow_disks),
     Fault("wiped disk", wipe_one),
     Fault("snapshot", take_snapshot),
     Fault("transfer", transfer),

@@ -25,7 +25,7 @@ from threading import Thread
 from typing import Any
 
 from neuro.testbed.detached_processes import find_orphans
-from tests.soak.networks import NamespaceNetwork
+from tests.support.networks import NamespaceNetwork
 from tests.support.node_process import clean_environment, wait_until
 from tests.support.pebble import running_pebble
 from tests.support.repository import ROOT

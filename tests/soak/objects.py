@@ -29,11 +29,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from neuro.endpoints.stored_objects import format_etag
-from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation
 from neuro.util.units import Address
-from tests.soak.networks import CLIENT_PORT, NamespaceNetwork
+from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
-from tests.support.node_process import ServedNode, wait_until
+from tests.support.linearizability import UNKNOWN_END, Operation, find_violation
+from tests.support.networks import NamespaceNetwork
+from tests.support.node_process import wait_until
 from tests.support.program import SOURCES
 
 NODES = (1, 2, 3)
@@ -81,36 +82,15 @@ class History:
 class Run:
     """Three nodes and their clients."""
 
-    def __init__(
-        self,
-        directory: Path,
-        network: NamespaceNetwork,
-        args: Sequence[str],
-        program: Sequence[str],
-    ) -> None:
-        self.directory, self.network, self.history = directory, network, History()
-        self.nodes: dict[int, ServedNode] = {}
+    def __init__(self, cluster: Cluster, network: NamespaceNetwork) -> None:
+        self.cluster, self.network, self.history = cluster, network, History()
         self.counts: Counter[str] = Counter()
-        self._program, self._numbers = program, itertools.count()
-        (token := directory / "token").touch(mode=0o600)
-        token.write_text(TOKEN)
-        self._args = (*args, "--insecure", "--threads", "1", "--token-file", str(token))
+        self._numbers = itertools.count()
 
     def spawn(self, node: int) -> None:
-        (directory := self.directory / str(node)).mkdir(exist_ok=True)
         host = self.network.hosts(node)[0]
-        args = ["--id", str(node), "--edge", f"{host}:{EDGE_PORT}", "--admin", f"{host}:9001"]
-        args += ["--content-bind", f"{host}:7100", "--client-bind", f"{host}:{CLIENT_PORT}"]
-        args += ["--raft-bind", self.network.address(node), *self._args]
         self.history.starts.append((node, time.monotonic_ns()))
-        launcher = tuple(self.network.command(node))
-        self.nodes[node] = ServedNode(
-            directory, *args, launcher=launcher, memory="256MiB", program=self._program
-        )
-
-    def kill(self, node: int) -> None:
-        self.nodes[node].process.kill()
-        self.nodes[node].process.wait()
+        self.cluster.spawn(node, "--edge", f"{host}:{EDGE_PORT}", "--admin", f"{host}:9001")
 
     def send(
         self, node: int, method: str, key: str, body: bytes | None = None, **headers: str
@@ -189,7 +169,7 @@ def _make_body(value: str) -> bytes:
 
 @contextlib.contextmanager
 def kill(run: Run, node: int) -> Iterator[None]:
-    run.kill(node)
+    run.cluster.kill(node)
     yield
     run.spawn(node)
 
@@ -197,15 +177,15 @@ def kill(run: Run, node: int) -> Iterator[None]:
 @contextlib.contextmanager
 def lose_disk(run: Run, node: int) -> Iterator[None]:
     with kill(run, node):
-        shutil.rmtree(run.directory / str(node) / "data")
+        shutil.rmtree(run.cluster.directory / str(node) / "data")
         yield
 
 
 @contextlib.contextmanager
 def pause(run: Run, node: int) -> Iterator[None]:
-    run.nodes[node].signal(signal.SIGSTOP)
+    run.cluster.nodes[node].signal(signal.SIGSTOP)
     yield
-    run.nodes[node].signal(signal.SIGCONT)
+    run.cluster.nodes[node].signal(signal.SIGCONT)
 
 
 @contextlib.contextmanager
@@ -282,26 +262,31 @@ def soak(
     asyncio.run(network.start(NODES, is_udp=False))
     with contextlib.ExitStack() as stack:
         stack.callback(lambda: asyncio.run(network.close()))
-        args = ["--peers", ",".join(f"{n}={network.address(n)}/{CLIENT_PORT}" for n in NODES)]
+        etcd = None
         if control_plane == "etcd":
             etcd = EtcdServer(directory / "etcd", host=network.clients_address)
             stack.callback(etcd.kill)
             etcd.start()
-            args = ["--set", f"cluster.control_plane={etcd.url}"]
-        run = Run(directory, network, args, program)
+        (token := directory / "token").touch(mode=0o600)
+        token.write_text(TOKEN)
+        args = ("--insecure", "--token-file", str(token))
+        cluster = Cluster(
+            directory, *args, network=network, etcd=etcd, memory="256MiB", program=program
+        )
+        run = Run(stack.enter_context(cluster), network)
         for node in NODES:
             run.spawn(node)
-            stack.callback(run.kill, node)
         # A node that has not registered yet is not listed as pending.
         wait_until(lambda: all(run.send(n, "PUT", "first", b"")[0] == 204 for n in NODES), "start")
-        for served in run.nodes.values():
-            served.wait_until_ready()
+        cluster.wait_until_ready()
         until_s = time.monotonic() + seconds
         for count, fault in enumerate(itertools.cycle(FAULTS)):
             if count >= len(FAULTS) and time.monotonic() >= until_s:
                 break
             run_round(run, fault, rng, fault_s * rng.uniform(0.2, 1))
-            errors = [e for node in run.nodes.values() for e in node.log() if "exception" in e]
+            errors = [
+                e for node in run.cluster.nodes.values() for e in node.log() if "exception" in e
+            ]
             assert errors == [], errors
         return run.counts
 

@@ -13,10 +13,16 @@ import time
 from dataclasses import dataclass, field
 
 from neuro.kvstore.client_protocol.errors import ClientError
-from neuro.testbed.checks.faults import KEYS, History
-from neuro.testbed.linearizability import UNKNOWN_END
-from tests.soak.cluster import SETTLE_S, Cluster
 from tests.soak.faults import Fault, choose_fault
+from tests.soak.members import (
+    heal,
+)
+from tests.support.cluster import Cluster
+from tests.support.kv_history import History
+from tests.support.node_process import DEADLINE_S
+from tests.support.raft_members import (
+    wait_until_equal,
+)
 
 CLIENT_COUNT = 5
 PAUSE_S_MAX = 0.15
@@ -63,36 +69,28 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
     """Inject faults for `fault_s` seconds, heal the cluster and check the history.
 
     Raises:
-        AssertionError, HistoryImpossible: The cluster violated a guarantee or did not recover.
+        AssertionError: The cluster violated a guarantee or did not recover.
     """
     report = Report(number)
     history = History(number, prefix=f"round-{number}/", pause_s_max=PAUSE_S_MAX)
     clients = [cluster.client(timeout_ms=4_000) for _ in range(CLIENT_COUNT)]
-    workers = [asyncio.create_task(history.run_client(c, n)) for n, c in enumerate(clients)]
     filler = asyncio.create_task(Filler(cluster).run())
     try:
-        await _break_things(cluster, report, chance, fault_s)
-        cluster.heal()
-        healed_s = time.monotonic()
-        await _wait_until_served(cluster)
-        filler.cancel()
-        history.stop()
-        await asyncio.gather(*workers)
-        statuses = await cluster.wait_until_caught_up()
-        report.settle_ms = int(1_000 * (time.monotonic() - healed_s))
+        async with history.record(clients):
+            await _break_things(cluster, report, chance, fault_s)
+            heal(cluster)
+            healed_s = time.monotonic()
+            await _wait_until_served(cluster)
     finally:
         filler.cancel()
-        history.stop()
-        await asyncio.gather(*workers, filler, return_exceptions=True)
-        for client in clients:
-            await client.close()
-    hashes = {status["state_hash"] for status in statuses}
-    assert len(hashes) == 1, f"states differ: {statuses}"
+        await asyncio.gather(filler, return_exceptions=True)
+    statuses = await wait_until_equal(cluster)
+    report.settle_ms = int(1_000 * (time.monotonic() - healed_s))
     assert not any(a for s in statuses for a in s["alarms"] if a["kind"] == "corrupt"), statuses
     report.final = await read_all(cluster, history.prefix)
     history.record_final_values(report.final)
     await asyncio.to_thread(history.check)
-    done = [op for op in history.operations if op.end != UNKNOWN_END]
+    done = history.list_completed()
     report.call_count, report.unknown_count = len(done), history.unknown_count
     report.longest_gap_ms = _find_longest_gap_ms([op.end for op in done])
     assert done, "no call completed in the whole round"
@@ -112,8 +110,8 @@ async def _break_things(
 
 async def _wait_until_served(cluster: Cluster) -> None:
     """A linearizable write and read through each member, all of them healed."""
-    async with asyncio.timeout(SETTLE_S):
-        for node in cluster.nodes:
+    async with asyncio.timeout(DEADLINE_S):
+        for node in cluster.ids:
             while True:
                 async with cluster.client(node, timeout_ms=2_000) as client:
                     try:
@@ -134,6 +132,3 @@ def _find_longest_gap_ms(ends_ns: list[int]) -> int:
     ends_ns.sort()
     gaps = [later - earlier for earlier, later in itertools.pairwise(ends_ns)]
     return max(gaps, default=0) // 1_000_000
-
-
-__all__ = ["CLIENT_COUNT", "KEYS", "Report", "read_all", "run_round"]

@@ -20,7 +20,7 @@ kv) # run a real cluster with random faults for SOAK_MINUTES (60) and check ever
     $python -m tests.soak --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
 stress) # run a node under guard pages with a faulty origin, TLS, HTTP/2 and HTTP/3 for SOAK_MINUTES (60), and verify every byte; SOAK_ARGS="--nodes 3" runs a cluster
-    $python -m tests.soak.stress --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+    $python -m tests.soak.stress mixed --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
 differential) # send 200,000 requests to real origins with and without a node, in all pairs of features, and compare the results; needs nginx
     $python -m tests.applications.differential ${SOAK_ARGS:-}
@@ -29,7 +29,8 @@ browser) # compare 1,000 visits in Chromium with and without NeuroCache, on one 
     $python -m tests.applications.browser ${SOAK_ARGS:-}
     ;;
 disk) # run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root
-    $python -m tests.soak.disk --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+    # One run at 20 requests per second, because each run fills the cache first.
+    $python -m tests.soak.stress disk --requests "$(awk "BEGIN { print int(${SOAK_MINUTES:-60} * 1200) }")" ${SOAK_ARGS:-}
     ;;
 frozen-disk) # serve hits and misses while the file system is frozen for FREEZE_S (60) seconds; needs root
     FREEZE_S=${FREEZE_S:-60} pytest -k while_the_disk_is_frozen tests/engine/disk/test_faults.py
@@ -38,7 +39,7 @@ purge-lag) # check that a node without a quorum, or with a frozen disk, revalida
     FAULT_S=${FAULT_S:-60} pytest -m slow tests/engine/purge/test_forced_revalidation.py
     ;;
 ranges) # send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
-    $python -m tests.soak.ranges --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
+    $python -m tests.soak.stress ranges --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
     ;;
 clients) # fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
     NEUROCACHE_HOSTILE_CONNECTIONS=${HOSTILE_CONNECTIONS:-10000} pytest -s -k random \
@@ -51,7 +52,7 @@ rules) # fuzz the site rules and origin responses with coverage feedback, FUZZ_R
         tests/engine/rules/test_engine_fuzz.py
     ;;
 sharing) # test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
-    $python -m tests.soak.sharing --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
+    $python -m tests.soak.stress sharing --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
     ;;
 objects) # check histories of PUT, DELETE and GET on 3 nodes under kills, pauses, partitions and lost disks for SOAK_MINUTES (10); needs root
     $python -m tests.soak.objects --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}

@@ -35,8 +35,8 @@ from neuro.util.linux_process import find_worker_pid
 from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.cluster.dns.sample_zone import break_queries
 from tests.soak.join import Machines, Site, find_lines
-from tests.soak.networks import NamespaceNetwork
 from tests.soak.zone_servers import BIND, PACKAGES, PEERS, UNBOUND, World
+from tests.support.networks import NamespaceNetwork
 from tests.support.node_process import wait_until
 from tests.support.pebble import running_pebble
 

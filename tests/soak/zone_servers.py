@@ -18,7 +18,7 @@ from tests.support.node_process import wait_until
 if TYPE_CHECKING:
     from contextlib import ExitStack
 
-    from tests.soak.networks import NamespaceNetwork
+    from tests.support.networks import NamespaceNetwork
 
 ROOT, UNBOUND, BIND, PEERS = 5, 6, 7, 8
 """Namespaces; those before are machines. Clients run beside the peers."""

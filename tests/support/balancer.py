@@ -11,15 +11,22 @@ import itertools
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
 
-from neuro.testbed.cluster_state import NodeState
-from neuro.testbed.demo_origin import make_body
+from neuro.testbed.demo_origin import make_body, make_response
 from neuro.testbed.http_client import fetch, fetch_json
+from tests.support.cluster import Cluster
+from tests.support.node_process import ServedNode
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+from tests.support.sharing import make_sharing_cluster, purge_everywhere
 
 PROBE_S = 0.05
 """Interval between `/readyz` checks. Nodes drain for several intervals."""
+DRAIN_DELAY = "2s"
+"""How long a node serves after it reports not ready. Checks are much rarer on a busy host."""
 TIMEOUT_S = 30.0
 HOST = "rolling.example"
 
@@ -55,8 +62,8 @@ class LoadResults:
 class Balancer:
     """Client threads, plus one thread that tracks the ready nodes."""
 
-    def __init__(self, nodes: Sequence[NodeState], next_page: Callable[[], Page]) -> None:
-        self._nodes = {node.id: node for node in nodes}
+    def __init__(self, cluster: Cluster, next_page: Callable[[], Page]) -> None:
+        self._nodes = dict(cluster.nodes)  # A restarted node keeps its addresses.
         self._next_page = next_page
         self._stop = threading.Event()
         self._turn = itertools.count()
@@ -80,7 +87,7 @@ class Balancer:
     def _probe(self) -> None:
         while not self._stop.wait(PROBE_S):
             documents = {
-                node.id: fetch_json(node.admin, "/readyz") for node in self._nodes.values()
+                n: fetch_json(node.admin.port, "/readyz") for n, node in self._nodes.items()
             }
             self.ready = tuple(
                 node for node, found in documents.items() if found is not None and found["ready"]
@@ -100,7 +107,7 @@ class Balancer:
             node = ready[next(self._turn) % len(ready)]
             if node not in connections:
                 connections[node] = http.client.HTTPConnection(
-                    "127.0.0.1", self._nodes[node].edge, timeout=TIMEOUT_S
+                    "127.0.0.1", self._nodes[node].edge.port, timeout=TIMEOUT_S
                 )
             if not self._send_request(node, connections[node], self._next_page()):
                 connections.pop(node).close()
@@ -126,6 +133,32 @@ class Balancer:
         return True
 
 
-def is_hit(node: NodeState, page: Page) -> bool:
+def is_hit(node: ServedNode, page: Page) -> bool:
     """Request an object from a node and return whether it was a hit."""
-    return fetch(node.edge, page.target, headers={"Host": HOST}).is_hit
+    return fetch(node.edge.port, page.target, headers={"Host": HOST}).is_hit
+
+
+def purge(cluster: Cluster, page: Page) -> None:
+    """Purge a page, and wait until all running nodes have applied the purge."""
+    nodes = sorted(cluster.nodes)
+    purge_everywhere(cluster.nodes[nodes[0]], nodes, urls=[f"http://{HOST}{page.target}"])
+
+
+@contextlib.contextmanager
+def run_balanced_cluster(directory: Path, *args: str, **options: Any) -> Iterator[Cluster]:
+    """Run three nodes that drain before they stop, in front of an origin that serves `Page`s."""
+
+    def respond(request: RecordedRequest) -> None:
+        head, body, delay_ms = make_response(request.target.decode())
+        time.sleep(delay_ms / 1_000)
+        request.send(head + body)
+
+    args += ("--set", f"node.drain_delay={DRAIN_DELAY}")
+    with (
+        RecordingOrigin() as origin,
+        make_sharing_cluster(directory, origin, *args, memory="32MiB", **options) as cluster,
+    ):
+        origin.default = respond
+        cluster.start()
+        cluster.wait_until_joined()
+        yield cluster

@@ -56,7 +56,8 @@ class ScriptedOrigin:
     If `scripts` is not empty, each connection runs the next script instead. The last one repeats.
     """
 
-    def __init__(self, *, is_recording: bool = True) -> None:
+    def __init__(self, *, is_recording: bool = True, host: str = "127.0.0.1") -> None:
+        self._host = host
         self._is_recording = is_recording
         self.paths: dict[bytes, Handler] = {}
         self.default: Handler | None = None
@@ -71,11 +72,11 @@ class ScriptedOrigin:
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
+        return f"http://{self._host}:{self.port}"
 
     async def start(self, **options: Any) -> None:
         """Start listening. The options are those of `asyncio.start_server`."""
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", self.port, **options)
+        self._server = await asyncio.start_server(self._serve, self._host, self.port, **options)
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def stop(self) -> None:

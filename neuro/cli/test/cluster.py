@@ -1,4 +1,4 @@
-"""`neurocache test start | status | fault | logs | stop`: manage local test clusters.
+"""`neurocache test start | status | stop`: manage local test clusters.
 
 Data goes to stdout; progress and errors go to stderr.
 """
@@ -6,8 +6,7 @@ Data goes to stdout; progress and errors go to stderr.
 from __future__ import annotations
 
 import sys
-import time
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import typer
 
@@ -22,10 +21,8 @@ from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
 from neuro.util.units import format_size_rounded
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-_FOLLOW_POLL_S: Final = 0.2
+_NODE_COUNT: Final = 3
+_MEMORY: Final = "64MiB"
 
 app = App()
 
@@ -36,14 +33,19 @@ def print_progress(text: str) -> None:
 
 
 @app.command(
-    "start", examples=["test start -n 3", "test start -n 3 --name other --auto-ports --faults"]
+    "start",
+    examples=[
+        "test start -n 3",
+        "test start -n 3 --name other --auto-ports",
+        "test start --node 2",
+    ],
 )
 def start(
     *,
     name: NameOption = None,
     nodes: Annotated[
         int, typer.Option("--nodes", "-n", metavar="N", help="Number of nodes, 1 to 9.")
-    ] = 3,
+    ] = _NODE_COUNT,
     auto_ports: Annotated[
         bool, typer.Option("--auto-ports", help="Use free ports instead of the default ones.")
     ] = False,
@@ -56,16 +58,19 @@ def start(
     demo_origin: Annotated[
         bool, typer.Option("--demo-origin", help="Start the demo origin. This is the default.")
     ] = False,
-    memory: MemoryOption = "64MiB",
-    faults: Annotated[
-        bool,
-        typer.Option(
-            "--faults",
-            help="Enable the `partition` fault. Members then connect through relays.",
-        ),
-    ] = False,
+    memory: MemoryOption = _MEMORY,
+    node_id: Annotated[
+        int | None,
+        typer.Option("--node", metavar="ID", help="Start a stopped node of an existing cluster."),
+    ] = None,
 ) -> None:
     """Start a cluster of real nodes, and print the command that runs each node."""
+    if node_id is not None:
+        is_changed = (nodes, transport, memory) != (_NODE_COUNT, "tcp", _MEMORY)
+        if is_changed or auto_ports or origin or demo_origin:
+            fail("`--node` can be combined only with `--name`", "the node keeps its options")
+        _start_node(select_cluster(name), node_id)
+        return
     if origin and demo_origin:
         fail("`--origin` cannot be combined with `--demo-origin`", "omit one of them")
     location = ClusterLocation(name or DEFAULT_NAME)
@@ -78,7 +83,6 @@ def start(
             transport=transport,
             origin_url=origin or "",
             memory=memory,
-            has_faults=faults,
         )
         for node in cluster.state.nodes:
             print(format_command(node))
@@ -90,6 +94,19 @@ def start(
     )
     print_progress(f"     neurocache test test{_name_option(location)}")
     print_progress(f"     neurocache test stop{_name_option(location)}")
+
+
+def _start_node(location: ClusterLocation, node_id: int) -> None:
+    location.load()  # Locking would create the directory of a cluster that does not exist.
+    with location.locked():
+        cluster = LocalCluster.open(location)
+        node = cluster.state.find_node(node_id)
+        if node.process.is_running():
+            raise LocalClusterError(f"node {node_id} is already running")
+        print(format_command(node))
+        cluster.spawn_node(node_id)
+        cluster.wait_until_ready(node_id)
+    print_progress(f"node {node_id} is ready")
 
 
 def _name_option(location: ClusterLocation) -> str:
@@ -135,7 +152,7 @@ def start_or_remove(cluster: LocalCluster) -> None:
 
 @app.command("status", examples=["test status", "test status -o json"])
 def status(*, name: NameOption = None, output: Output) -> None:
-    """Show the role and health of each node.
+    """Show the role and health of each node, and where the logs are.
 
     Exits with 5 if a node is unhealthy.
     """
@@ -159,45 +176,9 @@ def print_status(cluster: LocalCluster, output: str) -> list[dict[str, Any]]:
             cells["hit_ratio"] = f"{100 * row['hit_ratio']:.1f}%"
         shown.append(cells)
     print_rows(output, COLUMNS, shown)
+    sys.stdout.flush()
+    print_progress(f"logs: {cluster.location.log_path('*')}")
     return rows
-
-
-@app.command(
-    "fault",
-    examples=["test fault kill leader", "test fault partition 2", "test fault heal"],
-)
-def fault(
-    *,
-    kind: Annotated[
-        Literal["kill", "pause", "partition", "heal"],
-        typer.Argument(metavar="KIND", help="Fault to inject, or `heal` to undo all faults."),
-    ],
-    target: Annotated[
-        str, typer.Argument(metavar="[NODE]", help="Node ID, or `leader`.")
-    ] = "leader",
-    name: NameOption = None,
-) -> None:
-    """Inject a fault into a node, or undo all faults.
-
-    `kill` sends SIGKILL and `pause` sends SIGSTOP. `partition` cuts the node off from the other
-    members, and needs a cluster started with `--faults`.
-    """
-    location = select_cluster(name)
-    with location.locked():
-        cluster = LocalCluster.open(location)
-        if kind == "heal":
-            for line in cluster.heal() or ["nothing to heal"]:
-                print_progress(line)
-            return
-        node = find_node(cluster, target)
-        if kind == "kill":
-            cluster.kill(node)
-        elif kind == "pause":
-            cluster.pause(node)
-        else:
-            cluster.partition(node)
-    print_progress(f"node {node}: {', '.join(cluster.list_faults(node)) or 'no faults'}")
-    print_progress("undo: neurocache test fault heal")
 
 
 def find_node(cluster: LocalCluster, text: str) -> int:
@@ -216,69 +197,26 @@ def find_node(cluster: LocalCluster, text: str) -> int:
     return cluster.state.find_node(int(text)).id
 
 
-@app.command("logs", examples=["test logs", "test logs 2 -f"])
-def logs(
-    *,
-    process: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[PROCESS]",
-            help="Node ID, `origin`, `relays` or `monitor`. Default: all nodes.",
-        ),
-    ] = None,
-    follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Keep printing new lines.")
-    ] = False,
-    lines: Annotated[
-        int, typer.Option("--lines", "-n", metavar="N", help="Number of lines from each log.")
-    ] = 20,
-    name: NameOption = None,
-) -> None:
-    """Print the logs of the cluster's processes."""
-    location = select_cluster(name)
-    state = location.load()
-    parts = [f"node-{node.id}" for node in state.nodes]
-    if process:
-        parts = [f"node-{process}" if process.isdecimal() else process]
-    files = {component: location.log_path(component) for component in parts}
-    missing = [component for component, file in files.items() if not file.exists()]
-    if missing:
-        fail(f"no log found for `{missing[0]}`", "neurocache test logs 1", exit_codes.NOT_FOUND)
-    positions = {component: _print_tail(component, files, lines) for component in parts}
-    while follow:
-        time.sleep(_FOLLOW_POLL_S)
-        for component in parts:
-            positions[component] = _print_from(component, files, positions[component])
-
-
-def _print_tail(component: str, files: dict[str, Path], line_count: int) -> int:
-    data = files[component].read_bytes()
-    lines = data.splitlines(keepends=True)
-    offset = len(data) - sum(len(line) for line in lines[len(lines) - line_count :])
-    return _print_from(component, files, max(0, offset) if line_count > 0 else len(data))
-
-
-def _print_from(component: str, files: dict[str, Path], position: int) -> int:
-    """Print the complete lines from a byte offset on, and return the next offset."""
-    with files[component].open("rb") as file:
-        file.seek(position)
-        data = file.read()
-    complete = data[: data.rfind(b"\n") + 1]
-    prefix = f"{component}: " if len(files) > 1 else ""
-    for line in complete.decode("utf-8", errors="replace").splitlines():
-        print(prefix + line, flush=True)
-    return position + len(complete)
-
-
-@app.command("stop", examples=["test stop", "test stop --all"])
+@app.command("stop", examples=["test stop", "test stop --all", "test stop --node leader"])
 def stop(
     *,
     name: NameOption = None,
     everything: Annotated[
         bool, typer.Option("--all", help="Stop all test clusters of the current user.")
     ] = False,
+    node: Annotated[
+        str | None,
+        typer.Option(
+            "--node", metavar="ID", help="Stop only this node, or `leader`, and keep its data."
+        ),
+    ] = None,
 ) -> None:
-    """Stop a cluster and delete its data."""
+    """Stop a cluster and delete its data, or stop one of its nodes."""
+    if node is not None:
+        if everything:
+            fail("`--node` cannot be combined with `--all`", "omit one of them")
+        _stop_node(select_cluster(name), node)
+        return
     locations = list_clusters() if everything else [select_cluster(name)]
     for location in locations:
         if not everything:
@@ -289,3 +227,14 @@ def stop(
         print_progress(f"cluster `{location.name}` stopped")
     if not locations:
         print_progress("no test clusters found")
+
+
+def _stop_node(location: ClusterLocation, text: str) -> None:
+    location.load()
+    with location.locked():
+        cluster = LocalCluster.open(location)
+        node_id = find_node(cluster, text)
+        if not cluster.stop_node(node_id):
+            print_progress(f"had to kill node {node_id}")
+    print_progress(f"node {node_id} stopped")
+    print_progress(f"undo: neurocache test start --node {node_id}{_name_option(location)}")

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import json
-import random
 import time
-from typing import Annotated
 
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.test.cluster import print_progress
-from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
+from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.cli.typer_extensions import App
-from neuro.testbed.checks import faults, http_cache, kv_store
+from neuro.testbed.checks import http_cache, kv_store
 from neuro.testbed.checks.runner import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
@@ -21,26 +18,17 @@ from neuro.testbed.cluster_state import select_cluster
 app = App()
 
 
-@app.command("test", examples=["test test", "test test --quick --seed 7 -o json"])
-def check_cluster(
-    *,
-    name: NameOption = None,
-    seed: SeedOption = 0,
-    quick: Annotated[
-        bool, typer.Option("--quick", help="Skip the fault injection checks.")
-    ] = False,
-    output: ReportFormat,
-) -> None:
-    """Run correctness checks against the cluster, including fault injection.
+@app.command("test", examples=["test test", "test test -o json"])
+def check_cluster(*, name: NameOption = None, output: ReportFormat) -> None:
+    """Run correctness checks against the cluster.
 
     Prints PASS or FAIL for each check, and exits with 1 if any check fails.
     """
     place = select_cluster(name)
     with place.locked():
         cluster = LocalCluster.open(place)
-        run = make_run(cluster, seed)
-        fault_checks = () if quick else faults.CHECKS
-        checks = (*kv_store.CHECKS, *http_cache.CHECKS, *fault_checks, kv_store.CLEAN)
+        run = Run(cluster, f"check-{time.time_ns() // 1_000_000:x}")
+        checks = (*kv_store.CHECKS, *http_cache.CHECKS, kv_store.CLEAN)
         is_json = output == "json"
         outcomes = run_checks(run, checks, (lambda _: None) if is_json else print_outcome)
     failed = [outcome for outcome in outcomes if outcome.result == FAIL]
@@ -50,7 +38,6 @@ def check_cluster(
         document = {
             "schema_version": 2,
             "passed": not failed,
-            "seed": run.seed,
             "checks": [outcome.to_document() for outcome in outcomes],
         }
         print(json.dumps(document, indent=2))
@@ -58,16 +45,8 @@ def check_cluster(
         print(
             f"{FAIL if failed else PASS}: {passed} passed, {len(failed)} failed, {skipped} skipped"
         )
-        if failed:
-            print_progress(f"repeat with the same seed: neurocache test test --seed {run.seed}")
     if failed:
         raise typer.Exit(exit_codes.FAILED)
-
-
-def make_run(cluster: LocalCluster, seed: int) -> Run:
-    """Create a run with a unique key prefix. Seed 0 chooses a random seed."""
-    seed = seed or random.SystemRandom().randrange(1, 1 << 31)
-    return Run(cluster, seed, f"check-{time.time_ns() // 1_000_000:x}")
 
 
 def print_outcome(outcome: Outcome) -> None:

@@ -9,7 +9,7 @@ from neuro.cli.typer_extensions import App, Group, fail, format_examples
 from neuro.errors import NeuroCacheError
 
 _PANELS: Final = {
-    "Cluster": dict.fromkeys(("start", "status", "logs", "fault", "stop"), "test.cluster"),
+    "Cluster": dict.fromkeys(("start", "status", "stop"), "test.cluster"),
     "Checks and measurements": {
         "test": "test.correctness_checks",
         "bench": "test.bench",
@@ -21,7 +21,7 @@ _EXAMPLES: Final = (
     "test status",
     "test test",
     "test bench --duration 60 --workload hits",
-    "test fault kill leader",
+    "test stop --node leader",
     "test stop",
 )
 

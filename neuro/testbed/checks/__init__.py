@@ -1,5 +1,5 @@
 """End-to-end checks of a running local cluster.
 
 `runner` executes the checks and collects their results. The checks themselves are in `http_cache`
-(HTTP caching), `kv_store` (the replicated KV store) and `faults` (behavior under injected faults).
+(HTTP caching) and `kv_store` (the replicated KV store).
 """

@@ -49,14 +49,12 @@ class Check:
 
     Attributes:
         run: Performs the check and returns a one-line summary.
-        is_fault: Whether the check injects a fault. Such checks are slow.
         is_prerequisite: Whether all later checks are skipped if this one fails, because they would
             only time out.
     """
 
     name: str
     run: Callable[[Run], Awaitable[str]]
-    is_fault: bool = False
     is_prerequisite: bool = False
 
 
@@ -76,12 +74,9 @@ class Outcome:
 
 @dataclass
 class Run:
-    """Context shared by the checks of one run: the cluster, a seed and a unique name prefix
-    (`tag`).
-    """
+    """Context shared by the checks of one run: the cluster and a unique name prefix (`tag`)."""
 
     cluster: LocalCluster
-    seed: int
     tag: str
 
     @property
@@ -100,28 +95,13 @@ class Run:
         if not self.cluster.state.origin_port:
             raise Unsupported("requires the demo origin, whose response bodies are known")
 
-    def require_faults(self) -> None:
-        """Raise `Unsupported` unless the cluster was started with fault injection."""
-        if not self.cluster.state.has_faults:
-            raise Unsupported("requires a cluster started with `--faults`")
-
-    def require_fault_tolerance(self) -> None:
-        """Raise `Unsupported` unless the cluster keeps quorum when one node fails (3 or more
-        nodes).
-        """
-        if len(self.node_ids) < 3:
-            raise Unsupported(
-                "requires 3 nodes: a smaller cluster loses quorum when one node fails"
-            )
-
 
 def run_checks(
     run: Run, checks: Sequence[Check], on_outcome: Callable[[Outcome], None]
 ) -> list[Outcome]:
     """Run `checks` in order, and pass each result to `on_outcome` as soon as it is known.
 
-    The cluster is healed after each fault check. If a prerequisite fails, the remaining checks are
-    reported as skipped.
+    If a prerequisite fails, the remaining checks are reported as skipped.
     """
     outcomes: list[Outcome] = []
     missing = ""
@@ -132,8 +112,6 @@ def run_checks(
             continue
         started_s = time.monotonic()
         result, message = asyncio.run(_run(check, run))
-        if check.is_fault:
-            result, message = _heal(run, result, message)
         missing = check.name if check.is_prerequisite and result == FAIL else ""
         outcome = Outcome(check.name, result, message, time.monotonic() - started_s)
         outcomes.append(outcome)
@@ -153,11 +131,3 @@ async def _run(check: Check, run: Run) -> tuple[str, str]:
         return FAIL, error.message
     except (OSError, http.client.HTTPException) as error:
         return FAIL, f"{type(error).__name__}: {error}"
-
-
-def _heal(run: Run, result: str, message: str) -> tuple[str, str]:
-    try:
-        run.cluster.heal()
-    except NeuroCacheError as error:
-        return FAIL, f"{message}; the cluster did not recover afterward: {error.message}"
-    return result, message

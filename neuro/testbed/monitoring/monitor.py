@@ -108,9 +108,9 @@ async def run_monitor(
 
 
 def _find_admin_ports(location: ClusterLocation) -> list[int]:
-    """Return the admin ports of the nodes that are running and not paused."""
+    """Return the admin ports of the nodes that are running."""
     nodes = LocalCluster.open(location).state.nodes
-    return [node.admin for node in nodes if node.process.is_running() and not node.is_paused]
+    return [node.admin for node in nodes if node.process.is_running()]
 
 
 async def _sample_forever(location: ClusterLocation, interval_s: float) -> None:
@@ -267,9 +267,7 @@ async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
 
 def describe_nodes(cluster: LocalCluster) -> list[dict[str, Any]]:
     """Return one status row per node. Metrics are None for a node that does not respond."""
-    documents = {
-        node.id: None if node.is_paused else cluster.status(node.id) for node in cluster.state.nodes
-    }
+    documents = {node.id: cluster.status(node.id) for node in cluster.state.nodes}
     stores = [document["store"] for document in documents.values() if document]
     # Lag is measured against the highest commit index that any node reports.
     newest = max((store["commit_index"] for store in stores if store), default=0)
@@ -280,14 +278,14 @@ def _describe(
     cluster: LocalCluster, node_id: int, document: Status | None, newest: int
 ) -> dict[str, Any]:
     node = cluster.state.find_node(node_id)
-    faults = cluster.list_faults(node_id)
     row: dict[str, Any] = dict.fromkeys(COLUMNS)
     row |= {"id": node_id, "pid": node.process.pid if node.process.is_running() else None}
     row["edge"] = f"http://127.0.0.1:{node.edge}"
     row["admin"] = f"http://127.0.0.1:{node.admin}"
     row["client"] = node.endpoint
+    row["log"] = str(cluster.location.log_path(f"node-{node_id}"))
     if document is None:
-        row["health"] = ", ".join(faults) or "no response"
+        row["health"] = "no response" if row["pid"] else "stopped"
         return row
     store, cache = document["store"], document["cache"]
     reasons = [*document["reasons"], *(store["reasons"] if store else ())]
@@ -300,6 +298,6 @@ def _describe(
         "objects": cache["objects"],
         "bytes": cache["bytes"],
         "hit_ratio": cache["hit_ratio"],
-        "health": ", ".join(dict.fromkeys([*faults, *reasons])) or "ok",
+        "health": ", ".join(dict.fromkeys(reasons)) or "ok",
     }
     return row

@@ -16,7 +16,7 @@ from tests.applications.browser.permitted import PERMITTED, Difference, repeated
 from tests.applications.browser.shop import PAGES, Shop
 from tests.applications.browser.visitor import Observation, Route, perform
 from tests.applications.browser.visits import SITES, Visit
-from tests.applications.differential.deployment import Cluster
+from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.sites import write_files
 from tests.operations.web.browser import find_key_digest, open_browser
 from tests.support.certificates import make_certificate
@@ -33,7 +33,7 @@ CHROMIUM = "chromium-headless-shell"
 class Comparison:
     """Runs visits, and collects their unlisted differences."""
 
-    def __init__(self, browser: Browser, shop: Shop, cluster: Cluster) -> None:
+    def __init__(self, browser: Browser, shop: Shop, cluster: Deployment) -> None:
         self._browser, self._shop = browser, shop
         self._nodes = itertools.cycle(cluster.nodes.values())
         self._addresses = (str(IPv4Address("127.3.0.1") + 256 * n) for n in itertools.count())
@@ -94,7 +94,7 @@ async def open_comparison(
     with Shop(directory / "tls.pem") as shop, contextlib.ExitStack() as stack:
         stack.callback(shop.shutdown)
         tables = [site.build_table(f"http://127.0.0.1:{shop.server_port}") for site in SITES]
-        cluster = Cluster(directory / "node.toml", tables)
+        cluster = Deployment(directory / "node.toml", tables)
         cluster.start(stack, program, reserve_ports(node_count))
         _warm(cluster)
         trust = f"--ignore-certificate-errors-spki-list={find_key_digest(cluster.nodes[1].edge)}"
@@ -104,7 +104,7 @@ async def open_comparison(
         comparison.failures += cluster.list_errors()
 
 
-def _warm(cluster: Cluster) -> None:
+def _warm(cluster: Deployment) -> None:
     for site in SITES:
         headers = {"Host": site.get_host("https"), "Accept-Encoding": "gzip, deflate, br, zstd"}
         if site.challenge != "off":

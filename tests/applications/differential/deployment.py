@@ -11,13 +11,14 @@ from pathlib import Path
 import tomli_w
 
 from tests.applications.differential.sites import Table
+from tests.support.cluster import Cluster
 from tests.support.node_process import ServedNode, request, wait_until
 from tests.support.proof_of_work import solve
 from tests.support.purge_client import TOKEN
-from tests.support.sharing_cluster import bootstrap_args, purge_everywhere
+from tests.support.sharing import purge_everywhere
 
 
-class Cluster:
+class Deployment:
     """One or more nodes that read the same configuration file."""
 
     def __init__(self, file: Path, sites: list[Table], **edge_settings: object) -> None:
@@ -37,17 +38,17 @@ class Cluster:
         self, stack: contextlib.ExitStack, program: Sequence[str], ports: Sequence[int]
     ) -> None:
         """Start a node on each port. `stack` stops them."""
-        peers = bootstrap_args(*range(1, len(ports) + 1))
-        for number, port in enumerate(ports, 1):
-            directory = self._file.with_name(f"{self._file.stem}-{number}")
-            directory.mkdir()
-            args = ("--id", str(number), "--config", str(self._file), "--edge", f"127.0.0.1:{port}")
-            node = ServedNode(directory, *args, *peers, memory="256MiB", program=program)
-            stack.callback(node.process.wait)
-            stack.callback(node.process.kill)
-            self.nodes[number] = node
-        for node in self.nodes.values():
-            node.wait_until_ready()
+        cluster = Cluster(
+            self._file.with_suffix(""),
+            *("--config", str(self._file)),
+            count=len(ports),
+            node_args=lambda node: ("--edge", f"127.0.0.1:{ports[node - 1]}"),
+            threads=0,
+            memory="256MiB",
+            program=program,
+        )
+        stack.enter_context(cluster).start()
+        self.nodes = cluster.nodes
 
     def fetch_pass(self, host: str) -> str:
         """Solve a site's challenge, and return the cookie once every node accepts it."""

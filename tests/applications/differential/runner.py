@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.applications.differential.client import PROTOCOLS, Client
 from tests.applications.differential.comparison import Difference, Exchange, Side, find_differences
-from tests.applications.differential.deployment import Cluster
+from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.messages import CONDITIONS, Request, Response, offer_dictionary
 from tests.applications.differential.origins import Origins
 from tests.applications.differential.permitted import PERMITTED
@@ -104,9 +104,11 @@ class _Run:
         ]
         tables = [site.table for site in self._sites]
         shielded = [_configure_shield(table) for table in tables if "shield" in table]
-        self._shield = Cluster(directory / "shield.toml", shielded, trusted_proxies=["127.0.0.1"])
+        self._shield = Deployment(
+            directory / "shield.toml", shielded, trusted_proxies=["127.0.0.1"]
+        )
         self._shield.start(stack, options.program, [shield_port])
-        self._cluster = Cluster(directory / "node.toml", tables)
+        self._cluster = Deployment(directory / "node.toml", tables)
         self._cluster.start(stack, options.program, self._ports)
         for site in self._sites:
             if "challenge" in site.names:

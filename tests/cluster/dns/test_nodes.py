@@ -23,12 +23,18 @@ from neuro.dns.zone import messages
 from neuro.util.units import parse_address
 from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.support.certificate_files import write
+from tests.support.cluster import Cluster
 from tests.support.https import get
 from tests.support.member_snapshots import read_state
 from tests.support.node_process import DEADLINE_S, ServedNode, served, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.ports import reserve_port, reserve_ports
-from tests.support.revision_cluster import RevisionCluster, revision_cluster, site_table
+from tests.support.revisions import (
+    push_config,
+    revision_cluster,
+    site_table,
+    spawn_with_settings,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,12 +61,14 @@ def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
     wait_until(is_one, "one serial")
 
 
-def start_two(cluster: RevisionCluster, port: int) -> tuple[ServedNode, ServedNode]:
+def start_two(cluster: Cluster, port: int) -> tuple[ServedNode, ServedNode]:
     """Start two nodes and wait until each sees the other ready. If neither is, DNS also lists both."""
     for node in (1, 2):
         own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-        cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0")
+        spawn_with_settings(
+            cluster, node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0"
+        )
     nodes = cluster.nodes[1], cluster.nodes[2]
     for running in nodes:
         running.wait_until_ready()
@@ -109,7 +117,9 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
         def spawn(node: int, edge: int) -> ServedNode:
             own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
             own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-            return cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0")
+            return spawn_with_settings(
+                cluster, node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0"
+            )
 
         text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
         text += site_table(cluster.origin, host=f"*.{ZONE}")
@@ -123,7 +133,10 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
         wait_for_one_serial(port, (1, 2, 3))
 
         text += f'[https]\ncertificates = "acme"\nacme_directory = "{ca.directory_url}"\n'
-        assert cluster.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--canary", "0s") == 0
+        assert (
+            push_config(cluster, 1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--canary", "0s")
+            == 0
+        )
         pages = partial(map, lambda node: node.get("/api/v1/status", admin=True)[2], nodes)
         wait_until(lambda: all(b'"has_certificate":true' in page for page in pages()), "acme")
         assert (

@@ -15,9 +15,9 @@ from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.config import load_config
 from neuro.errors import StartError
 from neuro.kvstore.mtls.certificates import make_client_context
-from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
-    Cluster,
+from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
     Host,
+    InProcessMembers,
     group,
     is_admitted_as_peer,
     remove,
@@ -64,7 +64,7 @@ async def test_clone_is_rejected_and_its_original_stays(
 
 
 async def test_node_of_a_recreated_cluster_is_rejected_with_a_reason(
-    group: Cluster, caplog: pytest.LogCaptureFixture
+    group: InProcessMembers, caplog: pytest.LogCaptureFixture
 ) -> None:
     old, first = await group.grow(), group.first
     await group.stop()
@@ -82,7 +82,7 @@ async def test_node_of_a_recreated_cluster_is_rejected_with_a_reason(
 
 
 async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = InProcessMembers(tmp_path)
     hosts = first, staying, leaving = cluster.first, cluster.make_machine(), cluster.make_machine()
     for node, host in enumerate(hosts[1:], 2):
         host.node, host.files = node, ca.issue_node(first.place, node)

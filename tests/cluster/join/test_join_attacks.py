@@ -50,7 +50,7 @@ from neuro.peers.listener import identify_node
 from neuro.raft import Change, ChangeKind
 from neuro.raft.messages import Propose
 from neuro.util.units import Address
-from tests.cluster.join.join_cluster import Cluster, group
+from tests.cluster.join.in_process_members import InProcessMembers, group
 from tests.support.waiting import wait_for
 
 __all__ = ["group"]  # A fixture.
@@ -69,7 +69,7 @@ async def say(join_address: Address, line: bytes) -> bytes:
     return b""
 
 
-async def test_only_one_of_many_concurrent_joins_succeeds(group: Cluster) -> None:
+async def test_only_one_of_many_concurrent_joins_succeeds(group: InProcessMembers) -> None:
     second = await group.grow()
     token = await group.create_token()
     await second.call(second, "health")
@@ -85,7 +85,7 @@ async def test_only_one_of_many_concurrent_joins_succeeds(group: Cluster) -> Non
     assert sorted(ids) == [4, 5, 6, 7]
 
 
-async def test_a_machine_chooses_neither_its_id_nor_its_role(group: Cluster) -> None:
+async def test_a_machine_chooses_neither_its_id_nor_its_role(group: InProcessMembers) -> None:
     await group.grow()
     machine = group.make_machine()
     token = await group.create_token(witness=True)
@@ -97,7 +97,9 @@ async def test_a_machine_chooses_neither_its_id_nor_its_role(group: Cluster) -> 
             await machine.redeem(await group.create_token(), raft=f"{host}:1", client=f"{host}:2")
 
 
-async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(group: Cluster) -> None:
+async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(
+    group: InProcessMembers,
+) -> None:
     token, owner, thief = await group.create_token(), group.make_machine(), group.make_machine()
     line = owner.make_join_request(token)
     body, _, by_token_record = map(base64.b64decode, line[1:].split(b"."))
@@ -128,7 +130,7 @@ async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(group: Clu
 
 
 async def test_man_in_the_middle_cannot_impersonate_the_cluster(
-    group: Cluster, tmp_path: Path
+    group: InProcessMembers, tmp_path: Path
 ) -> None:
     token, machine = await group.create_token(), group.make_machine()
     earlier = await say(token.endpoint, machine.make_join_request(token, op="inspect"))
@@ -158,7 +160,7 @@ async def test_man_in_the_middle_cannot_impersonate_the_cluster(
             assert "evil" not in caught.value.message + caught.value.hint
 
 
-async def test_expired_or_revoked_token_is_rejected(group: Cluster) -> None:
+async def test_expired_or_revoked_token_is_rejected(group: InProcessMembers) -> None:
     withdrawn = await group.create_token()
     short = await group.create_token(
         ttl_s=1
@@ -171,7 +173,9 @@ async def test_expired_or_revoked_token_is_rejected(group: Cluster) -> None:
         await group.make_machine().redeem(withdrawn)
 
 
-async def test_a_certificate_opens_the_store_only_while_it_is_a_members(group: Cluster) -> None:
+async def test_a_certificate_opens_the_store_only_while_it_is_a_members(
+    group: InProcessMembers,
+) -> None:
     first, unseen = group.first, group.make_machine()
     await unseen.redeem(await group.create_token())
     assert not await unseen.is_admitted(first)
@@ -190,7 +194,9 @@ async def test_a_certificate_opens_the_store_only_while_it_is_a_members(group: C
             await renew_at(str(first.join_address), machine.files)
 
 
-async def test_host_that_used_a_revoked_token_cannot_connect_to_members(group: Cluster) -> None:
+async def test_host_that_used_a_revoked_token_cannot_connect_to_members(
+    group: InProcessMembers,
+) -> None:
     thief = group.make_machine()
     await thief.redeem(await group.create_token())
     await group.grow()
@@ -214,7 +220,9 @@ async def test_host_that_used_a_revoked_token_cannot_connect_to_members(group: C
     assert said == encode_rejection("certificate")
 
 
-async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(group: Cluster) -> None:
+async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(
+    group: InProcessMembers,
+) -> None:
     await group.grow()
     witness = await group.grow(is_witness=True)
     await renew_at(
@@ -241,7 +249,7 @@ async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(group: Clus
         writer.close()
 
 
-async def test_witness_cannot_create_a_join_token(group: Cluster) -> None:
+async def test_witness_cannot_create_a_join_token(group: InProcessMembers) -> None:
     await group.grow()
     witness = await group.grow(is_witness=True)
     await group.running.pop(witness.node).stop()
@@ -267,7 +275,7 @@ async def test_witness_cannot_create_a_join_token(group: Cluster) -> None:
         await group.make_machine().redeem(token)
 
 
-async def test_redeemed_but_unused_token_expires(group: Cluster) -> None:
+async def test_redeemed_but_unused_token_expires(group: InProcessMembers) -> None:
     thief, plane = group.make_machine(), group.running[1].plane
     await thief.redeem(await group.create_token())
     await group.grow()
@@ -284,7 +292,7 @@ async def test_redeemed_but_unused_token_expires(group: Cluster) -> None:
         assert not await asyncio.wait_for(reader.read(), 60)
 
 
-async def test_connections_end_also_with_a_removal_that_takes_long(group: Cluster) -> None:
+async def test_connections_end_also_with_a_removal_that_takes_long(group: InProcessMembers) -> None:
     first, leaving, away = group.first, await group.grow(), await group.grow()
     tls = make_client_context(leaving.files)
     reader, writer = await asyncio.open_connection(*first.join_address, ssl=tls)
@@ -303,7 +311,7 @@ async def test_connections_end_also_with_a_removal_that_takes_long(group: Cluste
         assert not await asyncio.wait_for(reader.read(), 60)
 
 
-async def test_renewing_a_certificate_requires_its_key(group: Cluster) -> None:
+async def test_renewing_a_certificate_requires_its_key(group: InProcessMembers) -> None:
     first, thief = group.first, group.make_machine()
     await group.create_token()  # The cluster has its CA by now.
     before = read_certificate(first.files.certificate)
@@ -317,7 +325,9 @@ async def test_renewing_a_certificate_requires_its_key(group: Cluster) -> None:
     assert read_certificate(first.files.certificate) == before
 
 
-async def test_certificates_renew_at_two_thirds_and_after_long_downtime(group: Cluster) -> None:
+async def test_certificates_renew_at_two_thirds_and_after_long_downtime(
+    group: InProcessMembers,
+) -> None:
     machines = [group.first, await group.grow(), await group.grow(is_witness=True)]
     now, file = datetime.now(UTC), group.first.files.certificate
     assert [is_due(read_certificate(file), now + days * DAY) for days in (-2, 59, 61)] == [1, 0, 1]
@@ -335,7 +345,7 @@ async def test_certificates_renew_at_two_thirds_and_after_long_downtime(group: C
 
 
 async def test_bad_join_request_closes_only_its_own_connection(
-    group: Cluster, caplog: pytest.LogCaptureFixture
+    group: InProcessMembers, caplog: pytest.LogCaptureFixture
 ) -> None:
     token, machine = await group.create_token(), group.make_machine()
     line = machine.make_join_request(token)

@@ -36,9 +36,9 @@ from neuro.kvstore.transport.channel import TransportError
 from neuro.kvstore.transport.frames import ChannelType
 from neuro.kvstore.transport.outbound_handshake import OutboundHandshake
 from neuro.util.units import Address
-from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
-    Cluster,
+from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
     Host,
+    InProcessMembers,
     group,
     is_admitted_as_peer,
     remove,
@@ -51,13 +51,13 @@ pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
 
-def read_accepted_keys(cluster: Cluster, node: int = 1) -> KeyList:
+def read_accepted_keys(cluster: InProcessMembers, node: int = 1) -> KeyList:
     tls = cluster.running[node].content_tls
     assert tls is not None
     return get_key_list(tls.trust) or KeyList.start(cluster.authority[0])
 
 
-async def wait_for_rotation(cluster: Cluster, count: int, *hosts: Host) -> None:
+async def wait_for_rotation(cluster: InProcessMembers, count: int, *hosts: Host) -> None:
     """Wait until the hosts have only the CA of that rotation, and a certificate from it."""
 
     def has_followed(host: Host) -> bool:
@@ -68,7 +68,7 @@ async def wait_for_rotation(cluster: Cluster, count: int, *hosts: Host) -> None:
     await wait_for(lambda: all(map(has_followed, hosts)))
 
 
-def forge(cluster: Cluster, node: int) -> Host:
+def forge(cluster: InProcessMembers, node: int) -> Host:
     """Make a host with a new key and a certificate from the cluster's first CA; 0 is a client."""
     host = cluster.make_machine()
     key, host.node = host.key.public_key(), node
@@ -82,7 +82,7 @@ def forge(cluster: Cluster, node: int) -> Host:
     return host
 
 
-async def open_raft(cluster: Cluster, host: Host) -> OutboundHandshake | None:
+async def open_raft(cluster: InProcessMembers, host: Host) -> OutboundHandshake | None:
     """Open a snapshot channel to node 1, which leaves the messages of a real member alone."""
     status = cluster.describe(host.node) if host.node in cluster.running else {"incarnation": 2**60}
     settings = TransportSettings(
@@ -101,7 +101,7 @@ async def open_raft(cluster: Cluster, host: Host) -> OutboundHandshake | None:
     return channel
 
 
-async def try_every_port(cluster: Cluster, host: Host) -> dict[str, bool]:
+async def try_every_port(cluster: InProcessMembers, host: Host) -> dict[str, bool]:
     shutil.copy(cluster.first.files.ca, host.files.ca)  # An attacker does not verify the server.
     accepted = {"api": await host.is_admitted(cluster.first)}
     accepted["peer"] = await is_admitted_as_peer(cluster, host)
@@ -158,7 +158,7 @@ async def test_disk_of_a_removed_member_opens_no_port(tmp_path: Path, transport:
 
 
 async def test_member_returns_after_all_that_it_knew_was_replaced(
-    group: Cluster, monkeypatch: pytest.MonkeyPatch
+    group: InProcessMembers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_list_sync, "ISOLATED_S", 1.0)
     first, second, away = group.first, await group.grow(), await group.grow()
@@ -179,7 +179,9 @@ async def test_member_returns_after_all_that_it_knew_was_replaced(
     await away.call(away, "put", key="back", value="yes")
 
 
-async def test_witness_follows_a_rotation_and_accepts_no_forged_list(group: Cluster) -> None:
+async def test_witness_follows_a_rotation_and_accepts_no_forged_list(
+    group: InProcessMembers,
+) -> None:
     first, second = group.first, await group.grow()
     witness = await group.grow(is_witness=True)
     await wait_for(lambda: group.describe()["members"][2]["version"])
@@ -219,7 +221,7 @@ async def test_witness_follows_a_rotation_and_accepts_no_forged_list(group: Clus
 
 
 async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
-    group: Cluster, monkeypatch: pytest.MonkeyPatch
+    group: InProcessMembers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_list_sync, "ISOLATED_S", 3_600.0)
     second = await group.grow()
@@ -235,7 +237,7 @@ async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
 
 
 async def test_rotation_waits_for_a_member_whose_key_is_not_listed(
-    group: Cluster, monkeypatch: pytest.MonkeyPatch
+    group: InProcessMembers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, leaving = group.first, await group.grow()
     unlisted, find_node = await group.grow(), KeyList.find_node

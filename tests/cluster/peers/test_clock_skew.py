@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.support.node_process import request, wait_until
-from tests.support.sharing_cluster import (
-    SharingCluster,
-    bootstrap_args,
+from tests.support.sharing import (
+    get_body,
+    make_sharing_cluster,
     origin,
     purge_everywhere,
-    start,
 )
 from tests.support.stepped_clock import clock, step
 
@@ -31,17 +30,14 @@ HOUR_S = 3_600
 def test_a_page_is_stored_and_shared_by_nodes_whose_clocks_are_wrong(
     origin: RecordingOrigin, tmp_path: Path, clock: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
-    try:
+    with make_sharing_cluster(tmp_path, origin) as cluster:
         for node, wall_s in ((1, HOUR_S), (2, -HOUR_S), (3, 0)):
             own = clock.with_name(f"clock-{node}")
             own.write_bytes(clock.read_bytes())
             step(own, wall_s=wall_s)
             monkeypatch.setenv("STEPPED_CLOCK", str(own))
-            start(cluster, node)
-        for node in (1, 2, 3):
-            cluster.nodes[node].wait_until_ready()
-        wait_until(lambda: len(cluster.shared(1)["nodes"]) == 3, "all nodes")
+            cluster.spawn(node)
+        cluster.wait_until_joined()
         paths = [f"/page-{number}" for number in range(24)]
         for number, path in enumerate(paths):
             for turn in range(6):
@@ -56,12 +52,11 @@ def test_a_page_is_stored_and_shared_by_nodes_whose_clocks_are_wrong(
 
         # A soft purge takes effect immediately, not an hour later.
         purge_everywhere(cluster.nodes[1], [1, 2, 3], all=True, soft=True)
-        wait_until(lambda: cluster.get(3, paths[0]) != f"{paths[0]} 1", "the page is revalidated")
+        wait_until(
+            lambda: get_body(cluster, 3, paths[0]) != f"{paths[0]} 1", "the page is revalidated"
+        )
 
         def is_told() -> bool:
             return any("clock skew detected" in line["event"] for line in cluster.nodes[1].log())
 
         wait_until(is_told, "node 1 names the difference")
-    finally:
-        for node in list(cluster.nodes):
-            cluster.kill(node)

@@ -1,6 +1,6 @@
 """Five nodes in network namespaces with injected network failures, as seen by clients.
 
-This is the short form of `python -m tests.soak.sharing`, with one round of each kind.
+This is the short form of `make soak NAME=sharing`.
 """
 
 from __future__ import annotations
@@ -10,27 +10,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.soak.networks import NotPermitted
-from tests.soak.sharing import soak
-from tests.soak.sharing_workload import Reply, World, make_body
-
-FAULT_S = 3.0
-ROUNDS = ["partition", "one-way", "node-loss"]
+from tests.soak.stress.runner import run_workload
+from tests.soak.stress.workloads.sharing import Sharing, Versions, make_body
+from tests.support.edge import Reply
+from tests.support.networks import NotPermitted
 
 
 @pytest.mark.slow
 @pytest.mark.needs("ip", "nft")
-async def test_network_failures_cause_no_client_errors(tmp_path: Path) -> None:
-    try:
-        run = await soak(tmp_path, ROUNDS, seed=1, seconds=0, fault_s=FAULT_S)
-    except NotPermitted as error:
-        if os.environ.get("NEUROCACHE_REQUIRE_ALL") == "1":
-            raise
-        pytest.skip(f"network namespaces can not be made here: {error}")
-    assert run.world.faults == []
-    assert len(run.reports) == len(ROUNDS)
-    assert run.purged > 5, run.reports
-    assert min(run.world.completed[word] for word in ("hit", "peer", "origin")) > 20
+def test_network_failures_cause_no_client_errors(tmp_path: Path) -> None:
+    workload = Sharing(rounds=3, faults="partition,one-way,node-loss", fault_s=3)
+    run = run_workload(workload, 1, tmp_path)
+    is_required = os.environ.get("NEUROCACHE_REQUIRE_ALL") == "1"
+    if run.failures and NotPermitted.__name__ in run.failures[0] and not is_required:
+        pytest.skip(f"network namespaces are not available: {run.failures[0].splitlines()[-1]}")
+    assert run.failures == []
+    assert run.counts["rounds"] == 3
+    assert run.counts["purges"] > 5
+    assert min(run.counts[source] for source in ("hit", "peer", "origin")) > 20
 
 
 @pytest.mark.parametrize(
@@ -38,8 +35,8 @@ async def test_network_failures_cause_no_client_errors(tmp_path: Path) -> None:
     [
         (200, "/page/1", 2, 0, ""),
         (200, "/page/1", 3, 0, ""),
-        (200, "/page/1", 1, 0, "holds since a purge"),
-        (200, "/page/1", 4, 0, "holds since a purge"),
+        (200, "/page/1", 1, 0, "the oldest allowed"),
+        (200, "/page/1", 4, 0, "the oldest allowed"),
         (200, "/page/2", 2, 0, "wrong bytes"),
         (200, "/page/1", 2, 1, "wrong bytes"),
         (502, "/page/1", 2, 0, "status 502"),
@@ -48,12 +45,12 @@ async def test_network_failures_cause_no_client_errors(tmp_path: Path) -> None:
 def test_response_checker_detects_wrong_responses(
     status: int, path: str, version: int, cut: int, told: str
 ) -> None:
-    world = World(1, {})
-    world.versions["/page/1"] = 3
-    world.purges = [(7, "/page/1", 2), (9, "/page/1", 3)]
-    world.positions[4] = 8
+    versions = Versions()
+    versions.current["/page/1"] = 3
+    versions.purges = [(7, "/page/1", 2), (9, "/page/1", 3)]
+    versions.positions[4] = 8
     body = make_body(path, version)
-    reply = Reply(status, {}, body[: len(body) - cut])
-    found = world.check_response("/page/1", reply, world.oldest_allowed(4, "/page/1"))
+    reply = Reply(status, [], body[: len(body) - cut])
+    found = versions.find_fault("/page/1", reply, versions.find_oldest_allowed(4, "/page/1"))
     assert told in found
     assert bool(told) == bool(found)

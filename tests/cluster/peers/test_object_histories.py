@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro.testbed.linearizability import Operation
 from tests.soak.objects import History, soak
+from tests.support.linearizability import Operation
 
 
 @pytest.mark.slow

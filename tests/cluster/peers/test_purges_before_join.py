@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -13,14 +12,15 @@ from pathlib import Path
 import pytest
 
 from neuro.cli.main import main
+from tests.support.cluster import Cluster
 from tests.support.node_process import wait_until
 from tests.support.purge_client import purge
 from tests.support.recording_origin import start_tagging_origin
-from tests.support.sharing_cluster import (
-    SharingCluster,
-    bootstrap_args,
+from tests.support.sharing import (
+    get_body,
+    make_sharing_cluster,
     purge_everywhere,
-    wait_until_joined,
+    read_shared,
 )
 
 PAUSING_PROGRAM = """
@@ -48,111 +48,98 @@ sys.exit(main())
 """
 
 
-def kill_nodes(cluster: SharingCluster) -> None:
-    for node in list(cluster.nodes):
-        cluster.kill(node)
-
-
-def add_member(peers: str, node: int) -> None:
-    """Add a node of the `--peers` list through the first one."""
-    entries = peers.split(",")
-    address, port = entries[node - 1][2:].partition("/")[0], entries[0].partition("/")[2]
-    words = ["ctl", "members", "add", str(node), address, "--endpoints", f"127.0.0.1:{port}"]
+def add_member(cluster: Cluster, node: int) -> None:
+    """Add a node through the first one."""
+    address, endpoint = cluster.network.address(node), cluster.get_kv_address(1)
+    words = ["ctl", "members", "add", str(node), address, "--endpoints", endpoint]
     assert main(words) == 0
 
 
 @pytest.mark.slow
 def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) -> None:
-    peers = bootstrap_args(1, 2)[1]
-    first = peers.partition(",")[0]
     with contextlib.ExitStack() as stack:
         origin = stack.enter_context(start_tagging_origin())
-        cluster = SharingCluster(tmp_path, origin, "--peers", first)
+        cluster = stack.enter_context(make_sharing_cluster(tmp_path, origin, count=1))
         cluster.spawn(1)
-        stack.callback(cluster.kill, 1)
-        cluster.spawn(2, "--join", "--peers", peers, "--set", "cluster.purge_lag_max=0s")
-        stack.callback(cluster.kill, 2)
+        cluster.spawn(2, "--join", "--set", "cluster.purge_lag_max=0s", members=(1, 2))
         cluster.nodes[1].wait_until_ready()
         cluster.nodes[2].wait_until_listening()
-        cluster.get(2, "/first")  # Purge catch-up also hides the first object of an empty cache.
-        kept, purged = cluster.get(1, "/kept"), {cluster.get(node, "/page") for node in (1, 2)}
+        get_body(
+            cluster, 2, "/first"
+        )  # Purge catch-up also hides the first object of an empty cache.
+        kept, purged = (
+            get_body(cluster, 1, "/kept"),
+            {get_body(cluster, node, "/page") for node in (1, 2)},
+        )
 
         for _ in range(3):
             assert purge(cluster.nodes[1], urls=["http://example.org/page"])[0] == 200
-        assert cluster.shared(1)["purge_last"] == 1
-        assert cluster.get(1, "/page") not in purged
-        assert cluster.get(2, "/page") in purged
+        assert read_shared(cluster, 1)["purge_last"] == 1
+        assert get_body(cluster, 1, "/page") not in purged
+        assert get_body(cluster, 2, "/page") in purged
 
-        add_member(peers, 2)
+        add_member(cluster, 2)
         purge_everywhere(cluster.nodes[1], [1, 2], urls=["http://example.org/other"])
-        assert cluster.get(2, "/page") not in purged
-        assert cluster.get(1, "/kept") == kept
+        assert get_body(cluster, 2, "/page") not in purged
+        assert get_body(cluster, 1, "/kept") == kept
 
 
 @pytest.mark.slow
 def test_old_image_of_the_first_node_applies_the_purges_that_it_lacks(tmp_path: Path) -> None:
-    peers = bootstrap_args(1, 2, 3)[1]
     data, image = tmp_path / "1" / "data", tmp_path / "image"
     with contextlib.ExitStack() as stack:
         origin = stack.enter_context(start_tagging_origin())
-        cluster = SharingCluster(tmp_path, origin, "--peers", peers.partition(",")[0])
-        stack.callback(kill_nodes, cluster)
+        cluster = stack.enter_context(make_sharing_cluster(tmp_path, origin, count=1))
 
-        def start_first(*args: str) -> None:
-            cluster.spawn(1, *args).wait_until_ready()
+        def start_first(*args: str, members: tuple[int, ...] = (1,)) -> None:
+            cluster.spawn(1, *args, members=members).wait_until_ready()
             read_metric = cluster.nodes[1].read_metric
             wait_until(lambda: not read_metric("purge_catchup_active"), "it has caught up")
 
-        def stop_first() -> None:
-            cluster.nodes[1].signal(signal.SIGTERM)
-            assert cluster.nodes.pop(1).wait() == 0
-
         start_first()
         assert purge(cluster.nodes[1], urls=["http://example.org/other"])[0] == 200
-        kept, purged = cluster.get(1, "/kept"), cluster.get(1, "/page")
-        stop_first()
+        kept, purged = get_body(cluster, 1, "/kept"), get_body(cluster, 1, "/page")
+        cluster.stop(1)
         subprocess.run(["cp", "-a", "--sparse=always", data, image], check=True)
         start_first()
-        assert cluster.get(1, "/page") == purged
+        assert get_body(cluster, 1, "/page") == purged
         assert purge(cluster.nodes[1], urls=["http://example.org/page"])[0] == 200
 
         journal = (data / "purges").read_bytes()
         for node in (2, 3):
-            cluster.spawn(node, "--join", "--peers", peers).wait_until_listening()
-            add_member(peers, node)
-        wait_until_joined(cluster)
+            cluster.spawn(node, "--join", members=(1, 2, 3)).wait_until_listening()
+            add_member(cluster, node)
+        cluster.wait_until_joined()
         wait_until(lambda: (data / "purges").read_bytes() != journal, "its position is recorded")
-        stop_first()
+        cluster.stop(1)
         start_first()
-        assert cluster.get(1, "/kept") == kept, "the original keeps its cache"
+        assert get_body(cluster, 1, "/kept") == kept, "the original keeps its cache"
 
-        stop_first()
+        cluster.stop(1)
         shutil.rmtree(data)
         image.rename(data)
         shutil.rmtree(data / "raft")
-        start_first("--join", "--peers", peers)
-        assert cluster.get(1, "/page") != purged
+        start_first("--join", members=(1, 2, 3))
+        assert get_body(cluster, 1, "/page") != purged
 
 
 @pytest.mark.slow
 def test_purge_during_the_first_join_reports_its_local_effect(tmp_path: Path) -> None:
-    peers = bootstrap_args(1, 2)[1]
     (program := tmp_path / "program.py").write_text(PAUSING_PROGRAM)
     with contextlib.ExitStack() as stack:
         origin = stack.enter_context(start_tagging_origin())
         threads = stack.enter_context(ThreadPoolExecutor())
-        cluster = SharingCluster(tmp_path, origin, "--peers", peers.partition(",")[0])
-        stack.callback(kill_nodes, cluster)
+        cluster = stack.enter_context(make_sharing_cluster(tmp_path, origin, count=1))
         first = cluster.spawn(1, program=(sys.executable, str(program)))
         first.wait_until_ready()
         purges = []
         for number, path in enumerate(("/page", "/no-quorum"), 1):
-            cluster.get(1, path)
+            get_body(cluster, 1, path)
             purges.append(threads.submit(purge, first, urls=[f"http://example.org{path}"]))
             wait_until((tmp_path / "1" / f"paused-{number}").exists, "it is applied locally")
-        cluster.spawn(2, "--join", "--peers", peers).wait_until_listening()
-        add_member(peers, 2)
-        wait_until_joined(cluster)
+        cluster.spawn(2, "--join", members=(1, 2)).wait_until_listening()
+        add_member(cluster, 2)
+        cluster.wait_until_joined()
         (tmp_path / "1" / "resume").touch()
 
         (_, report), (status, error) = (each.result() for each in purges)

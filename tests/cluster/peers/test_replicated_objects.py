@@ -14,13 +14,12 @@ import pytest
 
 from neuro.endpoints.object_api import KEY_BYTES_MAX
 from neuro.util.units import parse_address
+from tests.support.cluster import Cluster
 from tests.support.node_process import ServedNode, request, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
-from tests.support.sharing_cluster import (
+from tests.support.sharing import (
     NODES,
-    SharingCluster,
-    running_cluster,
-    wait_until_joined,
+    run_sharing_cluster,
 )
 
 pytestmark = pytest.mark.slow
@@ -31,9 +30,9 @@ Reply = tuple[int, dict[str, str], bytes]
 @pytest.fixture(scope="module", params=CONTROL_PLANES)
 def cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[SharingCluster]:
+) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp(request.param)
-    with RecordingOrigin() as origin, running_cluster(directory, origin, request.param) as made:
+    with RecordingOrigin() as origin, run_sharing_cluster(directory, origin, request.param) as made:
         yield made
 
 
@@ -59,7 +58,7 @@ def write_everywhere(node: ServedNode, method: str, key: str, body: bytes | None
     wait_until(is_confirmed, f"all nodes confirm {method} {key}")
 
 
-def list_holders(cluster: SharingCluster, key: str) -> list[int]:
+def list_holders(cluster: Cluster, key: str) -> list[int]:
     replies = {number: send(node, "HEAD", key) for number, node in cluster.nodes.items()}
     return [
         number
@@ -70,7 +69,7 @@ def list_holders(cluster: SharingCluster, key: str) -> list[int]:
 
 @pytest.mark.parametrize("size", [0, 100, 1_500_000])
 def test_acknowledged_put_has_two_copies_and_is_readable_everywhere(
-    cluster: SharingCluster, size: int
+    cluster: Cluster, size: int
 ) -> None:
     for writer in NODES:
         key, body = f"caf%C3%A9/{size}+{writer}.js", random.Random(writer).randbytes(size)
@@ -84,7 +83,7 @@ def test_acknowledged_put_has_two_copies_and_is_readable_everywhere(
         assert [send(node, "GET", key)[0] for node in cluster.nodes.values()] == [404] * 3
 
 
-def test_longest_key_is_replicated(cluster: SharingCluster) -> None:
+def test_longest_key_is_replicated(cluster: Cluster) -> None:
     key = "+" * KEY_BYTES_MAX  # Each byte takes three in a request to a peer.
     write_everywhere(cluster.nodes[1], "PUT", key, b"x")
     assert len(list_holders(cluster, key)) == 2
@@ -92,14 +91,14 @@ def test_longest_key_is_replicated(cluster: SharingCluster) -> None:
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-def test_date_precondition_is_not_ignored(cluster: SharingCluster, method: str) -> None:
+def test_date_precondition_is_not_ignored(cluster: Cluster, method: str) -> None:
     node, date = cluster.nodes[1], "Mon, 01 Jan 2001 00:00:00 GMT"
     write_everywhere(node, "PUT", "dated", b"first")
     assert send(node, method, "dated", If_Unmodified_Since=date)[0] == 400
     assert send(node, "GET", "dated")[2] == b"first"
 
 
-def test_popular_object_is_copied_and_replaced_everywhere(cluster: SharingCluster) -> None:
+def test_popular_object_is_copied_and_replaced_everywhere(cluster: Cluster) -> None:
     write_everywhere(cluster.nodes[1], "PUT", "popular", b"first")
     (reader,) = (cluster.nodes[n] for n in NODES if n not in list_holders(cluster, "popular"))
     status, headers, body = send(reader, "GET", "popular", Range="bytes=1-3")
@@ -111,7 +110,7 @@ def test_popular_object_is_copied_and_replaced_everywhere(cluster: SharingCluste
     assert {send(node, "GET", "popular")[2] for node in cluster.nodes.values()} == {b"second"}
 
 
-def test_only_one_of_concurrent_conditional_writes_succeeds(cluster: SharingCluster) -> None:
+def test_only_one_of_concurrent_conditional_writes_succeeds(cluster: Cluster) -> None:
     def race(key: str, **condition: str) -> None:
         def put(number: int) -> int:
             body = f"{condition} {number}".encode()
@@ -130,7 +129,7 @@ def test_only_one_of_concurrent_conditional_writes_succeeds(cluster: SharingClus
             race(f"/cache/lock-{number}", If_Match=etag)
 
 
-def test_overwrite_never_shows_a_404(cluster: SharingCluster) -> None:
+def test_overwrite_never_shows_a_404(cluster: Cluster) -> None:
     def overwrite() -> None:
         for number in range(45):
             send(cluster.nodes[NODES[number % 3]], "PUT", "changing", b"%d" % number)
@@ -143,7 +142,7 @@ def test_overwrite_never_shows_a_404(cluster: SharingCluster) -> None:
         writing.result()
 
 
-def test_evicted_object_is_gone_and_can_be_created_again(cluster: SharingCluster) -> None:
+def test_evicted_object_is_gone_and_can_be_created_again(cluster: Cluster) -> None:
     node, keys = cluster.nodes[1], [f"filler-{number}" for number in range(24)]
     for key in keys:
         assert send(node, "PUT", key, bytes(1_800_000))[0] in (201, 204)
@@ -156,7 +155,10 @@ def test_objects_survive_a_lost_disk_and_do_not_return_with_a_node(
     tmp_path: Path, control_plane: str
 ) -> None:
     kept = [f"kept-{number}" for number in range(12)]
-    with RecordingOrigin() as origin, running_cluster(tmp_path, origin, control_plane) as cluster:
+    with (
+        RecordingOrigin() as origin,
+        run_sharing_cluster(tmp_path, origin, control_plane) as cluster,
+    ):
         first = cluster.nodes[1]
         for key in ("deleted", "replaced", *kept):
             write_everywhere(cluster.nodes[3], "PUT", key, b"old")
@@ -167,13 +169,13 @@ def test_objects_survive_a_lost_disk_and_do_not_return_with_a_node(
         wait_until(lambda: back.find("ready"), "node 3 accepts requests")
         back.edge = parse_address(back.find_all("ready")[0]["edge"])
         assert (send(back, "GET", "deleted")[0], send(back, "GET", "replaced")[2]) == (404, b"new")
-        wait_until_joined(cluster)
+        cluster.wait_until_joined()
         assert 3 in list_holders(cluster, kept[0])
 
         cluster.kill(3)
         shutil.rmtree(tmp_path / "3" / "data")
         cluster.spawn(3)
-        wait_until_joined(cluster)
+        cluster.wait_until_joined()
         wait_until(lambda: all(len(list_holders(cluster, key)) >= 2 for key in kept), "repair")
         assert {send(cluster.nodes[3], "GET", key)[2] for key in kept} == {b"old"}
 
@@ -190,7 +192,7 @@ def test_objects_survive_a_lost_disk_and_do_not_return_with_a_node(
 @pytest.mark.needs("etcd")
 def test_write_that_commits_after_its_holders_restart_loses_nothing(tmp_path: Path) -> None:
     """The paused etcd has received the write, and executes it once all nodes are dead."""
-    with RecordingOrigin() as origin, running_cluster(tmp_path, origin, "etcd") as cluster:
+    with RecordingOrigin() as origin, run_sharing_cluster(tmp_path, origin, "etcd") as cluster:
         assert cluster.etcd is not None
         write_everywhere(cluster.nodes[1], "PUT", "key", b"old")
         cluster.etcd.pause()
@@ -203,7 +205,7 @@ def test_write_that_commits_after_its_holders_restart_loses_nothing(tmp_path: Pa
             cluster.kill(node)
         for node in NODES:
             cluster.spawn(node)
-        wait_until_joined(cluster)
+        cluster.wait_until_joined()
         replies = {send(node, "GET", "key")[::2] for node in cluster.nodes.values()}
         assert replies in ({(200, b"new")}, {(200, b"old")})
 
@@ -214,7 +216,7 @@ def test_single_node_brings_its_objects_into_a_cluster(tmp_path: Path) -> None:
         args = ("--origin", origin.url, "--local-writes", "--no-cluster")
         with served(tmp_path / "1", "--id", "1", *args) as alone:
             assert send(alone, "PUT", "early", b"content")[0] == 201
-        with running_cluster(tmp_path, origin, "raft") as cluster:
+        with run_sharing_cluster(tmp_path, origin, "raft") as cluster:
             wait_until(lambda: len(list_holders(cluster, "early")) == 2, "a second copy")
             assert {send(node, "GET", "early")[2] for node in cluster.nodes.values()} == {
                 b"content"

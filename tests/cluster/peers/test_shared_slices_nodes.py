@@ -11,11 +11,15 @@ from pathlib import Path
 import pytest
 
 from neuro.engine.cache.rendezvous_hash import rank_nodes
-from tests.support.etcd_server import EtcdServer
+from tests.support.cluster import Cluster
 from tests.support.node_process import DEADLINE_S, wait_until
 from tests.support.ranges import Span, parse_range
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
-from tests.support.sharing_cluster import NODES, SharingCluster, purge_everywhere, start
+from tests.support.sharing import (
+    NODES,
+    purge_everywhere,
+    run_sharing_cluster,
+)
 from tests.support.video import MIB, make_body
 
 LENGTH = 4 * MIB
@@ -52,30 +56,13 @@ def origin() -> Iterator[VideoOrigin]:
 @pytest.fixture(params=["raft", pytest.param("etcd", marks=pytest.mark.needs("etcd", "etcdctl"))])
 def cluster(
     origin: VideoOrigin, tmp_path: Path, request: pytest.FixtureRequest
-) -> Iterator[SharingCluster]:
-    with contextlib.ExitStack() as stack:
-        words: tuple[str, ...] = ()
-        if request.param == "etcd":
-            server = EtcdServer(tmp_path / "etcd")
-            server.start()
-            stack.callback(server.kill)
-            words = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
-        made = SharingCluster(tmp_path, origin, *words)
-
-        @stack.callback
-        def kill_all() -> None:
-            for node in list(made.nodes):
-                made.kill(node)
-
-        start(made, *NODES)
-        for node in NODES:
-            made.nodes[node].wait_until_ready()
-        wait_until(lambda: all(len(made.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
+) -> Iterator[Cluster]:
+    with run_sharing_cluster(tmp_path, origin, request.param) as made:
         yield made
 
 
 @contextlib.contextmanager
-def play(cluster: SharingCluster, node: int, path: str) -> Iterator[http.client.HTTPResponse]:
+def play(cluster: Cluster, node: int, path: str) -> Iterator[http.client.HTTPResponse]:
     """Request a file as a video player does."""
     edge = cluster.nodes[node].edge
     connection = http.client.HTTPConnection(edge.host, edge.port, timeout=DEADLINE_S)
@@ -90,7 +77,7 @@ def rank(path: str) -> list[int]:
 
 @pytest.mark.slow
 def test_video_is_shared_and_survives_a_purge_and_the_death_of_its_owner(
-    cluster: SharingCluster, origin: VideoOrigin
+    cluster: Cluster, origin: VideoOrigin
 ) -> None:
     def download(node: int, path: str) -> bytes:
         with play(cluster, node, path) as response:

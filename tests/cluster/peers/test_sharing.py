@@ -12,11 +12,19 @@ import pytest
 
 from neuro.learning.prefetch.predictors.model_card import ModelInvalid, hash_model
 from neuro.learning.prefetch.predictors.model_store import ModelStore
+from tests.support.cluster import Cluster
 from tests.support.models import make_model
 from tests.support.node_process import ServedNode, request, wait_until
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordingOrigin, start_tagging_origin
-from tests.support.sharing_cluster import NODES, SharingCluster, purge_everywhere
+from tests.support.sharing import (
+    NODES,
+    get_body,
+    purge_everywhere,
+    read_shared,
+    run_sharing_cluster,
+    wait_until_listed,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,19 +39,9 @@ def origin() -> Iterator[RecordingOrigin]:
 
 
 @pytest.fixture
-def group(origin: RecordingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
-    made = SharingCluster(tmp_path, origin)
-    try:
-        # Start them in sequence, so that each has its own deadline on a busy host.
-        for node in NODES:
-            running = made.spawn(node)
-            wait_until(functools.partial(running.find, "ready"), f"node {node} has started")
-        for node in NODES:
-            made.nodes[node].wait_until_ready()
+def group(origin: RecordingOrigin, tmp_path: Path) -> Iterator[Cluster]:
+    with run_sharing_cluster(tmp_path, origin) as made:
         yield made
-    finally:
-        for node in list(made.nodes):
-            made.kill(node)
 
 
 def post_model(node: ServedNode, path: str, body: bytes) -> dict[str, Any]:
@@ -56,7 +54,7 @@ def post_model(node: ServedNode, path: str, body: bytes) -> dict[str, Any]:
     return found
 
 
-def wait_for_model(cluster: SharingCluster, name: str, *nodes: int) -> None:
+def wait_for_model(cluster: Cluster, name: str, *nodes: int) -> None:
     """Wait until these nodes have the complete model and use it. An empty name means no model."""
 
     def uses(node: int) -> bool:
@@ -71,19 +69,19 @@ def wait_for_model(cluster: SharingCluster, name: str, *nodes: int) -> None:
 
 @pytest.mark.slow
 def test_nodes_share_the_directory_and_catch_up_after_downtime(
-    group: SharingCluster, origin: RecordingOrigin
+    group: Cluster, origin: RecordingOrigin
 ) -> None:
-    wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
+    wait_until(lambda: all(len(read_shared(group, n)["nodes"]) == 3 for n in NODES), "all nodes")
     for node, path in ((1, "/a"), (2, "/a"), (3, "/b"), (2, "/c")):
-        group.get(node, path)
-    group.get(1, "/once")
-    group.wait_until_listed(3, (1, "/a"), (2, "/a"), (3, "/b"), (2, "/c"))
+        get_body(group, node, path)
+    get_body(group, 1, "/once")
+    wait_until_listed(group, 3, (1, "/a"), (2, "/a"), (3, "/b"), (2, "/c"))
     group.kill(2)
     # Purge through a node that lacks the object. The log applies it on every live node.
     pending, down = purge_everywhere(group.nodes[3], [1, 3], tags=["page-a"])
     assert pending + down == [2]
     before = origin.request_counts["/a"]
-    assert group.get(1, "/a") == f"/a {before + 1}"
+    assert get_body(group, 1, "/a") == f"/a {before + 1}"
     model = make_model("/a")
     name = hash_model(model)
     post_model(group.nodes[1], "?activate=1", model)
@@ -94,13 +92,13 @@ def test_nodes_share_the_directory_and_catch_up_after_downtime(
     back = group.spawn(2)
     back.wait_until_ready()
     # The newest version, not the one it had stored.
-    assert group.get(2, "/a") == f"/a {before + 1}"
+    assert get_body(group, 2, "/a") == f"/a {before + 1}"
     requested = origin.request_counts["/c"]
-    group.get(2, "/c")
+    get_body(group, 2, "/c")
     assert origin.request_counts["/c"] == requested  # Objects that were not purged are restored.
-    wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
+    wait_until(lambda: all(len(read_shared(group, n)["nodes"]) == 3 for n in NODES), "all nodes")
     wait_for_model(group, name, 2)
-    group.wait_until_listed(4, (1, "/a"), (3, "/b"), (2, "/c"))  # The fourth entry is the model.
+    wait_until_listed(group, 4, (1, "/a"), (3, "/b"), (2, "/c"))  # The fourth entry is the model.
 
     def are_known() -> bool:
         _, known = group.nodes[3].get_json("/api/v1/models")
@@ -113,31 +111,31 @@ def test_nodes_share_the_directory_and_catch_up_after_downtime(
     wait_for_model(group, "", *NODES)
     assert purge_everywhere(group.nodes[1], [1, 2, 3], all=True) == ([], [])
     # The model file is not a cached response, so it stays.
-    wait_until(lambda: all(group.shared(n)["entries"] == 1 for n in NODES), "pages withdrawn")
+    wait_until(lambda: all(read_shared(group, n)["entries"] == 1 for n in NODES), "pages withdrawn")
 
 
 @pytest.mark.slow
 def test_without_a_quorum_hits_continue_and_purges_are_rejected(
-    group: SharingCluster, origin: RecordingOrigin
+    group: Cluster, origin: RecordingOrigin
 ) -> None:
-    body = group.get(1, "/a")
+    body = get_body(group, 1, "/a")
     group.kill(2)
     group.kill(3)
     status, response = purge(group.nodes[1], tags=["page-a"])
     assert (status, response["code"]) in {(503, "purge_no_quorum"), (503, "purge_uncertain")}
-    assert group.get(1, "/a") == body
+    assert get_body(group, 1, "/a") == body
     headers = {"Authorization": f"Bearer {TOKEN}", "Host": "example.org"}
     status, _, text = request(group.nodes[1].edge, "PURGE", "/a", headers=headers)
     assert status == 503, text
-    assert group.get(1, "/b") == "/b 1"
-    assert json.dumps(group.shared(1))
+    assert get_body(group, 1, "/b") == "/b 1"
+    assert json.dumps(read_shared(group, 1))
 
 
 def test_objects_and_pages_of_one_node_are_had_from_any(
-    group: SharingCluster, origin: RecordingOrigin
+    group: Cluster, origin: RecordingOrigin
 ) -> None:
-    wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
-    assert {group.get(node, "/page") for node in NODES for _ in range(2)} == {"/page 1"}
+    wait_until(lambda: all(len(read_shared(group, n)["nodes"]) == 3 for n in NODES), "all nodes")
+    assert {get_body(group, node, "/page") for node in NODES for _ in range(2)} == {"/page 1"}
     assert origin.request_counts["/page"] == 1
 
     def send_request(node: int, method: str, body: bytes = b"") -> tuple[int, bytes]:

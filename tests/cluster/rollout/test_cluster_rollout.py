@@ -18,12 +18,25 @@ from neuro.cli import exit_codes
 from neuro.errors import AdminRejected
 from neuro.util.units import parse_address
 from tests.support.certificate_files import write
+from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.https import wait_for_certificate
 from tests.support.node_process import wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.ports import reserve_port
-from tests.support.revision_cluster import HOST, RevisionCluster, revision_cluster, site_table
+from tests.support.revisions import (
+    HOST,
+    call_config_api,
+    get_page,
+    push_config,
+    read_history,
+    revision_cluster,
+    run_ctl_config,
+    site_table,
+    spawn_with_settings,
+    start_with_revision,
+    wait_for_revision,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,7 +51,7 @@ Capture = pytest.CaptureFixture[str]
 
 
 @contextlib.contextmanager
-def clients(group: RevisionCluster) -> Iterator[set[int]]:
+def clients(group: Cluster) -> Iterator[set[int]]:
     """Send up to 50 requests/s to each node, and yield the nodes that served a wrong response."""
     wrong: set[int] = set()
     is_over = threading.Event()
@@ -47,7 +60,7 @@ def clients(group: RevisionCluster) -> Iterator[set[int]]:
         for path in itertools.cycle(PAGES):
             if is_over.wait(PACE_S):
                 return
-            if group.get(node, path) != (200, path):
+            if get_page(group, node, path) != (200, path):
                 wrong.add(node)
 
     with ThreadPoolExecutor() as pool:
@@ -59,20 +72,20 @@ def clients(group: RevisionCluster) -> Iterator[set[int]]:
         list(visits)
 
 
-def find_wrong(group: RevisionCluster) -> list[tuple[int, str]]:
+def find_wrong(group: Cluster) -> list[tuple[int, str]]:
     pairs = itertools.product(group.nodes, PAGES)
-    return [(node, path) for node, path in pairs if group.get(node, path) != (200, path)]
+    return [(node, path) for node, path in pairs if get_page(group, node, path) != (200, path)]
 
 
-def push_revision(group: RevisionCluster, node: int, text: str, **more: object) -> int:
+def push_revision(group: Cluster, node: int, text: str, **more: object) -> int:
     return int(
-        group.call_admin(node, "push", json.dumps({"text": text, **more}).encode())["number"]
+        call_config_api(group, node, "push", json.dumps({"text": text, **more}).encode())["number"]
     )
 
 
 def test_three_nodes_run_one_configuration(tmp_path: Path, capsys: Capture) -> None:
     with revision_cluster(tmp_path, 3) as group:
-        group.start(site_table(group.origin))
+        start_with_revision(group, site_table(group.origin))
         assert not find_wrong(group) + find_wrong(group) + find_wrong(group)
         push_with_a_file(group, capsys)
         push_what_breaks_half_the_pages(group, capsys)
@@ -82,40 +95,40 @@ def test_three_nodes_run_one_configuration(tmp_path: Path, capsys: Capture) -> N
         lose_the_majority(group, capsys)
 
 
-def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
+def push_with_a_file(group: Cluster, capsys: Capture) -> None:
     (group.directory / "gone.html").write_text("so sorry")
     rules = '[[site.bypass]]\npath = ["/q*"]\n'
     rules += '[[site.error_page]]\nstatus = [404]\nfile = "gone.html"\nreplace_origin = true\n'
-    assert group.push(2, site_table(group.origin, rules), "--canary", "1s") == exit_codes.OK
+    assert push_config(group, 2, site_table(group.origin, rules), "--canary", "1s") == exit_codes.OK
     said = capsys.readouterr().out
     assert "+[[site.bypass]]" in said and "+file gone.html" in said
     cause = r"because of `\[\[site.bypass]]` at revision 2:4"
     assert re.search(f" hits would bypass the cache {cause}, for example {HOST}/q", said)
     assert "runs it as a canary for 1s" in said or "requests failed on node" in said
     assert "revision 2 is active on 3 of 3 nodes" in said
-    assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
+    assert {get_page(group, node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
     assert group.origin.request_counts["/wrong-page"] == 1, (
         "they share, though each has the page elsewhere"
     )
 
     hook = '[acme_dns]\nhook = "/bin/sh"\n'
-    assert group.push(1, hook + site_table(group.origin), "--yes") == exit_codes.USAGE
+    assert push_config(group, 1, hook + site_table(group.origin), "--yes") == exit_codes.USAGE
     assert "acme_dns.hook: not allowed in the cluster" in capsys.readouterr().err
-    assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
+    assert push_config(group, 3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
     assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
     for reply, code in (("\n", exit_codes.FAILED), ("y\n", exit_codes.USAGE)):
         # The file also removes the site, so it is validated only after a confirmation.
         with mock.patch("sys.stdin", mock.Mock(isatty=lambda: True, readline=reply.lower)):
-            assert group.ctl(3, "push", str(group.directory / "site.toml")) == code
+            assert run_ctl_config(group, 3, "push", str(group.directory / "site.toml")) == code
         assert f"removes: site {HOST}\nPush it?" in capsys.readouterr().err
-    assert group.push(3, site_table(group.origin), "--canary", "0s") == exit_codes.OK
+    assert push_config(group, 3, site_table(group.origin), "--canary", "0s") == exit_codes.OK
 
 
-def push_what_breaks_half_the_pages(group: RevisionCluster, capsys: Capture) -> None:
+def push_what_breaks_half_the_pages(group: Cluster, capsys: Capture) -> None:
     """All of them are in every cache, and would be for an hour."""
     with clients(group) as wrong:
-        code = group.push(1, site_table(group.origin, BREAKS_HALF), "--canary", "60s")
-        group.wait_for(3)
+        code = push_config(group, 1, site_table(group.origin, BREAKS_HALF), "--canary", "60s")
+        wait_for_revision(group, 3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED
     assert "hits would request a different path from the origin" in said.out
@@ -125,7 +138,7 @@ def push_what_breaks_half_the_pages(group: RevisionCluster, capsys: Capture) -> 
     assert not find_wrong(group)
 
 
-def push_twice_at_once(group: RevisionCluster) -> None:
+def push_twice_at_once(group: Cluster) -> None:
     def push(node: int) -> int | str:
         text = site_table(group.origin, f'[[site.rewrite]]\npath = "/p*"\nto = "/of-{node}"\n')
         try:
@@ -138,51 +151,55 @@ def push_twice_at_once(group: RevisionCluster) -> None:
     (winner,) = (node for node, response in responses.items() if response == 5)
     rejection = str(responses[5 - winner])
     assert "revision 5 was pushed first" in rejection and f'+to = "/of-{winner}"' in rejection
-    group.wait_for(5)
-    assert {group.get(node, "/p-new") for node in group.nodes} == {(200, f"/of-{winner}")}
+    wait_for_revision(group, 5)
+    assert {get_page(group, node, "/p-new") for node in group.nodes} == {(200, f"/of-{winner}")}
 
 
-def go_back_by_hand(group: RevisionCluster, capsys: Capture) -> None:
-    assert group.ctl(1, "rollback") == exit_codes.OK
+def go_back_by_hand(group: Cluster, capsys: Capture) -> None:
+    assert run_ctl_config(group, 1, "rollback") == exit_codes.OK
     assert "revision 6 is active on 3 of 3 nodes" in capsys.readouterr().out
-    assert {group.get(node, "/p-new") for node in group.nodes} == {(200, "/p-new")}
-    assert group.ctl(2, "diff", "3", "4") == group.ctl(2, "history") == exit_codes.OK
+    assert {get_page(group, node, "/p-new") for node in group.nodes} == {(200, "/p-new")}
+    assert (
+        run_ctl_config(group, 2, "diff", "3", "4")
+        == run_ctl_config(group, 2, "history")
+        == exit_codes.OK
+    )
     said = capsys.readouterr().out
     assert '+to = "/wrong"' in said and "6\tactive\t1,2,3\t" in said and "4\taborted" in said
-    assert group.ctl(3, "get") == exit_codes.OK
+    assert run_ctl_config(group, 3, "get") == exit_codes.OK
     assert capsys.readouterr().out == site_table(group.origin)
 
 
-def kill_canary_node(group: RevisionCluster) -> None:
+def kill_canary_node(group: Cluster) -> None:
     """Kill the canary node while it caches a wrong response that has a normal status."""
     assert not find_wrong(group)
     rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
     number = push_revision(group, 1, site_table(group.origin, rule), canary_s=3_600)
-    wait_until(lambda: group.history(1)["canary_node"], "a canary node")
-    canary = group.history(1)["canary_node"]
-    wait_until(lambda: group.get(canary, "/q0") == (200, "/other"), "the new rule")
+    wait_until(lambda: read_history(group, 1)["canary_node"], "a canary node")
+    canary = read_history(group, 1)["canary_node"]
+    wait_until(lambda: get_page(group, canary, "/q0") == (200, "/other"), "the new rule")
     # Reloading the local file keeps the canary revision.
-    assert not group.call_admin(canary, "reload", b"")["changes"]
+    assert not call_config_api(group, canary, "reload", b"")["changes"]
     assert {node for node, _ in find_wrong(group)} == {canary}
     group.kill(canary)
-    group.spawn(canary).wait_until_ready()
+    spawn_with_settings(group, canary).wait_until_ready()
     assert not find_wrong(group)
-    group.wait_for(6)
-    wait_until(lambda: not group.history(1)["next"], "the end of the roll-out")
-    row = group.history(1)["revisions"][0]
+    wait_for_revision(group, 6)
+    wait_until(lambda: not read_history(group, 1)["next"], "the end of the roll-out")
+    row = read_history(group, 1)["revisions"][0]
     assert (row["number"], row["state"]) == (number, "aborted")
 
 
-def lose_the_majority(group: RevisionCluster, capsys: Capture) -> None:
+def lose_the_majority(group: Cluster, capsys: Capture) -> None:
     for node in (1, 2, 3):
         group.kill(node)
-    last = group.spawn(3)
+    last = spawn_with_settings(group, 3)
     wait_until(lambda: last.find("ready"), "the last node")
     line = last.find("ready") or {}
     assert line["sites"] == [HOST]
     last.edge, last.admin = parse_address(line["edge"]), parse_address(line["admin"])
     assert not find_wrong(group)
-    assert group.push(3, site_table(group.origin, BREAKS_HALF)) == exit_codes.FAILED
+    assert push_config(group, 3, site_table(group.origin, BREAKS_HALF)) == exit_codes.FAILED
     assert "the cluster has no quorum: nothing was changed" in capsys.readouterr().err
 
 
@@ -191,10 +208,9 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
     tmp_path: Path, capsys: Capture
 ) -> None:
     etcd, port, name = EtcdServer(tmp_path / "etcd"), reserve_port(), "a.example.org"
-    words = ("--set", f"cluster.control_plane={etcd.url}")
     with (
         running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble,
-        revision_cluster(tmp_path, 2, *words) as group,
+        revision_cluster(tmp_path, 2, etcd=etcd) as group,
         contextlib.ExitStack() as stack,
     ):
         etcd.start()
@@ -206,17 +222,19 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         https += f'acme_directory = "{pebble.directory_url}"\n'
         (tmp_path / "initial.toml").write_text(https + site_table(group.origin))
         # The ACME server validates against the node that has only its local file.
-        second = group.spawn(2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}")
+        second = spawn_with_settings(
+            group, 2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}"
+        )
         second.wait_until_ready()
-        group.spawn(1, 'initial_config = "../initial.toml"\n').wait_until_ready()
-        group.wait_for(1)
+        spawn_with_settings(group, 1, 'initial_config = "../initial.toml"\n').wait_until_ready()
+        wait_for_revision(group, 1)
         (tmp_path / "acme.pem").unlink()
         for running in group.nodes.values():
             wait_for_certificate(running, name, root)
-        assert group.get(2, "/a") == (200, "/a")
+        assert get_page(group, 2, "/a") == (200, "/a")
 
         text = f'[cache]\nnegative_ttl = "2s"\n{https}{site_table(group.origin)}'
-        assert group.push(1, text) == exit_codes.FAILED
+        assert push_config(group, 1, text) == exit_codes.FAILED
         both = "node 2: revision 2:2: cache.negative_ttl: also set in neurocache.toml:4"
         assert both in capsys.readouterr().err
 
@@ -226,6 +244,6 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         etcd.start()
         group.kill(1)
         group.kill(2)
-        group.spawn(2).wait_until_ready()
-        group.wait_for(1)
-        assert group.call_admin(2, "revision")["files"] == ["acme.pem"]
+        spawn_with_settings(group, 2).wait_until_ready()
+        wait_for_revision(group, 1)
+        assert call_config_api(group, 2, "revision")["files"] == ["acme.pem"]

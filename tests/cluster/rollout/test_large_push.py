@@ -14,7 +14,14 @@ import pytest
 from neuro.util.units import parse_address
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import request, served, wait_until
-from tests.support.revision_cluster import revision_cluster, running_origin, site_table
+from tests.support.revisions import (
+    push_config,
+    revision_cluster,
+    running_origin,
+    site_table,
+    spawn_with_settings,
+    wait_for_revision,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -57,33 +64,33 @@ def test_a_push_loads_only_what_has_changed_and_survives_a_restart(
     pems = [write_certificate(tmp_path, number) for number in range(SITES)]
     with revision_cluster(tmp_path, 2) as cluster:
         for number in (1, 2):
-            cluster.spawn(number)
+            spawn_with_settings(cluster, number)
         for node in cluster.nodes.values():
             node.wait_until_ready()
         text = '[https]\ncertificates = "tls"\n'
         text += "".join(site_table(cluster.origin, host=f"s{n}.test") for n in range(SITES))
-        assert cluster.push(1, text, "--canary", "0s") == 0
-        cluster.wait_for(1)
+        assert push_config(cluster, 1, text, "--canary", "0s") == 0
+        wait_for_revision(cluster, 1)
         for node in cluster.nodes.values():
             assert read_work(node) == (SITES, SITES)
             assert get_certificate(node, "s119.test") == pems[119]
 
         renewed = write_certificate(tmp_path, 119)
-        assert cluster.push(2, text + "x_cache = true\n", "--canary", "0s") == 0
-        cluster.wait_for(2)
+        assert push_config(cluster, 2, text + "x_cache = true\n", "--canary", "0s") == 0
+        wait_for_revision(cluster, 2)
         for node in cluster.nodes.values():
             assert read_work(node) == (SITES + 1, SITES + 1)
             assert get_certificate(node, "s119.test") == renewed
 
         write(tmp_path / "tls" / "7.pem", pems[7])
         capsys.readouterr()
-        assert cluster.push(1, text) != 0
+        assert push_config(cluster, 1, text) != 0
         assert "`tls/7.pem:1`: no private key matches" in capsys.readouterr().err
 
         # Without a quorum, only the saved revision has the certificates.
         for number in (1, 2):
             cluster.kill(number)
-        node = cluster.spawn(2)
+        node = spawn_with_settings(cluster, 2)
         wait_until(lambda: node.find("ready"), "node 2 has started")
         ready = node.find("ready") or {}
         node.edge, node.admin = parse_address(ready["edge"]), parse_address(ready["admin"])

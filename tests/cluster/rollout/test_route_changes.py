@@ -21,7 +21,15 @@ from neuro.sites.site_table import EAGER_SITES_MAX
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import run_cluster
 from tests.support.recording_origin import RecordingOrigin, build_response
-from tests.support.revision_cluster import HOST, revision_cluster
+from tests.support.revisions import (
+    HOST,
+    get_page,
+    push_config,
+    read_history,
+    revision_cluster,
+    start_with_revision,
+    wait_for_revision,
+)
 
 HOSTS = '[[site]]\nhosts = ["site.test"]\n'
 SITE = f'{HOSTS}origins = ["http://127.0.0.1:1"]\n'
@@ -168,10 +176,12 @@ async def test_peer_follows_route_to_its_own_origin() -> None:
 def test_cluster_rolls_out_a_route(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     hosts = f'[[site]]\nhosts = ["{HOST}"]\n'
     with revision_cluster(tmp_path, 3) as group, RecordingOrigin() as origin:
-        group.start(hosts + REDIRECT)
-        assert {group.get(node, "/api/a")[0] for node in group.nodes} == {404}
-        assert group.push(1, hosts + ROUTE) != exit_codes.OK
+        start_with_revision(group, hosts + REDIRECT)
+        assert {get_page(group, node, "/api/a")[0] for node in group.nodes} == {404}
+        assert push_config(group, 1, hosts + ROUTE) != exit_codes.OK
         assert "new origin is unreachable" in "".join(capsys.readouterr())
-        assert group.push(1, hosts + route_to(origin), "--canary", "0s") == exit_codes.OK
-        group.wait_for(max(node["revision"] for node in group.history(1)["nodes"]))
-        assert {group.get(node, "/api/a") for node in group.nodes} == {(200, "origin: /v2/api/a")}
+        assert push_config(group, 1, hosts + route_to(origin), "--canary", "0s") == exit_codes.OK
+        wait_for_revision(group, max(node["revision"] for node in read_history(group, 1)["nodes"]))
+        assert {get_page(group, node, "/api/a") for node in group.nodes} == {
+            (200, "origin: /v2/api/a")
+        }

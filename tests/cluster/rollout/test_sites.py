@@ -22,7 +22,7 @@ from neuro.sites.site_policy_builder import make_rules
 from neuro.sites.site_table import EAGER_SITES_MAX
 from tests.support.edge import poll_until, run_edge
 from tests.support.recording_origin import RecordingOrigin
-from tests.support.revision_cluster import running_origin, site_table
+from tests.support.revisions import running_origin, site_table
 
 HOST = "site.test"
 

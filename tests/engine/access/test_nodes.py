@@ -14,7 +14,9 @@ from tests.operations.web.browser import find_accessibility_violations, open_bro
 from tests.support.node_process import ServedNode, request, running_origin, served, wait_until
 from tests.support.proof_of_work import solve
 from tests.support.recording_origin import RecordingOrigin
-from tests.support.sharing_cluster import NODES, SharingCluster, wait_until_joined
+from tests.support.sharing import (
+    make_sharing_cluster,
+)
 from tests.support.stepped_clock import clock, step
 
 __all__ = ["clock"]
@@ -67,11 +69,9 @@ def test_every_node_accepts_a_pass_and_authorizes_its_own_clients(tmp_path: Path
             '[[site.challenge]]\npath = ["/search"]\ndifficulty = 8\n'
             f'[[site.forward_auth]]\npath = ["/shared/*"]\nurl = "{server.url}"\ncache = true\n'
         )
-        cluster = SharingCluster(tmp_path, origin)
-        for number in NODES:
-            cluster.spawn(number, "--config", str(file))
-            stack.callback(cluster.kill, number)
-        wait_until_joined(cluster)
+        cluster = stack.enter_context(make_sharing_cluster(tmp_path, origin, "--config", str(file)))
+        cluster.start()
+        cluster.wait_until_joined()
         nodes = list(cluster.nodes.values())
 
         def is_pass_shared() -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.applications.differential.deployment import Cluster
+from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.messages import Response, offer_dictionary
 from tests.applications.differential.sites import write_files
 from tests.support.node_process import ServedNode, request, wait_until
@@ -44,7 +44,7 @@ def make_body(version: str, size_bytes: int = 20_000) -> bytes:
 @dataclass
 class Site:
     origin: RecordingOrigin
-    cluster: Cluster
+    cluster: Deployment
 
     @property
     def node(self) -> ServedNode:
@@ -86,6 +86,6 @@ def run_site(directory: Path, node_count: int, **edge_settings: object) -> Itera
             ],
             **RULES,
         }
-        cluster = Cluster(directory / "node.toml", [table], **edge_settings)
+        cluster = Deployment(directory / "node.toml", [table], **edge_settings)
         cluster.start(stack, SOURCES, reserve_ports(node_count))
         yield Site(origin, cluster)

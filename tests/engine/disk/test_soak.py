@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import tempfile
+from pathlib import Path
 
 import pytest
 
 from neuro.util.units import Address
 from tests.engine.disk.cgroup import cgroup_skip_reason
-from tests.soak import disk
-from tests.soak.disk_client import CheckingClient, WrongResponse
-from tests.soak.disk_site import MIB, PICTURE, Site
+from tests.soak.stress.runner import run_workload
+from tests.soak.stress.workloads.disk import Disk
+from tests.soak.stress.workloads.disk_client import CheckingClient, WrongResponse
+from tests.soak.stress.workloads.disk_site import MIB, PICTURE, Site
 from tests.support.recording_origin import RecordingOrigin, build_response
 
 
 @pytest.mark.slow
-def test_a_full_cache_serves_every_byte_through_a_kill(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_full_cache_serves_every_byte_through_a_kill() -> None:
     if why := cgroup_skip_reason():
         pytest.skip(why)
-    args = "--cache-mib 128 --memory-mib 280 --minutes 0.04 --rate 60 --kills 1 --seed 1"
-    assert disk.main(args.split()) == 0, capsys.readouterr().out
+    workload = Disk(requests=150, rate=60, cache_mib=128, memory_mib=280, kills=1)
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:  # pytest's may be on tmpfs.
+        assert run_workload(workload, 1, Path(directory)).failures == []
 
 
 def test_bytes_of_another_file_version_or_offset_are_found() -> None:

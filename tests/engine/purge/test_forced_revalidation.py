@@ -17,11 +17,17 @@ import pytest
 
 from neuro.purge.lag_monitor import PurgeLagMonitor
 from tests.engine.disk.file_system import frozen, mounted
+from tests.support.cluster import Cluster
 from tests.support.edge import poll_until, run_edge
 from tests.support.node_process import wait_until
 from tests.support.peer_cluster import run_cluster
 from tests.support.recording_origin import Handler, RecordedRequest, RecordingOrigin, build_response
-from tests.support.sharing_cluster import SharingCluster, bootstrap_args, purge_everywhere, start
+from tests.support.sharing import (
+    get_body,
+    make_sharing_cluster,
+    purge_everywhere,
+    read_shared,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -234,36 +240,29 @@ def serve_version(version: bytes) -> Handler:
 
 
 @contextlib.contextmanager
-def run_nodes(directory: Path, count: int) -> Iterator[tuple[SharingCluster, RecordingOrigin]]:
+def run_nodes(directory: Path, count: int) -> Iterator[tuple[Cluster, RecordingOrigin]]:
     """Run a cluster whose node 1 has both URLs in its cache."""
-    nodes, origin = range(1, count + 1), RecordingOrigin()
+    origin = RecordingOrigin()
     origin.default = serve_version(b"1")
     flags = () if FAULT_S else ("--set", f"cluster.purge_lag_max={INTERVAL_S}s")
-    with origin:
-        cluster = SharingCluster(directory, origin, *bootstrap_args(*nodes), *flags)
-        try:
-            start(cluster, *nodes)
-            for node in nodes:
-                cluster.nodes[node].wait_until_ready()
-            wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "node 1 is in sync")
-            assert {cluster.get(1, path) for path in ("/changed", "/unchanged") * 3} == {"1"}
-            yield cluster, origin
-        finally:
-            for node in list(cluster.nodes):
-                cluster.kill(node)
+    with origin, make_sharing_cluster(directory, origin, *flags, count=count) as cluster:
+        cluster.start()
+        wait_until(lambda: not read_shared(cluster, 1)["purge_revalidating"], "node 1 is in sync")
+        assert {get_body(cluster, 1, path) for path in ("/changed", "/unchanged") * 3} == {"1"}
+        yield cluster, origin
 
 
-def assert_revalidates(cluster: SharingCluster, origin: RecordingOrigin) -> None:
+def assert_revalidates(cluster: Cluster, origin: RecordingOrigin) -> None:
     node = cluster.nodes[1]
-    wait_until(lambda: cluster.get(1, "/changed") == "2", "the new version")
-    wait_until(lambda: cluster.shared(1)["purge_revalidating"], "the report")
+    wait_until(lambda: get_body(cluster, 1, "/changed") == "2", "the new version")
+    wait_until(lambda: read_shared(cluster, 1)["purge_revalidating"], "the report")
     status, readiness = node.get_json("/readyz")
     assert (status, "purges_lagging" in readiness["warnings"]) == (200, True)
     assert b"\nneurocache_purge_revalidating 1" in node.get("/metrics", admin=True)[2]
     began_s = time.monotonic()
     origin.take()
     while origin.count(b"/unchanged") < 2 or time.monotonic() < began_s + FAULT_S:
-        assert (cluster.get(1, "/unchanged"), cluster.get(1, "/changed")) == ("1", "2")
+        assert (get_body(cluster, 1, "/unchanged"), get_body(cluster, 1, "/changed")) == ("1", "2")
         assert time.monotonic() < began_s + FAULT_S + 60, "no further round has begun"
         time.sleep(0.02)
     assert origin.count(b"/unchanged") <= 2 + (time.monotonic() - began_s) / INTERVAL_S
@@ -276,7 +275,7 @@ def test_node_without_a_quorum_revalidates_and_stays_ready(tmp_path: Path) -> No
         origin.responses[b"/changed"] = serve_version(b"2")
         assert_revalidates(cluster, origin)
         cluster.nodes[2].process.send_signal(signal.SIGCONT)
-        wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "node 1 is in sync")
+        wait_until(lambda: not read_shared(cluster, 1)["purge_revalidating"], "node 1 is in sync")
 
 
 @pytest.mark.slow
@@ -287,5 +286,5 @@ def test_node_with_a_frozen_disk_stops_serving_purged_content(tmp_path: Path) ->
             origin.responses[b"/changed"] = serve_version(b"2")
             purge_everywhere(cluster.nodes[2], [2, 3], urls=["http://example.org/changed"])
             assert_revalidates(cluster, origin)
-        wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "node 1 is in sync")
-        assert cluster.get(1, "/changed") == "2"
+        wait_until(lambda: not read_shared(cluster, 1)["purge_revalidating"], "node 1 is in sync")
+        assert get_body(cluster, 1, "/changed") == "2"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -9,15 +10,17 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
+from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import ServedNode, request, wait_until
 from tests.support.recording_origin import RecordingOrigin
-from tests.support.sharing_cluster import (
-    SharingCluster,
-    bootstrap_args,
+from tests.support.sharing import (
+    get_body,
+    make_sharing_cluster,
     origin,
     purge_everywhere,
-    start,
+    read_shared,
+    run_sharing_cluster,
 )
 
 if TYPE_CHECKING:
@@ -26,8 +29,6 @@ if TYPE_CHECKING:
 __all__ = ["origin"]  # A fixture.
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["origin"]
 
 
 def serves_without(node: ServedNode, fault: str) -> None:
@@ -41,53 +42,45 @@ def serves_without(node: ServedNode, fault: str) -> None:
 def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
     origin: RecordingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
-    try:
-        start(cluster, 1, 2, 3)
-        for node in (1, 2, 3):
-            cluster.nodes[node].wait_until_ready()
-        wait_until(lambda: len(cluster.shared(2)["nodes"]) == 3, "all nodes")
-        held = {cluster.get(2, path) for path in ("/a", "/b", "/c") for _ in "12"}
+    with run_sharing_cluster(tmp_path, origin) as cluster:
+        held = {get_body(cluster, 2, path) for path in ("/a", "/b", "/c") for _ in "12"}
         assert held == {"/a 1", "/b 1", "/c 1"}
         cluster.kill(2)
         purge_everywhere(cluster.nodes[1], [1, 3], tags=["page-a"])
         cluster.kill(1)
         cluster.kill(3)
-        start(cluster, 2)
+        cluster.spawn(2).wait_until_listening()
         serves_without(cluster.nodes[2], "store_no_leader")
         main(["doctor", "--json", "--admin", str(cluster.nodes[2].admin)])
         node = next(row for row in json.loads(capsys.readouterr().out) if row["subject"] == "node")
         assert (node["level"], "start the members" in node["fix"]) == ("warn", True), node
-        assert cluster.shared(2)["purge_catchup"]
-        assert cluster.get(2, "/a") == "/a 2"
-        assert cluster.get(2, "/b") == "/b 2", "it may have been purged without this node knowing"
-        start(cluster, 1)
-        wait_until(lambda: not cluster.shared(2)["purge_catchup"], "the purges are known")
-        wait_until(lambda: not cluster.shared(2)["purge_revalidating"], "the lag has ended")
+        assert read_shared(cluster, 2)["purge_catchup"]
+        assert get_body(cluster, 2, "/a") == "/a 2"
+        assert get_body(cluster, 2, "/b") == "/b 2", (
+            "it may have been purged without this node knowing"
+        )
+        cluster.spawn(1).wait_until_listening()
+        wait_until(lambda: not read_shared(cluster, 2)["purge_catchup"], "the purges are known")
+        wait_until(lambda: not read_shared(cluster, 2)["purge_revalidating"], "the lag has ended")
         assert cluster.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
-        assert cluster.get(2, "/b") == "/b 2"
-        assert cluster.get(2, "/c") == "/c 1", "unpurged objects are restored"
-    finally:
-        for node in list(cluster.nodes):
-            cluster.kill(node)
+        assert get_body(cluster, 2, "/b") == "/b 2"
+        assert get_body(cluster, 2, "/c") == "/c 1", "unpurged objects are restored"
 
 
 def test_rescued_member_serves_nothing_that_may_have_been_purged(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:
-    cluster = SharingCluster(tmp_path, origin, "--set", "cluster.name=rescued")
     args = ["cluster", "force-new", str(tmp_path / "1" / "data" / "raft"), "--yes"]
-    try:
+    with make_sharing_cluster(
+        tmp_path, origin, "--set", "cluster.name=rescued", count=1
+    ) as cluster:
         cluster.spawn(1).wait_until_ready()
-        assert {cluster.get(1, "/a") for _ in "12"} == {"/a 1"}
+        assert {get_body(cluster, 1, "/a") for _ in "12"} == {"/a 1"}
         cluster.kill(1)
         main(["ctl", *args, "--cluster-id", "other"])
         main(["ctl", *args, "--cluster-id", "rescued"])
         cluster.spawn(1).wait_until_ready()
-        assert cluster.get(1, "/a") == "/a 2"
-    finally:
-        for node in list(cluster.nodes):
-            cluster.kill(node)
+        assert get_body(cluster, 1, "/a") == "/a 2"
 
 
 @pytest.mark.needs("etcd", "etcdctl")
@@ -95,26 +88,22 @@ def test_a_node_starts_and_serves_while_etcd_is_down(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:
     server = EtcdServer(tmp_path / "etcd")
-    args = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
-    cluster = SharingCluster(tmp_path, origin, *args)
-    try:
-        start(cluster, 1)
+    with contextlib.ExitStack() as stack:
+        stack.callback(server.kill)
+        cluster = stack.enter_context(make_sharing_cluster(tmp_path, origin, etcd=server))
+        cluster.spawn(1).wait_until_listening()
         serves_without(cluster.nodes[1], "etcd_unreachable")
-        assert cluster.get(1, "/a") == "/a 1"
+        assert get_body(cluster, 1, "/a") == "/a 1"
         server.start()
-        wait_until(lambda: not cluster.shared(1)["purge_catchup"], "the purges are known")
-        wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "the lag has ended")
-        assert cluster.get(1, "/a") == "/a 1"
-    finally:
-        for node in list(cluster.nodes):
-            cluster.kill(node)
-        server.kill()
+        wait_until(lambda: not read_shared(cluster, 1)["purge_catchup"], "the purges are known")
+        wait_until(lambda: not read_shared(cluster, 1)["purge_revalidating"], "the lag has ended")
+        assert get_body(cluster, 1, "/a") == "/a 1"
 
 
 # -- A removed member is no longer awaited and reports its removal.
 
 
-def remove(cluster: SharingCluster, node: int, *, by: int) -> None:
+def remove(cluster: Cluster, node: int, *, by: int) -> None:
     token = (cluster.directory / str(by) / "data" / "token").read_text().strip()
     order = json.dumps({"node": node}).encode()
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
@@ -129,12 +118,7 @@ def remove(cluster: SharingCluster, node: int, *, by: int) -> None:
 def test_removed_member_is_not_awaited_and_reports_not_ready(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:
-    cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
-    try:
-        start(cluster, 1, 2, 3)
-        for node in (1, 2, 3):
-            cluster.nodes[node].wait_until_ready()
-        wait_until(lambda: len(cluster.shared(1)["nodes"]) == 3, "all nodes")
+    with run_sharing_cluster(tmp_path, origin) as cluster:
         cluster.kill(3)
         assert purge_everywhere(cluster.nodes[1], [1, 2], all=True) != ([], [])
         remove(cluster, 3, by=1)
@@ -144,12 +128,9 @@ def test_removed_member_is_not_awaited_and_reports_not_ready(
         left = cluster.nodes[2]
         wait_until(lambda: left.get_json("/readyz")[0] != HTTPStatus.OK, "node 2 is unready")
         assert left.get_json("/readyz")[1]["reasons"] == ["store_removed"]
-        wait_until(lambda: len(cluster.shared(1)["nodes"]) == 1, "node 2 is no longer a peer")
-        before = cluster.get(2, "/a")
+        wait_until(lambda: len(read_shared(cluster, 1)["nodes"]) == 1, "node 2 is no longer a peer")
+        before = get_body(cluster, 2, "/a")
         assert purge_everywhere(cluster.nodes[1], [1], all=True) == ([], [])
         wait_until(
-            lambda: cluster.get(2, "/a") != before, "node 2 keeps nothing that may be purged"
+            lambda: get_body(cluster, 2, "/a") != before, "node 2 keeps nothing that may be purged"
         )
-    finally:
-        for node in list(cluster.nodes):
-            cluster.kill(node)

@@ -17,7 +17,7 @@ from neuro.kvstore.driver.pending_requests import (
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 
 def future() -> asyncio.Future[int]:
@@ -138,7 +138,7 @@ class IntakeHarness:
     """A member's proposal intake, on a cluster with manual message delivery."""
 
     def __init__(self, member: int) -> None:
-        self.group = Cluster()
+        self.group = RaftGroup()
         self.group.elect(1)
         self.group.settle()
         self.node = self.group.node(member)

@@ -14,7 +14,7 @@ from neuro.kvstore.driver.status_reporter import StatusReporter
 from neuro.kvstore.replica.interfaces import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.kvstore.log.fault_disk import FaultDisk
-from tests.kvstore.server.api_harness import Cluster, make_client, serve
+from tests.kvstore.server.api_harness import InMemoryServers, make_client, serve
 from tests.support.in_memory_cluster import InMemoryCluster
 from tests.support.steady_loop import LoopClock
 from tests.support.waiting import wait_for
@@ -104,7 +104,7 @@ class SteadyClock(LoopClock):
     wall_s = wall_ms
 
 
-def make_clocks(cluster: Cluster) -> list[TickProposer]:
+def make_clocks(cluster: InMemoryServers) -> list[TickProposer]:
     clocks = [TickProposer(item, item.machine, SteadyClock()) for item in cluster.group.replicas]
     for clock in clocks:
         clock.start()

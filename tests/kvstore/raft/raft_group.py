@@ -45,7 +45,7 @@ class Member:
     proposals: list[ProposalState] = field(default_factory=list)
 
 
-class Cluster:
+class RaftGroup:
     """Members 1..n and any that join later."""
 
     def __init__(

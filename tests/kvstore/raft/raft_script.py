@@ -19,7 +19,7 @@ from pathlib import Path
 
 from neuro.raft import Change, ChangeKind, EntryKind, Message, Options, RaftError
 from neuro.raft import messages as m
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 _KINDS = {
     "voter": ChangeKind.ADD_VOTER,
@@ -35,7 +35,7 @@ class Scenario:
     """One cluster, driven by text commands."""
 
     def __init__(self) -> None:
-        self.group = Cluster()
+        self.group = RaftGroup()
         self.names: dict[int, str] = {}
         self._seen: dict[int, tuple[str, int, int, int, int]] = {}
 
@@ -88,7 +88,7 @@ class Scenario:
             else:
                 numbers[key] = int(value)
         options = Options(**numbers)  # type: ignore[arg-type]
-        self.group = Cluster(
+        self.group = RaftGroup(
             sets.get("voters", (1, 2, 3)),
             learners=sets.get("learners", ()),
             witnesses=sets.get("witnesses", ()),

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from neuro.raft import Entry, EntryKind
 from neuro.raft import messages as m
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 
-def sent(group: Cluster, kind: type[m.Message]) -> list[m.Message]:
+def sent(group: RaftGroup, kind: type[m.Message]) -> list[m.Message]:
     return [message for message in group.sent if type(message) is kind]
 
 
 def append(
-    group: Cluster,
+    group: RaftGroup,
     to: int,
     term: int,
     prev: tuple[int, int],

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from neuro.raft import Change, ChangeKind, Configuration, InvalidChange, Message
 from neuro.raft.configuration import change_configuration, leave_joint
 from neuro.raft.quorum import VoteResult, agreed_value, majority_count, quorum_value, tally_votes
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 CHANGES = st.lists(
     st.builds(Change, st.sampled_from(ChangeKind), st.integers(1, 8), st.booleans(), st.just("")),
@@ -153,7 +153,7 @@ def test_learner_promotion_depends_on_latency_not_entry_count(
     way_ms: int, is_promoted: bool
 ) -> None:
     """While 5,000 entries a second are written; a round trip must fit in an election timeout."""
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     group.add(4)
     group.change(1, Change(ChangeKind.ADD_LEARNER, 4, promote=True))
@@ -179,7 +179,7 @@ def test_a_witness_or_a_learner_learns_that_it_was_removed(member: int) -> None:
     """A removed non-voter gets no messages and cannot campaign, so it polls when it hears no
     leader.
     """
-    group = Cluster((1, 2, 3), witnesses=(3,), learners=(4,))
+    group = RaftGroup((1, 2, 3), witnesses=(3,), learners=(4,))
     group.elect(1)
     group.change(1, Change(ChangeKind.REMOVE, member))
     group.settle()

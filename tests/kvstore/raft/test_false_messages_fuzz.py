@@ -14,7 +14,7 @@ from neuro.kvstore.replica.system_state import SystemState, verify_snapshot_fiel
 from neuro.kvstore.transport.codec import INTEGER_MAX, KIND_NUMBERS, decode_message, encode_message
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, Node, RaftError, SnapshotMeta
 from neuro.raft import messages as m
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 from tests.support.seeds import choose_seed
 
 RUN_COUNT = 60
@@ -79,7 +79,7 @@ class Forger:
         return replace(self._node.configuration, **changes)
 
 
-def run_step(group: Cluster, random: Random) -> None:
+def run_step(group: RaftGroup, random: Random) -> None:
     node = group.node(random.choice(tuple(group.members)))
     action = random.random()
     if action < 0.6:
@@ -95,7 +95,7 @@ def run_step(group: Cluster, random: Random) -> None:
     else:
         group.restart(node.id)
     group.pump(node.id)
-    # A deceived member sends false messages too, so `Cluster.deliver` would be too strict.
+    # A deceived member sends false messages too, so `RaftGroup.deliver` would be too strict.
     for _ in range(4):
         batch, group.pending = group.pending, []
         for message in batch:
@@ -107,7 +107,7 @@ def run_step(group: Cluster, random: Random) -> None:
 def test_false_messages_never_raise() -> None:
     first_seed = choose_seed(0)
     for seed in range(first_seed, first_seed + RUN_COUNT):
-        random, group = Random(seed), Cluster(learners=(4,), witnesses=(3,))
+        random, group = Random(seed), RaftGroup(learners=(4,), witnesses=(3,))
         group.elect(1)
         try:
             for _ in range(STEP_COUNT):
@@ -118,7 +118,7 @@ def test_false_messages_never_raise() -> None:
 
 
 def test_a_witness_cannot_declare_a_member_removed() -> None:
-    group = Cluster(witnesses=(3,))
+    group = RaftGroup(witnesses=(3,))
     node = group.node(1)
     group.deliver(m.PreVoteReply(3, 1, node.term, granted=False, removed=True))
     assert not node.is_removed

@@ -24,11 +24,11 @@ from neuro.raft import (
 from neuro.raft import messages as m
 from neuro.raft.progress import Inflight, Progress, ProgressState
 from neuro.util.invariants import InvariantError
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 
 def test_ready_is_none_when_there_is_nothing_to_do() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.pass_time(0)
     node = group.node(1)
     node.tick(0)
@@ -36,7 +36,7 @@ def test_ready_is_none_when_there_is_nothing_to_do() -> None:
 
 
 def test_readies_are_advanced_in_order() -> None:
-    group = Cluster((1,))
+    group = RaftGroup((1,))
     group.members[1].is_disk_held = True
     group.pass_time(3_000)
     with pytest.raises(InvariantError, match="in order"):
@@ -44,7 +44,7 @@ def test_readies_are_advanced_in_order() -> None:
 
 
 def test_time_never_goes_back() -> None:
-    group = Cluster((1, 2))
+    group = RaftGroup((1, 2))
     group.elect(1)
     group.pass_time(0)
     node = group.node(1)
@@ -54,7 +54,7 @@ def test_time_never_goes_back() -> None:
 
 
 def test_commit_hint_alone_needs_no_sync() -> None:
-    group = Cluster((1, 2))
+    group = RaftGroup((1, 2))
     group.elect(1)
     group.propose(1, b"x")
     group.deliver_between(1, 2)
@@ -67,7 +67,7 @@ def test_commit_hint_alone_needs_no_sync() -> None:
 
 
 def test_leader_sends_while_its_disk_works() -> None:
-    group = Cluster((1, 2))
+    group = RaftGroup((1, 2))
     group.elect(1)
     group.members[1].is_disk_held = True
     for payload in (b"a", b"b"):
@@ -81,7 +81,7 @@ def test_leader_sends_while_its_disk_works() -> None:
 
 
 def test_uncommitted_tail_is_bounded() -> None:
-    group = Cluster((1, 2), options=Options(uncommitted_bytes_max=1_000, entry_bytes_max=500))
+    group = RaftGroup((1, 2), options=Options(uncommitted_bytes_max=1_000, entry_bytes_max=500))
     group.elect(1)
     group.isolate(2)
     with pytest.raises(Busy) as caught:
@@ -92,7 +92,7 @@ def test_uncommitted_tail_is_bounded() -> None:
 
 
 def test_too_large_payload_is_rejected_before_it_travels() -> None:
-    group = Cluster((1, 2), options=Options(entry_bytes_max=10))
+    group = RaftGroup((1, 2), options=Options(entry_bytes_max=10))
     group.elect(1)
     for member in (1, 2):
         with pytest.raises(PayloadTooLarge) as caught:
@@ -101,7 +101,7 @@ def test_too_large_payload_is_rejected_before_it_travels() -> None:
 
 
 def test_reads_waiting_are_bounded() -> None:
-    group = Cluster(options=Options(reads_pending_max=3))
+    group = RaftGroup(options=Options(reads_pending_max=3))
     group.elect(1)
     group.isolate(1)
     for _ in range(3):
@@ -111,7 +111,7 @@ def test_reads_waiting_are_bounded() -> None:
 
 
 def test_without_a_leader_reads_and_proposals_say_so() -> None:
-    group = Cluster()
+    group = RaftGroup()
     with pytest.raises(NotLeader) as caught:
         group.propose(1, b"x")
     assert caught.value.leader == 0
@@ -120,7 +120,7 @@ def test_without_a_leader_reads_and_proposals_say_so() -> None:
 
 
 def test_forwarded_proposal_without_a_reply_has_an_unknown_outcome() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     request = group.propose(2, b"x")
     group.pending.clear()
@@ -130,7 +130,7 @@ def test_forwarded_proposal_without_a_reply_has_an_unknown_outcome() -> None:
 
 
 def test_forwarded_proposal_is_never_passed_on() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     group.sent.clear()
     group.deliver(m.Propose(3, 2, 2, 5, (b"x",)))
@@ -138,7 +138,7 @@ def test_forwarded_proposal_is_never_passed_on() -> None:
 
 
 def test_read_of_a_follower_fails_when_its_leader_changes() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     group.read(2)
     group.pending.clear()
@@ -148,7 +148,7 @@ def test_read_of_a_follower_fails_when_its_leader_changes() -> None:
 
 @pytest.mark.parametrize("target", [1, 4, 9])
 def test_leadership_is_offered_only_to_another_voter(target: int) -> None:
-    group = Cluster((1, 2, 3), learners=(4,))
+    group = RaftGroup((1, 2, 3), learners=(4,))
     group.elect(1)
     with pytest.raises(InvalidTransfer):
         group.node(1).transfer_leadership(target, group.now)
@@ -160,7 +160,7 @@ def test_every_error_has_a_code_of_its_own() -> None:
 
 
 def test_leader_with_a_hung_disk_hands_over() -> None:
-    group = Cluster(options=Options(disk_stall_ms_max=1_500))
+    group = RaftGroup(options=Options(disk_stall_ms_max=1_500))
     group.elect(1)
     group.members[1].is_disk_held = True
     group.propose(1, b"x")
@@ -172,7 +172,7 @@ def test_leader_with_a_hung_disk_hands_over() -> None:
 
 
 def test_compaction_keeps_a_tail_for_peers_that_catch_up() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     group.isolate(3)
     for number in range(30):
@@ -224,8 +224,8 @@ class TestProgress:
         assert (progress.next_index, progress.state) == (21, ProgressState.PROBE)
 
 
-def delayed_group() -> Cluster:
-    group = Cluster((1, 2, 3), options=Options(commit_delay_ms=10))
+def delayed_group() -> RaftGroup:
+    group = RaftGroup((1, 2, 3), options=Options(commit_delay_ms=10))
     group.elect(1)
     group.pass_time(100)
     group.settle()
@@ -277,7 +277,7 @@ def test_a_forwarded_read_brings_the_commit_it_waits_for() -> None:
 
 def test_appends_that_overtake_each_other_do_not_multiply() -> None:
     """A stale rejection must not cause the whole window to be sent again."""
-    group = Cluster((1, 2), options=Options(append_bytes_max=20))
+    group = RaftGroup((1, 2), options=Options(append_bytes_max=20))
     group.elect(1)
     group.isolate(2)
     group.propose(1, *[b"x"] * 300)
@@ -295,7 +295,7 @@ def test_appends_that_overtake_each_other_do_not_multiply() -> None:
 
 def test_departing_leader_sends_a_witness_only_what_a_successor_holds() -> None:
     """Otherwise the witness could have the longest log, and no remaining member could win its vote."""
-    group = Cluster((1, 2, 3), witnesses=(2,))
+    group = RaftGroup((1, 2, 3), witnesses=(2,))
     group.elect(1)
     group.sent.clear()
     group.change(1, Change(ChangeKind.REMOVE, 1))
@@ -309,7 +309,7 @@ def test_departing_leader_sends_a_witness_only_what_a_successor_holds() -> None:
 
 def test_a_witness_that_is_replaced_gets_no_data_and_never_leads() -> None:
     """Also when nothing in its log shows any more that data was withheld."""
-    group = Cluster((1, 2, 3), witnesses=(3,))
+    group = RaftGroup((1, 2, 3), witnesses=(3,))
     group.elect(1)
     group.propose(1, b"before")
     group.settle()
@@ -348,7 +348,7 @@ def test_a_member_whose_snapshot_has_no_data_never_campaigns() -> None:
 
 
 def test_a_peer_whose_snapshot_became_too_old_on_the_way_gets_the_next_one() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     group.isolate(3)
     node = group.node(1)
@@ -405,7 +405,7 @@ def test_only_a_rejection_of_a_later_round_below_the_match_index_proves_a_lost_l
 
 
 def test_a_sole_voter_does_not_elect_itself_while_campaigns_are_blocked() -> None:
-    group = Cluster((1,))
+    group = RaftGroup((1,))
     group.node(1).block_campaigns(is_blocked=True)
     group.pass_time(60_000)
     assert not group.leaders()

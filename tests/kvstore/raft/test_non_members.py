@@ -15,7 +15,7 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft import messages as m
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 
 HIGHEST = 2**63 - 1
 FORGED = Entry(2, HIGHEST, EntryKind.COMMAND, b"forged")
@@ -45,7 +45,7 @@ def forge(term: int) -> list[Message]:
 @pytest.mark.parametrize("voters", [(1,), (1, 2), (1, 2, 3)])
 @pytest.mark.parametrize("is_early", [True, False])
 def test_non_member_cannot_change_the_term_or_log(voters: tuple[int, ...], is_early: bool) -> None:
-    group = Cluster(voters)
+    group = RaftGroup(voters)
     if not is_early:
         group.elect(1)
     node = group.node(1)
@@ -64,7 +64,7 @@ def test_non_member_cannot_change_the_term_or_log(voters: tuple[int, ...], is_ea
 
 
 def test_implausibly_high_term_is_ignored() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     node = group.node(2)
     for message in (m.Heartbeat(1, 2, HIGHEST, 1, 1), m.RequestVote(3, 2, HIGHEST, 9, 9, True)):
@@ -73,7 +73,7 @@ def test_implausibly_high_term_is_ignored() -> None:
 
 
 def test_removed_member_is_ignored_without_a_leader() -> None:
-    group = Cluster((1, 2, 3, 9))
+    group = RaftGroup((1, 2, 3, 9))
     group.elect(2)
     group.change(2, Change(ChangeKind.REMOVE, 9))
     group.propose(2, b"so that all know of the commit")
@@ -88,7 +88,7 @@ def test_removed_member_is_ignored_without_a_leader() -> None:
 
 
 def test_a_member_that_missed_a_leaders_joining_follows_it() -> None:
-    group = Cluster()
+    group = RaftGroup()
     group.elect(1)
     group.crash(3)
     group.add(4)

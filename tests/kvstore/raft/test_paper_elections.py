@@ -14,7 +14,7 @@ from neuro.raft import (
     Transferring,
 )
 from neuro.raft import messages as m
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 from tests.kvstore.raft.raft_steps import append, command, sent
 
 
@@ -22,12 +22,12 @@ class TestTerms:
     """Section 3.3, and figure 3.1 "All Servers"."""
 
     def test_newer_term_is_adopted_from_any_message(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.deliver(m.VoteReply(2, 1, 7, granted=False))
         assert group.node(1).term == 7
 
     def test_candidate_that_sees_a_newer_term_follows(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.pass_time(3_000, [1])
         group.deliver_between(1, 2)
         group.deliver_between(2, 1)
@@ -36,13 +36,13 @@ class TestTerms:
         assert (group.node(1).role, group.node(1).term) == (Role.FOLLOWER, 9)
 
     def test_leader_that_sees_a_newer_term_follows(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.deliver(m.AppendReply(2, 1, 9, 0, 0, rejected=True))
         assert group.node(1).role is Role.FOLLOWER
 
     def test_request_of_an_older_term_is_rejected(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.sent.clear()
         group.deliver(m.RequestVote(3, 2, 1, 99, 99))
@@ -50,7 +50,7 @@ class TestTerms:
         assert reply == m.VoteReply(2, 3, group.node(2).term, granted=False)
 
     def test_leader_of_an_older_term_is_reported(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(1)
         group.elect(2)
@@ -64,15 +64,15 @@ class TestElection:
     """Section 3.4."""
 
     def test_servers_start_as_followers(self) -> None:
-        assert {node.node(1).role for node in (Cluster(), Cluster((1,)))} == {Role.FOLLOWER}
+        assert {node.node(1).role for node in (RaftGroup(), RaftGroup((1,)))} == {Role.FOLLOWER}
 
     def test_follower_that_hears_nothing_campaigns(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.pass_time(Options().election_timeout_ms_max, [1])
         assert group.node(1).role is Role.PRE_CANDIDATE
 
     def test_follower_that_hears_a_leader_does_not(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         for _ in range(50):
             group.pass_time(100)
@@ -80,7 +80,7 @@ class TestElection:
         assert (group.leaders(), group.node(1).term) == ([1], 2)
 
     def test_timeouts_are_drawn_again_forevery_election(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         deadlines = set()
         for _ in range(20):
             group.pass_time(group.node(1).next_deadline_ms() - group.now, [1])
@@ -90,21 +90,21 @@ class TestElection:
         assert low <= min(deadlines) <= max(deadlines) < high
 
     def test_one_vote_a_term_first_come_first_served(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.now = 5_000
         group.deliver(m.RequestVote(1, 3, 2, 1, 1))
         group.deliver(m.RequestVote(2, 3, 2, 1, 1))
         assert [reply.granted for reply in sent(group, m.VoteReply)] == [True, False]  # type: ignore[attr-defined]
 
     def test_the_same_candidate_gets_its_vote_again(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.now = 5_000
         group.deliver(m.RequestVote(1, 3, 2, 1, 1))
         group.deliver(m.RequestVote(1, 3, 2, 1, 1))
         assert [reply.granted for reply in sent(group, m.VoteReply)] == [True, True]  # type: ignore[attr-defined]
 
     def test_vote_survives_a_restart(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.now = 5_000
         group.deliver(m.RequestVote(1, 3, 2, 1, 1))
         group.restart(3)
@@ -114,7 +114,7 @@ class TestElection:
         assert sent(group, m.VoteReply) == [m.VoteReply(3, 2, 2, granted=False)]
 
     def test_vote_is_not_sent_before_it_is_durable(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.now = 5_000
         group.members[3].is_disk_held = True
         group.deliver(m.RequestVote(1, 3, 2, 1, 1))
@@ -124,7 +124,7 @@ class TestElection:
         assert sent(group, m.VoteReply)
 
     def test_candidate_follows_the_winner_of_its_term(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.pass_time(3_000, [1])
         group.deliver_between(1, 2)
         group.deliver_between(2, 1)
@@ -133,7 +133,7 @@ class TestElection:
         assert (group.node(1).role, group.node(1).leader) == (Role.FOLLOWER, 3)
 
     def test_candidate_that_a_majority_rejected_stops(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.pass_time(3_000, [1])
         group.deliver_between(1, 2)
         group.deliver_between(2, 1)
@@ -143,7 +143,7 @@ class TestElection:
         assert group.node(1).role is Role.FOLLOWER
 
     def test_a_second_leader_of_one_term_is_rejected(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         node = group.node(1)
         violation = node.step(m.Heartbeat(2, 1, node.term, 0, 0), group.now)
@@ -155,7 +155,7 @@ class TestTransfer:
     """Section 3.10."""
 
     def test_leader_rejects_proposals_until_the_transfer_ends(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.node(1).transfer_leadership(2, group.now)
         with pytest.raises(Transferring) as caught:
@@ -163,7 +163,7 @@ class TestTransfer:
         assert caught.value.target == 2
 
     def test_target_gets_missing_entries_first(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.propose(1, b"x")
         group.node(1).transfer_leadership(2, group.now)
@@ -173,7 +173,7 @@ class TestTransfer:
         assert group.leaders() == [2]
 
     def test_transfer_is_given_up_after_an_election_timeout(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(2)
         group.node(1).transfer_leadership(2, group.now)
@@ -184,7 +184,7 @@ class TestTransfer:
         assert group.leaders() == [1]
 
     def test_repeated_request_does_not_prolong_a_transfer(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(2)
         for _ in range(10):
@@ -195,7 +195,7 @@ class TestTransfer:
         assert group.leaders() == [1]
 
     def test_repeated_request_resends_a_lost_transfer(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(2)
         group.node(1).transfer_leadership(2, group.now)
@@ -209,7 +209,7 @@ class TestTransfer:
         """A leader that transfers leadership has given up its lease, so nothing relies on this
         member.
         """
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.settle()
         last_term, last_index = group.node(1).term, group.node(1).last_index
@@ -226,7 +226,7 @@ class TestPreVote:
     """Sections 9.6 and 4.2.3."""
 
     def test_pre_vote_changes_no_term_and_no_vote(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.pass_time(3_000, [1])
         group.now += 3_000
         group.deliver_between(1, 2)
@@ -234,7 +234,7 @@ class TestPreVote:
         assert group.members[2].image.hard_state.vote == 0
 
     def test_partitioned_member_comes_back_without_an_election(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(3)
         for _ in range(100):
@@ -247,7 +247,7 @@ class TestPreVote:
         assert (group.leaders(), group.node(1).term) == ([1], 2)
 
     def test_longer_log_of_lower_term_and_shorter_log_of_higher_term_elect(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 1, 2, (1, 1), (command(2, 2), command(3, 2)), sender=2)
         group.deliver(m.VoteReply(1, 2, 8, granted=False))
         group.now += 5_000
@@ -262,14 +262,14 @@ class TestCheckQuorum:
     """Section 6.2."""
 
     def test_leader_without_a_quorum_steps_down(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(1)
         group.pass_time(Options().election_timeout_ms_min + 1, [1])
         assert group.leaders() == []
 
     def test_leader_that_hears_but_is_not_heard_is_replaced(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.cut.update({(1, 2), (1, 3)})
         for _ in range(60):

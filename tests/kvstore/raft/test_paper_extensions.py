@@ -20,7 +20,7 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft import messages as m
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 from tests.kvstore.raft.raft_steps import append, command, sent
 
 
@@ -28,7 +28,7 @@ class TestMembership:
     """Chapter 4."""
 
     def test_change_waits_for_a_commit_of_the_own_term(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(1)
         group.now += 2_000
@@ -41,14 +41,14 @@ class TestMembership:
             group.change(2, Change(ChangeKind.REMOVE, 3))
 
     def test_configuration_takes_effect_when_appended(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.change(1, Change(ChangeKind.REMOVE, 3))
         assert group.node(1).configuration.voters == (1, 2)
         assert group.node(1).commit_index == 2
 
     def test_truncation_restores_the_previous_configuration(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         configuration = Configuration(voters=(1, 2), removed=(3,))
         entry = Entry(2, 2, EntryKind.CONFIGURATION, configuration.to_bytes())
         append(group, 2, 2, (1, 1), (entry,))
@@ -57,7 +57,7 @@ class TestMembership:
         assert group.node(2).configuration.voters == (1, 2, 3)
 
     def test_joint_configuration_needs_both_majorities(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         for member in (4, 5):
             group.add(member)
@@ -78,7 +78,7 @@ class TestMembership:
         assert group.node(1).configuration == Configuration(voters=(1, 4, 5), removed=(2, 3))
 
     def test_removed_server_does_not_disturb_the_rest(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(3)
         group.change(1, Change(ChangeKind.REMOVE, 3))
@@ -91,7 +91,7 @@ class TestMembership:
         assert group.node(3).is_removed
 
     def test_learner_does_not_count(self) -> None:
-        group = Cluster((1, 2), learners=(3,))
+        group = RaftGroup((1, 2), learners=(3,))
         group.elect(1)
         group.isolate(2)
         group.propose(1, b"x")
@@ -101,7 +101,7 @@ class TestMembership:
         assert group.node(3).role is Role.FOLLOWER
 
     def test_learner_waits_while_there_are_as_many_voters_as_may_be(self) -> None:
-        group = Cluster(range(1, 8))
+        group = RaftGroup(range(1, 8))
         group.elect(1)
         group.add(8)
         group.change(1, Change(ChangeKind.ADD_LEARNER, 8, promote=True))
@@ -114,7 +114,7 @@ class TestMembership:
         assert group.node(1).configuration.voters == (1, 2, 3, 4, 5, 6, 8), "one left: it votes"
 
     def test_server_outside_its_uncommitted_configuration_still_campaigns(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(1)
         group.change(1, Change(ChangeKind.DEMOTE, 1))
@@ -132,7 +132,7 @@ class TestCompaction:
     """Chapter 5."""
 
     def test_snapshot_replaces_a_log_it_is_ahead_of(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.isolate(3)
         group.propose(1, b"a", b"b")
@@ -145,21 +145,21 @@ class TestCompaction:
         assert (node.commit_index, node._core.log.store.base_index) == (4, 4)
 
     def test_snapshot_of_a_held_prefix_keeps_the_rest(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), tuple(command(i, 2) for i in (2, 3, 4)))
         meta = SnapshotMeta(3, 2, Configuration(voters=(1, 2)))
         group.deliver(m.InstallSnapshot(1, 2, 2, meta, 0))
         assert (group.node(2).commit_index, group.node(2).last_index) == (3, 4)
 
     def test_stale_snapshot_is_ignored(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), tuple(command(i, 2) for i in (2, 3)), commit=3)
         meta = SnapshotMeta(2, 2, Configuration(voters=(1, 2)))
         group.deliver(m.InstallSnapshot(1, 2, 2, meta, 0))
         assert (group.node(2).commit_index, group.node(2).last_index) == (3, 3)
 
     def test_snapshot_sets_the_configuration_over_any_uncommitted_one(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         odd = Configuration(voters=(1, 2), removed=(3,))
         entries = (command(2, 2), Entry(3, 2, EntryKind.CONFIGURATION, odd.to_bytes()))
         append(group, 2, 2, (1, 1), entries)
@@ -171,7 +171,7 @@ class TestCompaction:
     def test_member_that_installs_a_snapshot_does_not_campaign_before_it_is_durable(
         self,
     ) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.members[2].is_disk_held = True
         meta = SnapshotMeta(9, 2, Configuration(voters=(1, 2, 3)))
         group.deliver(m.InstallSnapshot(1, 2, 2, meta, 0))
@@ -184,7 +184,7 @@ class TestReads:
     """Section 6.4."""
 
     def test_reads_of_one_moment_share_a_round(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.sent.clear()
         for _ in range(5):
@@ -195,7 +195,7 @@ class TestReads:
         assert [read.code for read in group.members[1].reads] == [Code.OK] * 5
 
     def test_acknowledgement_of_an_earlier_round_confirms_nothing(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.pass_time(100, [1])
         group.read(1)
@@ -206,14 +206,14 @@ class TestReads:
         assert group.members[1].reads
 
     def test_read_fails_when_leadership_is_lost(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.read(1)
         group.deliver(m.AppendReply(2, 1, 9, 0, 0, rejected=True))
         assert [read.code for read in group.members[1].reads] == [Code.NOT_LEADER]
 
     def test_learner_reads_through_the_leader(self) -> None:
-        group = Cluster((1, 2), learners=(3,))
+        group = RaftGroup((1, 2), learners=(3,))
         group.elect(1)
         group.read(3)
         group.settle()
@@ -221,7 +221,7 @@ class TestReads:
         assert (read.code, read.index) == (Code.OK, 2)
 
     def test_lease_serves_reads_locally_until_it_expires(self) -> None:
-        group = Cluster(options=Options(lease_reads=True))
+        group = RaftGroup(options=Options(lease_reads=True))
         group.elect(1)
         group.pass_time(100, [1])
         group.settle()
@@ -234,7 +234,7 @@ class TestReads:
         assert len(group.members[1].reads) == 1
 
     def test_lease_ends_with_an_offer_of_leadership(self) -> None:
-        group = Cluster(options=Options(lease_reads=True))
+        group = RaftGroup(options=Options(lease_reads=True))
         group.elect(1)
         group.pass_time(100, [1])
         group.settle()
@@ -244,7 +244,7 @@ class TestReads:
         assert not group.members[1].reads
 
 
-def _rest(group: Cluster) -> None:
+def _rest(group: RaftGroup) -> None:
     """Heartbeats, until whatever follows from the last step has happened."""
     for _ in range(20):
         group.settle()

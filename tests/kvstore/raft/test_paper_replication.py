@@ -15,7 +15,7 @@ from neuro.raft import (
 )
 from neuro.raft import messages as m
 from neuro.util.invariants import InvariantError
-from tests.kvstore.raft.raft_group import Cluster
+from tests.kvstore.raft.raft_group import RaftGroup
 from tests.kvstore.raft.raft_steps import append, command, sent
 
 
@@ -23,7 +23,7 @@ class TestReplication:
     """Section 3.5."""
 
     def test_entry_is_committed_once_a_majority_holds_it(self) -> None:
-        group = Cluster((1, 2, 3, 4, 5))
+        group = RaftGroup((1, 2, 3, 4, 5))
         group.elect(1)
         group.propose(1, b"x")
         for follower, commit in ((2, 2), (3, 3)):
@@ -32,7 +32,7 @@ class TestReplication:
             assert group.node(1).commit_index == commit
 
     def test_followers_learn_of_the_commit_and_apply_in_order(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.propose(1, b"a", b"b")
         group.propose(1, b"c")
@@ -41,36 +41,36 @@ class TestReplication:
 
     @pytest.mark.parametrize("prev", [(5, 2), (2, 1), (3, 9)])
     def test_append_is_rejected_where_prev_does_not_match(self, prev: tuple[int, int]) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), (command(2, 2), command(3, 2)))
         reply = append(group, 2, 3, prev, (command(prev[0] + 1, 3),))
         assert reply.rejected
         assert group.node(2).last_index == 3
 
     def test_empty_append_checks_prev_too(self) -> None:
-        assert append(Cluster((1, 2)), 2, 2, (4, 2)).rejected
+        assert append(RaftGroup((1, 2)), 2, 2, (4, 2)).rejected
 
     def test_conflicting_entries_are_deleted_with_all_that_follow(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), tuple(command(i, 2) for i in (2, 3, 4)))
         reply = append(group, 2, 3, (2, 2), (command(3, 3, b"new"),))
         assert (reply.match_index, reply.rejected) == (3, False)
         assert group.log_of(2) == [(2, 2, b"x"), (3, 3, b"new")]
 
     def test_entries_already_held_delete_nothing(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), tuple(command(i, 2) for i in (2, 3, 4)))
         reply = append(group, 2, 2, (1, 1), (command(2, 2),))
         assert (reply.match_index, group.node(2).last_index) == (2, 4)
 
     def test_commit_index_is_the_smaller_of_leader_commit_and_last_new_entry(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), tuple(command(i, 2) for i in (2, 3, 4)))
         append(group, 2, 2, (1, 1), (command(2, 2),), commit=4)
         assert group.node(2).commit_index == 2
 
     def test_conflict_below_the_commit_index_stops_the_process(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         append(group, 2, 2, (1, 1), (command(2, 2), command(3, 2)), commit=2)
         bad = m.Append(1, 2, 3, 1, 1, (command(2, 3),), 2, 0)
         reply = append(group, 2, 3, (1, 1), (command(2, 3),))
@@ -92,7 +92,7 @@ class TestReplication:
             (1, 1, 1, 4, 4, 4, 4),
             (1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3),
         )
-        group = Cluster(range(1, 8))
+        group = RaftGroup(range(1, 8))
         for member, log in enumerate(terms, 1):
             image = group.members[member].image
             # The first entry is the bootstrap entry, which every member starts after.
@@ -108,7 +108,7 @@ class TestReplication:
             assert group.node(member).last_index == 11
 
     def test_entry_is_acknowledged_only_when_durable(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         group.elect(1)
         group.members[2].is_disk_held = True
         group.propose(1, b"x")
@@ -120,7 +120,7 @@ class TestReplication:
         assert group.node(2).last_index == 2
 
     def test_leader_never_overwrites_its_own_entries(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.propose(1, b"x")
         term = group.node(1).term
@@ -131,7 +131,7 @@ class TestReplication:
         assert group.log_of(1) == before
 
     def test_late_acknowledgement_does_not_take_the_match_index_back(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         group.elect(1)
         group.propose(1, b"a")
         group.propose(1, b"b")
@@ -151,7 +151,7 @@ class TestSafety:
     def test_vote_goes_only_to_a_log_as_up_to_date(
         self, position: tuple[int, int], granted: bool
     ) -> None:
-        group = Cluster()
+        group = RaftGroup()
         append(group, 2, 2, (1, 1), (command(2, 2), command(3, 2)))
         group.now += 5_000
         group.sent.clear()
@@ -159,7 +159,7 @@ class TestSafety:
         assert sent(group, m.VoteReply) == [m.VoteReply(2, 3, 9, granted)]
 
     def test_older_terms_are_committed_only_along_with_the_own(self) -> None:
-        group = Cluster((1, 2, 3), options=Options(append_bytes_max=20))
+        group = RaftGroup((1, 2, 3), options=Options(append_bytes_max=20))
         group.elect(1)
         group.isolate(3)
         group.cut.add((2, 1))
@@ -184,7 +184,7 @@ class TestPersistence:
     """Section 3.8."""
 
     def test_member_resumes_with_term_vote_and_log(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.propose(1, b"x")
         group.settle()
@@ -194,7 +194,7 @@ class TestPersistence:
         assert (group.node(2).term, group.node(2).last_index, group.log_of(2)) == before
 
     def test_power_loss_everywhere_keeps_what_was_acknowledged(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.propose(1, b"x")
         group.settle()
@@ -207,7 +207,7 @@ class TestPersistence:
         assert b"x" in group.commands_of(3)
 
     def test_first_term_after_a_restart_is_above_every_persisted_one(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.deliver(m.VoteReply(2, 1, 40, granted=False))
         group.crash(1)
         group.restart(1)
@@ -215,7 +215,7 @@ class TestPersistence:
         assert group.node(1).term == 41
 
     def test_crash_between_entries_and_hard_state_is_legal(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.members[2].image.entries.append(command(2, 6))
         group.restart(2)
         assert group.node(2).term == 6
@@ -225,7 +225,7 @@ class TestFlow:
     """Section 10.2: pipelining, batching, and the leader's disk beside the followers'."""
 
     def test_many_proposals_share_one_append_and_one_write(self) -> None:
-        group = Cluster()
+        group = RaftGroup()
         group.elect(1)
         group.sent.clear()
         for index in range(50):
@@ -236,7 +236,7 @@ class TestFlow:
         assert [len(msg.entries) for msg in ready.messages if isinstance(msg, m.Append)] == [50, 50]
 
     def test_window_bounds_what_is_under_way(self) -> None:
-        group = Cluster((1, 2), options=Options(inflight_count_max=3))
+        group = RaftGroup((1, 2), options=Options(inflight_count_max=3))
         group.elect(1)
         for index in range(10):
             group.propose(1, b"%d" % index)
@@ -245,7 +245,7 @@ class TestFlow:
         assert group.node(2).commit_index == group.node(1).last_index
 
     def test_lost_appends_are_noticed_by_the_next_heartbeat(self) -> None:
-        group = Cluster((1, 2))
+        group = RaftGroup((1, 2))
         group.elect(1)
         group.propose(1, b"lost")
         group.pending.clear()

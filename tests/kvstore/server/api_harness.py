@@ -15,7 +15,7 @@ make_client = partial(Client, timeout_ms=120_000)
 """Creates a client that does not time out on a slow host. A test of a timeout passes its own."""
 
 
-class Cluster:
+class InMemoryServers:
     """Cluster members with one API server each. `endpoints` is ordered by member ID."""
 
     def __init__(self, count: int) -> None:
@@ -31,9 +31,9 @@ class Cluster:
 
 
 @asynccontextmanager
-async def serve(count: int = 1) -> AsyncIterator[Cluster]:
+async def serve(count: int = 1) -> AsyncIterator[InMemoryServers]:
     """A running cluster."""
-    cluster = Cluster(count)
+    cluster = InMemoryServers(count)
     cluster.endpoints = [""] * count
     for number in range(count):
         await cluster.start(number)

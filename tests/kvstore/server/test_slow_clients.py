@@ -13,7 +13,7 @@ from neuro.framing import FRAME_BYTES_MAX
 from neuro.kvstore.server import backpressure as api_backlog
 from neuro.kvstore.server import server as client_api
 from neuro.kvstore.server.backpressure import UNSENT_BYTES_MAX
-from tests.kvstore.server.api_harness import Cluster, make_client, serve
+from tests.kvstore.server.api_harness import InMemoryServers, make_client, serve
 from tests.support.waiting import wait_for
 
 WAIT_S = 60.0
@@ -25,7 +25,7 @@ def frame(message: dict[str, Any]) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
-async def connect(cluster: Cluster) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def connect(cluster: InMemoryServers) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     host, _, port = cluster.endpoints[0].rpartition(":")
     narrow = socket.socket()
     # Otherwise the kernel would buffer a complete response.
@@ -42,7 +42,7 @@ async def read(reader: asyncio.StreamReader) -> dict[str, Any]:
         return response
 
 
-def unsent_bytes(cluster: Cluster) -> int:
+def unsent_bytes(cluster: InMemoryServers) -> int:
     return sum(known.unsent_bytes for known in cluster.servers[0]._connections)
 
 

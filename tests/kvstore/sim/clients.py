@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.kvstore.state_machine import CommandResult, Op
-from neuro.testbed.linearizability import Operation
 from tests.kvstore.sim.global_state import require
 from tests.kvstore.sim.machine import Command, classify, compare_and_set, delete, put
+from tests.support.linearizability import Operation
 
 if TYPE_CHECKING:
     from tests.kvstore.sim.process import Process

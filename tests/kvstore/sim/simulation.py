@@ -12,7 +12,6 @@ from typing import Final
 
 from neuro.raft import Configuration, SnapshotMeta, bootstrap_snapshot
 from neuro.raft.messages import InstallSnapshot, Message
-from neuro.testbed.linearizability import Operation, find_violation
 from neuro.util.invariants import InvariantError
 from tests.kvstore.sim.clients import Client, Holder, Watcher
 from tests.kvstore.sim.fault_schedule import ScheduledFault, draw_faults
@@ -25,6 +24,7 @@ from tests.kvstore.sim.process import Process
 from tests.kvstore.sim.simulated_storage import SnapshotFileData, known_secrets
 from tests.kvstore.sim.swarm import Swarm, draw_swarm
 from tests.kvstore.sim.world import World
+from tests.support.linearizability import Operation, find_violation
 
 FAULT_MS: Final = 15_000
 LOAD_AFTER_HEAL_MS: Final = 3_000

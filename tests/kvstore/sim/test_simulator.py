@@ -18,7 +18,6 @@ import pytest
 
 from neuro.kvstore.state_machine import CommandResult, Op
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, HardState
-from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
 from tests.kvstore.sim.clock import Clock
 from tests.kvstore.sim.disk import Batch, Disk, Image, Record
 from tests.kvstore.sim.global_state import GlobalState, Violation
@@ -30,6 +29,7 @@ from tests.kvstore.sim.simulated_storage import DAMAGE, SimulatedStorage
 from tests.kvstore.sim.simulation import Simulation
 from tests.kvstore.sim.swarm import EFFECTS, FAULTS, draw_swarm
 from tests.kvstore.sim.world import World
+from tests.support.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
 
 SEED_COUNT = 10
 ALL_FAULTS_SEED_COUNT = 16

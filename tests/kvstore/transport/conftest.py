@@ -20,9 +20,9 @@ from neuro.kvstore.transport import (
     TransportSettings,
     make_transport,
 )
-from neuro.testbed.network_partition_proxy import Relay
 from neuro.util.units import Address
 from tests.kvstore.transport.transport_contract import RecordingDriver
+from tests.support.relay import Relay
 
 
 def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:

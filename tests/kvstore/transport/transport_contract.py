@@ -1,6 +1,6 @@
 """Shared fakes and helpers for the transport tests.
 
-To cut links between members, use `neuro.testbed.network_partition_proxy`.
+To cut links between members, use `tests.support.relay`.
 """
 
 from __future__ import annotations

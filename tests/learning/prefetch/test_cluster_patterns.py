@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import subprocess
 import sys
@@ -10,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.node_process import ServedNode, clean_environment, request, wait_until
-from tests.support.ports import reserve_port
 from tests.support.recording_origin import start_tagging_origin
 
 if TYPE_CHECKING:
@@ -45,34 +44,11 @@ def patterns_at(node: ServedNode) -> list[dict[str, Any]]:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
-    origin = start_tagging_origin()
-    ports = {node: (reserve_port(), reserve_port()) for node in NODES}
-    peers = ",".join(f"{node}=127.0.0.1:{raft}/{api}" for node, (raft, api) in ports.items())
-    args = [
-        "--peers",
-        peers,
-        "--origin",
-        origin.url,
-        "--threads",
-        "1",
-        "--set",
-        "prediction.time_scale=450",
-    ]
-    made: dict[int, ServedNode] = {}
-    try:
-        for node in NODES:
-            directory = tmp_path / str(node)
-            directory.mkdir()
-            made[node] = ServedNode(directory, "--id", str(node), *args)
-            wait_until(functools.partial(made[node].find, "ready"), f"node {node} has started")
-        for node in NODES:
-            made[node].wait_until_ready()
-        yield made
-    finally:
-        for running in made.values():
-            running.process.kill()
-            running.process.wait()
-        origin.close()
+    with start_tagging_origin() as origin:
+        args = ("--origin", origin.url, "--set", "prediction.time_scale=450")
+        with Cluster(tmp_path, *args, count=len(NODES)) as cluster:
+            cluster.start()
+            yield cluster.nodes
 
 
 @pytest.mark.slow

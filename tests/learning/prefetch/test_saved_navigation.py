@@ -12,16 +12,21 @@ from neuro.cluster.metadata.access_patterns import AccessPattern
 from neuro.learning.gpt.task import find_page_views
 from neuro.learning.prefetch.learned_data_erasure import Erasure
 from neuro.learning.prefetch.predictors.successor_table import SuccessorTable
-from neuro.testbed.cluster import running_cluster
-from neuro.testbed.detached_processes import program_command
 from neuro.util.units import Address
-from tests.support.node_process import clean_environment, request, running_origin, wait_until
+from tests.support.cluster import Cluster
+from tests.support.node_process import (
+    clean_environment,
+    request,
+    running_origin,
+    wait_until,
+)
+from tests.support.program import SOURCES
 
 HEADERS = {"Host": "site.test", "User-Agent": "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0"}
 
 
-def ctl(admin: int, *args: str) -> str:
-    command = [*program_command(), "ctl", "predict", *args, "--admin", f"127.0.0.1:{admin}"]
+def ctl(admin: Address, *args: str) -> str:
+    command = [*SOURCES, "ctl", "predict", *args, "--admin", str(admin)]
     return subprocess.check_output([*command, "-o", "json"], text=True, env=clean_environment())
 
 
@@ -33,18 +38,19 @@ def test_crashed_node_keeps_navigation_except_what_was_erased_meanwhile(tmp_path
 
     with (
         running_origin() as origin,
-        running_cluster(tmp_path, count=3, origin_url=origin.url) as cluster,
+        Cluster(tmp_path, "--origin", origin.url, memory="64MiB") as cluster,
     ):
-        first, _, third = cluster.state.nodes
-        edge = Address("127.0.0.1", third.edge)
+        cluster.start()
+        cluster.wait_until_joined()
+        first, _, third = cluster.nodes.values()
         for client, page in enumerate(["/kept"] * 3 + ["/%C3%A9"] * 3, 1):
             for path in ("/start", page):
-                request(edge, "GET", path, None, HEADERS, client=f"127.0.1.{client}")
+                request(third.edge, "GET", path, None, HEADERS, client=f"127.0.1.{client}")
         wait_until(lambda: b"/%C3%A9" in read_saved(), "the table is saved")
         cluster.kill(3)
         forget = ("model", "forget", "--url-prefix", "https://site.test/é")
         wait_until(lambda: json.loads(ctl(first.admin, *forget))["is_replicated"], "a quorum")
-        cluster.heal()
+        cluster.spawn(3).wait_until_ready()
         wait_until(lambda: b"/%C3%A9" not in read_saved(), "the erasure reaches the file")
         found = json.loads(ctl(third.admin, "next", "http://site.test/start"))["successors"]
     assert [(each["url"], each["may_fetch"]) for each in found] == [("http://site.test/kept", True)]

@@ -15,7 +15,9 @@ from neuro.cli.ctl.sitemaps import SitemapInvalid, encode_url, read_sitemap
 from tests.support.node_process import ServedNode, request, served, start_ctl, wait_until
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
-from tests.support.sharing_cluster import running_cluster
+from tests.support.sharing import (
+    run_sharing_cluster,
+)
 
 SITE = "http://site.test"
 CONFIG = """
@@ -120,7 +122,7 @@ def test_cluster_fetches_a_warmed_or_purged_page_once_and_sums_its_origin_reques
     tmp_path: Path, origin: RecordingOrigin
 ) -> None:
     paths = [f"/{name}" for name in "abcdef"]
-    with running_cluster(tmp_path, origin, "raft") as cluster:
+    with run_sharing_cluster(tmp_path, origin, "raft") as cluster:
         first, second, third = cluster.nodes.values()
         assert [post_warm(first, path)["result"] for path in paths] == ["fetched"] * 6
         assert post_warm(first, "/gone") == {"result": "failed", "reason": "status 404"}

@@ -20,18 +20,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.testbed.cluster import running_cluster
-from neuro.testbed.detached_processes import program_command
-from neuro.util.units import Address
-from tests.support.node_process import clean_environment, request, running_origin
+from tests.support.cluster import Cluster
+from tests.support.node_process import ServedNode, clean_environment, request, running_origin
+from tests.support.program import SOURCES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.testbed.cluster_state import NodeState
 
 BINARY = os.environ.get("TEST_PROGRAM", "")
-PROGRAM = [str(Path(BINARY).resolve())] if BINARY else program_command()
+PROGRAM = [str(Path(BINARY).resolve())] if BINARY else list(SOURCES)
 if not BINARY:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
 
@@ -44,7 +42,7 @@ HEADERS = {"Host": "site.test", "User-Agent": "Mozilla/5.0 (X11; Linux x86_64) F
 class Visitors:
     """Clients whose last page depends on two earlier ones together, which counts cannot learn."""
 
-    def __init__(self, nodes: Sequence[NodeState]) -> None:
+    def __init__(self, nodes: Sequence[ServedNode]) -> None:
         self._nodes = itertools.cycle(nodes)
         self._clients = (f"127.1.{at // 250}.{1 + at % 250}" for at in itertools.count())
         self._random = Random(0)
@@ -53,7 +51,7 @@ class Visitors:
         """Request the pages of a new client, who pauses before the last one. All must succeed."""
         first, second = self._random.choices(range(len(NAMES)), k=2)
         guide, client = NAMES[(first + second) % len(NAMES)], next(self._clients)
-        edge = Address("127.0.0.1", next(self._nodes).edge)
+        edge = next(self._nodes).edge
         for path in (f"/os/{NAMES[first]}", f"/app/{NAMES[second]}", "/start", f"/guide/{guide}"):
             time.sleep(pause_s * path.startswith("/guide"))
             assert request(edge, "GET", path, None, HEADERS, client=client)[0] == 200
@@ -65,11 +63,11 @@ class Visitors:
             self.visit(pause_s)
 
 
-def read_prediction(node: NodeState) -> Any:
-    return json.loads(request(Address("127.0.0.1", node.admin), "GET", "/api/v1/prediction")[2])
+def read_prediction(node: ServedNode) -> Any:
+    return json.loads(request(node.admin, "GET", "/api/v1/prediction")[2])
 
 
-def read_training(node: NodeState) -> Any:
+def read_training(node: ServedNode) -> Any:
     return next(each for each in read_prediction(node)["training"] if each["name"] == "gpt")
 
 
@@ -92,9 +90,14 @@ def test_cluster_trains_activates_and_prefetches_despite_a_killed_job(tmp_path: 
     faulthandler.cancel_dump_traceback_later()  # Each wait below has its own, longer deadline.
     with (
         running_origin(ttl_s=TTL_S) as origin,
-        running_cluster(tmp_path, count=2, origin_url=origin.url, program=PROGRAM) as cluster,
+        Cluster(
+            tmp_path, "--origin", origin.url, count=2, memory="64MiB", program=PROGRAM
+        ) as cluster,
     ):
-        nodes, visitors = cluster.state.nodes, Visitors(cluster.state.nodes)
+        cluster.start()
+        cluster.wait_until_joined()
+        nodes = list(cluster.nodes.values())
+        visitors = Visitors(nodes)
 
         def all_show(state: str, detail: str) -> bool:
             assert len(find_jobs(tmp_path)) <= 1
@@ -119,7 +122,7 @@ def test_cluster_trains_activates_and_prefetches_despite_a_killed_job(tmp_path: 
             )
         )
         name = read_prediction(nodes[0])["next"]["model"]["name"]
-        command = [*PROGRAM, "ctl", "predict", "status", "--admin", f"127.0.0.1:{nodes[1].admin}"]
+        command = [*PROGRAM, "ctl", "predict", "status", "--admin", str(nodes[1].admin)]
         status = subprocess.check_output(command, text=True, env=clean_environment())
     assert f"GPT-2 model: {name}\n" in status
     assert "GPT-2 (next page): active" in status

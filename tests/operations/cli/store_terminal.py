@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.main import main
-from tests.kvstore.server.api_harness import Cluster
+from tests.kvstore.server.api_harness import InMemoryServers
 from tests.support.waiting import DEADLINE_S
 
 BACKUP = b"\xff" * 100_000
@@ -36,8 +36,8 @@ class RunningCluster:
         self._thread.start()
         self.cluster = self.do(self._make(count))
 
-    async def _make(self, count: int) -> Cluster:
-        cluster = Cluster(count)
+    async def _make(self, count: int) -> InMemoryServers:
+        cluster = InMemoryServers(count)
         cluster.endpoints = [""] * count
         for number in range(count):
             await cluster.start(number)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import io
 import json
 import shutil
 import socketserver
@@ -17,11 +18,11 @@ from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.util.units import parse_address
 from tests.operations.health.alert_rules import Observation, assert_fires, observe
+from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.member_snapshots import try_snapshot
 from tests.support.node_process import ServedNode, request, running_origin, start_ctl, wait_until
 from tests.support.ports import reserve_ports
-from tests.support.sharing_cluster import bootstrap_args
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -50,93 +51,66 @@ class NoContentHandler(socketserver.BaseRequestHandler):
                 self.request.sendall(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
 
 
-class Cluster:
-    """Node processes by ID, and `ctl` commands for them."""
+def read_members(cluster: Cluster, node: int) -> dict[int, Any]:
+    members = cluster.read_status(node)["members"]
+    return {member["node"]: member for member in members}
 
-    def __init__(self, directory: Path, url: str, capsys: pytest.CaptureFixture[str]) -> None:
-        self.directory = directory
-        self.nodes: dict[int, ServedNode] = {}
-        self.ports = {node: reserve_ports(2) for node in range(1, 6)}
-        self._capsys = capsys
-        (directory / "sites.toml").write_text(SITES.format(url=url))
 
-    def spawn(self, node: int, *args: str) -> ServedNode:
-        place = self.directory / str(node)
-        if not place.exists():
-            place.mkdir()
-            (place / "origin.sock").symlink_to("../origin.sock")
-        if any(arg.startswith("cluster.control_plane=") for arg in args):
-            args = (*args, "--config", str(self.directory / "sites.toml"))
-        own = ("--id", str(node), "--region", f"r{node}", "--threads", "1")
-        self.nodes[node] = ServedNode(place, *own, *args)
-        return self.nodes[node]
+def wait_for_states(cluster: Cluster, states: str, *, on: tuple[int, ...]) -> None:
+    """Wait until each node in `on` reports these states of all members, in the order of IDs."""
 
-    def format_peers(self, *nodes: int) -> tuple[str, str]:
-        peers = (f"{n}=127.0.0.1:{self.ports[n][0]}/{self.ports[n][1]}" for n in nodes)
-        return "--peers", ",".join(peers)
+    def read(node: int) -> str:
+        return " ".join(member["state"] for member in read_members(cluster, node).values())
 
-    def kill(self, *nodes: int) -> None:
-        for node in nodes:
-            self.nodes[node].process.kill()
-            self.nodes[node].wait()
+    try:
+        wait_until(lambda: all(read(node) == states for node in on), states)
+    except AssertionError as error:
+        error.add_note(json.dumps({node: read_members(cluster, node) for node in on}))
+        raise
 
-    def read_members(self, node: int) -> dict[int, Any]:
-        members = self.nodes[node].get_json("/api/v1/status")[1]["members"]
-        return {member["node"]: member for member in members}
 
-    def wait_for_states(self, states: str, *, on: tuple[int, ...]) -> None:
-        """Wait until each node in `on` reports these states of all members, in the order of IDs."""
+def run(cluster: Cluster, node: int, *args: str, code: int = exit_codes.OK) -> str:
+    """Run a command against a node's admin port, and return all its output."""
+    is_doctor = args[0] == "doctor"
+    more = ("--data", str(cluster.directory)) if is_doctor else ("--timeout", "60s")
+    with contextlib.redirect_stdout(io.StringIO()) as text, contextlib.redirect_stderr(text):
+        got = main([*args, "--admin", str(cluster.nodes[node].admin), *more])
+    output = text.getvalue()
+    assert is_doctor or got == code, output  # `doctor` also depends on this host.
+    return output
 
-        def read(node: int) -> str:
-            return " ".join(member["state"] for member in self.read_members(node).values())
 
-        try:
-            wait_until(lambda: all(read(node) == states for node in on), states)
-        except AssertionError as error:
-            error.add_note(json.dumps({node: self.read_members(node) for node in on}))
-            raise
-
-    def run(self, node: int, *args: str, code: int = exit_codes.OK) -> str:
-        """Run a command against a node's admin port, and return all its output."""
-        self._capsys.readouterr()
-        is_doctor = args[0] == "doctor"
-        more = ("--data", str(self.directory)) if is_doctor else ("--timeout", "60s")
-        got = main([*args, "--admin", str(self.nodes[node].admin), *more])
-        output = "".join(self._capsys.readouterr())
-        assert is_doctor or got == code, output  # `doctor` also depends on this host.
-        return output
-
-    def run_kv(self, node: int, *args: str) -> int:
-        endpoint = f"127.0.0.1:{self.ports[node][1]}"
-        return main(["ctl", *args, "--endpoints", endpoint, "--timeout", "60s"])
-
-    def observe(
-        self, *, is_sustained: bool = True
-    ) -> contextlib.AbstractContextManager[Observation]:
-        return observe(*self.nodes.values(), is_sustained=is_sustained)
+def run_kv(cluster: Cluster, node: int, *args: str) -> int:
+    endpoint = cluster.get_kv_address(node)
+    return main(["ctl", *args, "--endpoints", endpoint, "--timeout", "60s"])
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with contextlib.chdir(tmp_path):  # A socket path is limited to 108 bytes.
         local = socketserver.ThreadingUnixStreamServer("origin.sock", NoContentHandler)
     with running_origin() as origin, local:
         threading.Thread(target=local.serve_forever, daemon=True).start()
-        made = Cluster(tmp_path, origin.url, capsys)
+        (tmp_path / "sites.toml").write_text(SITES.format(url=origin.url))
         try:
-            yield made
+            with Cluster(tmp_path, node_args=lambda node: ("--region", f"r{node}")) as made:
+                for node in range(1, 6):
+                    (made.make_directory(node) / "origin.sock").symlink_to("../origin.sock")
+                yield made
         finally:
-            made.kill(*made.nodes)
             local.shutdown()
+
+
+def spawn_on_etcd(cluster: Cluster, node: int, etcd: EtcdServer, *args: str) -> ServedNode:
+    args += ("--set", f"cluster.control_plane={etcd.url}")
+    return cluster.spawn(node, *args, "--config", str(cluster.directory / "sites.toml"), members=())
 
 
 @pytest.fixture(scope="module", autouse=True)
 def lone_voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     """A voter with an empty disk that reaches no peer. Its 15 s wait overlaps the other tests."""
-    node = ServedNode(tmp_path_factory.mktemp("voter"), "--id", "3", *bootstrap_args(1, 2, 3))
-    yield node
-    node.process.kill()
-    node.wait()
+    with Cluster(tmp_path_factory.mktemp("voter")) as cluster:
+        yield cluster.spawn(3)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -158,18 +132,16 @@ def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Clu
             "--set",
             "cluster.initial_config=../sites.toml",
         )
-        cluster.spawn(node, *cluster.format_peers(1, 2, 3), *sites)
+        cluster.spawn(node, *sites)
     for node in (4, 5):
-        cluster.spawn(
-            node, *cluster.format_peers(1, 2, 3, node), "--join", "--set", "cluster.witness=true"
-        )
+        cluster.spawn(node, "--join", "--set", "cluster.witness=true", members=(1, 2, 3, node))
     for node, running in cluster.nodes.items():
         if node > 3:
-            addresses = (f"127.0.0.1:{port}" for port in cluster.ports[node])
-            assert not cluster.run_kv(1, "members", "add", str(node), *addresses, "--witness")
+            addresses = cluster.network.binds(node)
+            assert not run_kv(cluster, 1, "members", "add", str(node), *addresses, "--witness")
         running.wait_until_ready()
-    cluster.wait_for_states("up up up up up", on=(1, 2, 3, 4))
-    with cluster.observe() as healthy:
+    wait_for_states(cluster, "up up up up up", on=(1, 2, 3, 4))
+    with observe(*cluster.nodes.values()) as healthy:
         assert cluster.nodes[2].get_json("/readyz")[1] == {"ready": True, "reasons": []}
     check_leader_changes(cluster, healthy)
     check_drain(cluster)
@@ -180,59 +152,59 @@ def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Clu
 
 
 def check_leader_changes(cluster: Cluster, healthy: Observation) -> None:
-    with cluster.observe(is_sustained=False) as faulty:
+    with observe(*cluster.nodes.values(), is_sustained=False) as faulty:
         for node in (2, 1) * 4:
-            wait_until(lambda: not cluster.run_kv(1, "members", "transfer", str(node)), "transfer")  # noqa: B023
+            wait_until(lambda: not run_kv(cluster, 1, "members", "transfer", str(node)), "transfer")  # noqa: B023
     assert_fires("NeuroCacheLeaderChanges", healthy=healthy, faulty=faulty)
 
 
 def check_drain(cluster: Cluster) -> None:
-    cluster.run(3, "ctl", "drain")
-    cluster.wait_for_states("up up draining up up", on=(1, 2, 3))
-    cluster.run(3, "ctl", "drain", "--undo")
+    run(cluster, 3, "ctl", "drain")
+    wait_for_states(cluster, "up up draining up up", on=(1, 2, 3))
+    run(cluster, 3, "ctl", "drain", "--undo")
 
 
 def check_origin_fault(cluster: Cluster, healthy: Observation) -> None:
     """Node 3 loses one of its two origins, and recovers without any further request."""
     link = cluster.directory / "3" / "origin.sock"
-    with cluster.observe() as faulty:
+    with observe(*cluster.nodes.values()) as faulty:
         link.unlink()
         # A peer relays the request.
         assert request(cluster.nodes[3].edge, "POST", "/", b"", {"Host": "local.test"})[0] == 204
-        cluster.wait_for_states("up up no_origin up up", on=(1, 2, 3))
+        wait_for_states(cluster, "up up no_origin up up", on=(1, 2, 3))
     assert_fires("NeuroCacheMemberWithoutOrigin", healthy=healthy, faulty=faulty)
-    assert f"node 3 cannot reach the origin {LOCAL_ORIGIN}" in cluster.run(2, "ctl", "status")
-    assert cluster.run(3, "ctl", "health") == "ready, but no_origin\n"
+    assert f"node 3 cannot reach the origin {LOCAL_ORIGIN}" in run(cluster, 2, "ctl", "status")
+    assert run(cluster, 3, "ctl", "health") == "ready, but no_origin\n"
     link.symlink_to("../origin.sock")
-    cluster.wait_for_states("up up up up up", on=(1, 2, 3))
+    wait_for_states(cluster, "up up up up up", on=(1, 2, 3))
 
 
 def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
-    with cluster.observe() as faulty:
+    with observe(*cluster.nodes.values()) as faulty:
         cluster.kill(3, 5)
-        cluster.wait_for_states("up up down up down", on=(1, 2, 4))
+        wait_for_states(cluster, "up up down up down", on=(1, 2, 4))
     assert_fires("NeuroCacheDown", "NeuroCacheMemberDown", healthy=healthy, faulty=faulty)
     for node in (1, 2, 4):
-        summary = cluster.run(node, "ctl", "status")
+        summary = run(cluster, node, "ctl", "status")
         assert summary.startswith("degraded: 3 of 5 members up\n")
         assert "node 3 is down: last seen" in summary
         assert len(summary.splitlines()) < 25
-        assert "node 5 is down" in cluster.run(node, "doctor")
-        assert "member_down" in cluster.run(node, "ctl", "health")
-    purged = cluster.run(2, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+        assert "node 5 is down" in run(cluster, node, "doctor")
+        assert "member_down" in run(cluster, node, "ctl", "health")
+    purged = run(cluster, 2, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
     assert "of 3 nodes" in purged
     assert "not on 3 (down)" in purged
-    dead = cluster.read_members(2)[3]
+    dead = read_members(cluster, 2)[3]
     assert (dead["region"], dead["version"]) == ("r3", neuro.__version__)
     assert dead["last_seen_s"] > 5
     file = cluster.directory / "new.toml"
     file.write_text("")
-    rejected = cluster.run(2, "ctl", "config", "push", str(file), code=exit_codes.USAGE)
+    rejected = run(cluster, 2, "ctl", "config", "push", str(file), code=exit_codes.USAGE)
     assert "removes: site tcp.test; site local.test" in rejected
     file.write_text(
         (cluster.directory / "sites.toml").read_text() + "[cache]\ndefault_ttl = '7s'\n"
     )
-    pushed = cluster.run(2, "ctl", "config", "push", str(file), "--canary", "0s")
+    pushed = run(cluster, 2, "ctl", "config", "push", str(file), "--canary", "0s")
     assert "active on 2 of 3 nodes" in pushed
     assert "node 3 is down" in pushed
 
@@ -256,8 +228,8 @@ def check_cluster_log(cluster: Cluster) -> None:
         output, errors = follower.communicate()
     entries = [json.loads(line) for line in output.splitlines()]
     assert [(entry["node"], entry["client"]) for entry in entries] == [(1, "127.0.0.9")] * 5, errors
-    assert "node 3 is not included" in cluster.run(
-        2, "ctl", "site", "top", "--cluster", "--once", "--interval", "1s"
+    assert "node 3 is not included" in run(
+        cluster, 2, "ctl", "site", "top", "--cluster", "--once", "--interval", "1s"
     )
 
 
@@ -266,13 +238,13 @@ def check_lost_quorum(cluster: Cluster, healthy: Observation) -> None:
 
     def has_failed() -> bool:
         # Writing a snapshot is the first operation that needs the directory.
-        try_snapshot(cluster.ports[2][1])
+        try_snapshot(parse_address(cluster.get_kv_address(2)).port)
         return bool(cluster.nodes[2].find("raft member failed"))
 
-    with cluster.observe() as faulty:
+    with observe(*cluster.nodes.values()) as faulty:
         shutil.rmtree(cluster.directory / "2" / "data" / "raft")
         wait_until(has_failed, "the failure")
-        cluster.wait_for_states("lagging unknown unknown unknown unknown", on=(1,))
+        wait_for_states(cluster, "lagging unknown unknown unknown unknown", on=(1,))
     assert_fires(
         "NeuroCacheRaftMemberFailed",
         "NeuroCacheNoLeader",
@@ -290,25 +262,24 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
         etcd.start()
         stack.callback(etcd.kill)
         for node in (1, 2):
-            cluster.spawn(node, "--set", f"cluster.control_plane={etcd.url}")
-        for running in cluster.nodes.values():
-            running.wait_until_ready()
-        cluster.wait_for_states("up up", on=(1, 2))
-        wait_until(lambda: cluster.read_members(1)[2]["last_seen_s"] is not None, "a renewal")
-        assert "is running" in cluster.run(1, "ctl", "members", "forget", "2", code=1)
+            spawn_on_etcd(cluster, node, etcd)
+        cluster.wait_until_ready()
+        wait_for_states(cluster, "up up", on=(1, 2))
+        wait_until(lambda: read_members(cluster, 1)[2]["last_seen_s"] is not None, "a renewal")
+        assert "is running" in run(cluster, 1, "ctl", "members", "forget", "2", code=1)
         cluster.nodes[2].process.terminate()
-        cluster.wait_for_states("up down", on=(1,))
+        wait_for_states(cluster, "up down", on=(1,))
 
         # Without a snapshot, etcd has no trace of the lease. Only the reports name the member.
         wait_until(lambda: b'"last_seen":[[2,' in read_values(etcd), "the report of node 1")
         cluster.kill(1)
-        cluster.spawn(1, "--set", f"cluster.control_plane={etcd.url}").wait_until_ready()
-        assert "node 2 is down: last seen" in cluster.run(1, "ctl", "status")
-        assert cluster.read_members(1)[2]["region"] == "r2"
-        cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
-        cluster.run(1, "ctl", "members", "forget", "2")
-        cluster.run(1, "ctl", "purge", "--all")
-        cluster.wait_for_states("up", on=(1,))
+        spawn_on_etcd(cluster, 1, etcd).wait_until_ready()
+        assert "node 2 is down: last seen" in run(cluster, 1, "ctl", "status")
+        assert read_members(cluster, 1)[2]["region"] == "r2"
+        run(cluster, 1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+        run(cluster, 1, "ctl", "members", "forget", "2")
+        run(cluster, 1, "ctl", "purge", "--all")
+        wait_for_states(cluster, "up", on=(1,))
 
         with observe(cluster.nodes[1]) as healthy:
             pass
@@ -316,42 +287,39 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
             with contextlib.suppress(AssertionError):  # The write that exceeds the quota fails.
                 for number in range(100):
                     etcd.control("put", f"filler-{number}", "x" * 100_000)
-            wait_until(lambda: "etcd_read_only" in cluster.run(1, "ctl", "health"), "the warning")
+            wait_until(lambda: "etcd_read_only" in run(cluster, 1, "ctl", "health"), "the warning")
         assert_fires("NeuroCacheEtcdUnavailable", healthy=healthy, faulty=faulty)
-        assert "database space exceeded" in cluster.run(1, "ctl", "status")
+        assert "database space exceeded" in run(cluster, 1, "ctl", "status")
 
 
 def test_a_learner_that_shuts_down_is_not_a_fault_but_a_voter_is(cluster: Cluster) -> None:
-    cluster.spawn(1, *cluster.format_peers(1)).wait_until_ready()
-    args = {
-        n: (*cluster.format_peers(1, n), "--join", "--set", "cluster.leave_on_shutdown=true")
-        for n in (2, 3, 4)
-    }
+    cluster.spawn(1, members=(1,)).wait_until_ready()
+    args = ("--join", "--set", "cluster.leave_on_shutdown=true")
     for node, options in ((2, ()), (3, ()), (4, ("--learner",))):
-        addresses = [f"127.0.0.1:{port}" for port in cluster.ports[node]]
+        addresses = cluster.network.binds(node)
         add = ("members", "add", str(node), *addresses, *options)
-        wait_until(lambda: not cluster.run_kv(1, *add), "the new member")  # noqa: B023
-        cluster.spawn(node, *args[node])
-    wait_until(lambda: cluster.read_members(1)[3]["role"] == "voter", "the promotion")
-    wait_until(lambda: cluster.read_members(1)[2]["role"] == "voter", "the promotion")
+        wait_until(lambda: not run_kv(cluster, 1, *add), "the new member")  # noqa: B023
+        cluster.spawn(node, *args, members=(1, node))
+    wait_until(lambda: read_members(cluster, 1)[3]["role"] == "voter", "the promotion")
+    wait_until(lambda: read_members(cluster, 1)[2]["role"] == "voter", "the promotion")
     cluster.nodes[4].wait_until_ready()
-    cluster.wait_for_states("up up up up", on=(1,))
+    wait_for_states(cluster, "up up up up", on=(1,))
 
     cluster.nodes[4].process.terminate()
-    cluster.wait_for_states("up up up", on=(1,))
-    assert "applied on 3 of 3 nodes" in cluster.run(1, "ctl", "purge", "--all")
+    wait_for_states(cluster, "up up up", on=(1,))
+    assert "applied on 3 of 3 nodes" in run(cluster, 1, "ctl", "purge", "--all")
     assert cluster.nodes[1].get_json("/readyz")[1] == {"ready": True, "reasons": []}
     assert cluster.nodes[4].wait() == 0
 
     # After its return, a crash is a fault again.
-    cluster.spawn(4, *args[4]).wait_until_ready()
+    cluster.spawn(4, *args, members=(1, 4)).wait_until_ready()
     cluster.kill(4)
     cluster.nodes[3].process.terminate()
-    cluster.wait_for_states("up up down down", on=(1,))
-    assert "is a voter" in cluster.run(1, "ctl", "members", "forget", "3", code=1)
-    cluster.run(1, "ctl", "members", "forget", "4")
-    cluster.wait_for_states("up up down", on=(1,))
-    assert "not on 3 (down)" in cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+    wait_for_states(cluster, "up up down down", on=(1,))
+    assert "is a voter" in run(cluster, 1, "ctl", "members", "forget", "3", code=1)
+    run(cluster, 1, "ctl", "members", "forget", "4")
+    wait_for_states(cluster, "up up down", on=(1,))
+    assert "not on 3 (down)" in run(cluster, 1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
 
 
 @pytest.mark.needs("etcd", "etcdctl")
@@ -361,19 +329,12 @@ def test_a_node_on_etcd_that_shuts_down_is_not_a_fault(cluster: Cluster) -> None
         etcd.start()
         stack.callback(etcd.kill)
         for node in (1, 2):
-            cluster.spawn(
-                node,
-                "--set",
-                f"cluster.control_plane={etcd.url}",
-                "--set",
-                "cluster.leave_on_shutdown=true",
-            )
-        for running in cluster.nodes.values():
-            running.wait_until_ready()
-        cluster.wait_for_states("up up", on=(1,))
+            spawn_on_etcd(cluster, node, etcd, "--set", "cluster.leave_on_shutdown=true")
+        cluster.wait_until_ready()
+        wait_for_states(cluster, "up up", on=(1,))
         cluster.nodes[2].process.terminate()
-        cluster.wait_for_states("up", on=(1,))
-        assert "not on" not in cluster.run(1, "ctl", "purge", "--all")
+        wait_for_states(cluster, "up", on=(1,))
+        assert "not on" not in run(cluster, 1, "ctl", "purge", "--all")
 
 
 def test_a_node_that_may_have_left_stays_unready_after_the_startup_wait(

@@ -28,7 +28,15 @@ from neuro.telemetry.request_history_store import (
 from neuro.telemetry.site_metrics import SITES_MAX, SiteCollector, SiteCounts
 from tests.operations.telemetry.samples import make_metrics, overload_state, upstream_stats
 from tests.support.node_process import request, wait_until
-from tests.support.revision_cluster import revision_cluster, site_table
+from tests.support.revisions import (
+    get_page,
+    push_config,
+    revision_cluster,
+    site_table,
+    spawn_with_settings,
+    start_with_revision,
+    wait_for_revision,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -125,9 +133,9 @@ def test_ctl_top_shows_the_sums_of_a_node(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with revision_cluster(tmp_path, 1) as group:
-        group.start(site_table(group.origin))
+        start_with_revision(group, site_table(group.origin))
         for path in ("/a", "/a", "/wrong"):
-            group.get(1, path)
+            get_page(group, 1, path)
 
         def read_total() -> tuple[int, int, int]:
             command = [
@@ -168,10 +176,10 @@ def test_each_node_has_the_sums_of_all_access_logs(
         for node in (1, 2, 3):
             own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
             log = '[log]\naccess = true\naccess_format = "json"\naccess_file = "access.log"\n'
-            group.spawn(node, own + log)
+            spawn_with_settings(group, node, own + log)
         for running in group.nodes.values():
             running.wait_until_ready()
-        group.wait_for(1)
+        wait_for_revision(group, 1)
         chance = random.Random(1)
         requested_hosts = (hosts[0], *hosts[-2:], "a.wild.test", "absent.test")
         for turn in range(120):
@@ -179,7 +187,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
             headers = {"Host": chance.choice(requested_hosts)}
             request(group.nodes[1 + turn % 2].edge, "GET", path, headers=headers)
             if turn == 60:  # sites keep their counts where they change their places
-                assert group.push(1, "".join(reversed(sites)), "--canary", "0s") == 0
+                assert push_config(group, 1, "".join(reversed(sites)), "--canary", "0s") == 0
 
         def read_log(node: int) -> list[dict[str, Any]]:
             lines = (tmp_path / str(node) / "access.log").read_text().split("\n")[:-1]

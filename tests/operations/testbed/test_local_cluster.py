@@ -1,4 +1,4 @@
-"""End-to-end tests of a local cluster through the CLI: start, faults, measurements and stop."""
+"""End-to-end tests of a local cluster through the CLI: start, failover, measurements and stop."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Shell:
 def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     found = Shell(tmp_path_factory.mktemp("clusters"))
     log_directories.add(found.place)
-    out = found.run("start", "-n", "3", "--auto-ports", "--faults", "--memory", "16MiB")
+    out = found.run("start", "-n", "3", "--auto-ports", "--memory", "16MiB")
     try:
         assert [line.split()[:4] for line in out.splitlines()[:3]] == [
             ["neurocache", "serve", "--id", str(node)] for node in (1, 2, 3)
@@ -110,7 +110,7 @@ def test_status_follows_a_node_through_a_restart(shell: Shell) -> None:
 
 
 def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
-    document = json.loads(shell.run("test", "--quick", "--seed", "7", "-o", "json"))
+    document = json.loads(shell.run("test", "-o", "json"))
     results = {check["name"]: check["result"] for check in document["checks"]}
     assert document["passed"]
     assert "FAIL" not in results.values()
@@ -135,17 +135,23 @@ async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> N
 
 
 @pytest.mark.slow
-def test_a_broken_cluster_fails_the_checks_and_can_be_healed(shell: Shell) -> None:
-    shell.run("fault", "partition", "1")
-    shell.run("fault", "pause", "3")
-    health = [row["health"] for row in json.loads(shell.run("status", "-o", "json", code=5))]
-    assert "partitioned" in health[0]
-    assert health[2] == "paused"
-    out = shell.run("test", "--quick", code=1)
+def test_nodes_can_be_stopped_and_started_one_at_a_time(shell: Shell) -> None:
+    def list_roles() -> list[str | None]:
+        return [row["role"] for row in json.loads(shell.call("status", "-o", "json").stdout)]
+
+    assert "already running" in shell.run("start", "--node", "1", code=1)
+    assert "only with `--name`" in shell.run("start", "--node", "1", "-n", "5", code=2)
+    shell.run("stop", "--node", "leader")
+    wait_until(lambda: "leader" in list_roles(), "another leader")
+    shell.run("stop", "--node", str(list_roles().index("follower") + 1))
+    rows = json.loads(shell.run("status", "-o", "json", code=5))
+    stopped = [row["id"] for row in rows if row["health"] == "stopped"]
+    assert len(stopped) == 2
+    out = shell.run("test", code=1)
     assert "FAIL  one leader" in out
     assert "SKIP  edge: object API (0.0 s): `one leader` failed" in out
-    shell.run("fault", "kill", "2")
-    shell.run("fault", "heal")
+    for node in stopped:
+        shell.run("start", "--node", str(node))
     shell.wait_until_healthy()
 
 
@@ -174,7 +180,8 @@ def test_leftovers_of_a_crash_do_not_block_a_new_start(shell: Shell) -> None:
     shell.run("start", "-n", "1", "--name", "crashed", "--auto-ports", "--memory", "16MiB")
     assert not Path(f"/proc/{origin_pid}/cwd").exists()
     assert "is already running" in shell.run("start", "--name", "crashed", "--auto-ports", code=1)
-    assert shell.run("logs", "1", "--name", "crashed", "-n", "50").count('"event":"ready"') == 1
+    (row,) = json.loads(shell.call("status", "--name", "crashed", "-o", "json").stdout)
+    assert Path(row["log"]).read_text().count('"event":"ready"') == 1
     shell.run("stop", "--name", "crashed")
     shell.run("stop", "--name", "crashed", code=3)
     shell.wait_until_healthy()
@@ -217,11 +224,11 @@ def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
     if (found := re.search(r"Prometheus: http://localhost:(\d+)", said)) is not None:
         wait_until(lambda: _count_scraped(int(found[1])) == 3, "Prometheus has scraped all nodes")
     assert "is already being monitored" in shell.run("monitor", "start", code=1)
-    shell.run("fault", "kill", "2")
+    shell.run("stop", "--node", "2")
     shell.run("status", code=5)
     file = shell.place / "default" / "monitor.jsonl"
-    wait_until(lambda: '"dead"' in file.read_text(), "the monitor has seen it")
-    shell.run("fault", "heal")
+    wait_until(lambda: '"stopped"' in file.read_text(), "the monitor has seen it")
+    shell.run("start", "--node", "2")
     document = json.loads(shell.run("monitor", "stop", "-o", "json"))
     looks = [json.loads(line)["nodes"] for line in file.read_text().splitlines()]
     nodes = {node["id"]: node for node in document["nodes"]}

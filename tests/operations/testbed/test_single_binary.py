@@ -33,7 +33,7 @@ def test_single_binary_needs_no_other_files(tmp_path: Path) -> None:
 
     try:
         run("start", "--auto-ports", "--memory", "16MiB")
-        assert run("test", "--quick").splitlines()[-1].startswith("PASS: ")
+        assert run("test").splitlines()[-1].startswith("PASS: ")
         words = ("--duration", "1", "--warmup", "0.2", "--target", "errors=0")
         assert run("bench", *words).splitlines()[-1] == "PASS"
     finally:

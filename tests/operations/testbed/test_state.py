@@ -142,11 +142,11 @@ def test_child_is_reaped_before_it_counts_as_stopped(
 def test_a_taken_port_is_named_with_who_has_it() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-        client, raft, admin, relay, content = reserve_ports(5)
-        nodes = [NodeState(1, port, client, raft, admin, relay, content)]
+        client, raft, admin, content = reserve_ports(4)
+        nodes = [NodeState(1, port, client, raft, admin, content)]
         with pytest.raises(PortsTaken, match=rf"{port} \(edge of node 1\) by pid {os.getpid()}"):
-            cluster_port_assignment.check_free(nodes, origin_port=0, has_relays=True)
-    cluster_port_assignment.check_free(nodes, origin_port=0, has_relays=False)
+            cluster_port_assignment.check_free(nodes, origin_port=0)
+    cluster_port_assignment.check_free(nodes, origin_port=0)
 
 
 def test_default_ports_are_those_of_the_nodes() -> None:

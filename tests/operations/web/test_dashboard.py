@@ -16,7 +16,7 @@ from neuro.cli.main import main
 from tests.operations.web import browser as web
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served
 from tests.support.recording_origin import RecordingOrigin
-from tests.support.revision_cluster import running_origin, site_table
+from tests.support.revisions import running_origin, site_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,21 +9,26 @@ import pytest
 from playwright.async_api import expect
 
 from tests.operations.web import browser as web
+from tests.support.cluster import Cluster
 from tests.support.node_process import request, wait_until
-from tests.support.revision_cluster import HOST, revision_cluster, site_table
+from tests.support.revisions import (
+    HOST,
+    revision_cluster,
+    site_table,
+    start_with_revision,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from playwright.async_api import Page
 
-    from tests.support.revision_cluster import RevisionCluster
 
 CRAWLER, VISITOR = "127.0.0.66", "127.0.0.7"
 RULES = '[[site.client]]\nuser_agents = ["Scanner"]\naction = "deny"\n'
 
 
-def send_traffic(cluster: RevisionCluster) -> None:
+def send_traffic(cluster: Cluster) -> None:
     responses = cluster.origin.responses
     responses[b"/search"] = lambda each: each.respond(b"", status=b"500 Error")
     cookie = b"Cache-Control: max-age=60", b"Set-Cookie: theme=dark"
@@ -49,7 +54,7 @@ async def expect_rows(page: Page, table: str, *patterns: str) -> None:
 @pytest.mark.needs("chromium")
 async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path) -> None:
     with revision_cluster(tmp_path, 3) as cluster:
-        cluster.start(site_table(cluster.origin, RULES))
+        start_with_revision(cluster, site_table(cluster.origin, RULES))
         send_traffic(cluster)
         for node in cluster.nodes.values():
             node.replace_worker()

@@ -14,8 +14,15 @@ import pytest
 from playwright.async_api import expect
 
 from tests.operations.web import browser as web
+from tests.support.cluster import Cluster
 from tests.support.node_process import DEADLINE_S, request, wait_until
-from tests.support.revision_cluster import HOST, revision_cluster, site_table
+from tests.support.revisions import (
+    HOST,
+    get_page,
+    revision_cluster,
+    site_table,
+    start_with_revision,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -23,7 +30,6 @@ if TYPE_CHECKING:
     from playwright.async_api import Page
 
     from tests.support.node_process import ServedNode
-    from tests.support.revision_cluster import RevisionCluster
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +40,7 @@ def get_status(node: ServedNode, client: str) -> int:
     return request(node.edge, "GET", "/a", headers={"Host": HOST}, client=client)[0]
 
 
-def wait_for_status(cluster: RevisionCluster, client: str, status: int) -> None:
+def wait_for_status(cluster: Cluster, client: str, status: int) -> None:
     nodes = cluster.nodes.values()
     wait_until(lambda: all(get_status(node, client) == status for node in nodes), str(status))
 
@@ -81,7 +87,7 @@ async def find_dead_node(page: Page, leader: int, dead: int) -> None:
     assert not await web.find_accessibility_violations(page)
 
 
-async def block_abusive_client(page: Page, cluster: RevisionCluster, other: ServedNode) -> None:
+async def block_abusive_client(page: Page, cluster: Cluster, other: ServedNode) -> None:
     """The client sends its requests to a node other than the one that serves the dashboard."""
     await web.navigate(page, "Traffic")
     await page.get_by_text("is not included").wait_for()
@@ -100,7 +106,7 @@ async def block_abusive_client(page: Page, cluster: RevisionCluster, other: Serv
     assert get_status(other, INNOCENT) == 200
 
 
-async def roll_back(page: Page, cluster: RevisionCluster) -> None:
+async def roll_back(page: Page, cluster: Cluster) -> None:
     await web.navigate(page, "Configuration")
     await page.get_by_role("button", name="Roll back to 1").click()
     await page.get_by_text(f'-networks = ["{ABUSIVE}"]').wait_for()
@@ -119,7 +125,7 @@ async def see_inline_error(page: Page) -> None:
     await expect(page.get_by_role("alert")).to_have_count(0)
 
 
-async def add_site_with_canary(page: Page, cluster: RevisionCluster) -> None:
+async def add_site_with_canary(page: Page, cluster: Cluster) -> None:
     await page.get_by_text("Based on revision 3").wait_for()
     await page.get_by_role("button", name="Add a site").click()
     await page.get_by_label("Host names").fill("new.test")
@@ -137,11 +143,11 @@ async def add_site_with_canary(page: Page, cluster: RevisionCluster) -> None:
 @pytest.mark.needs("chromium")
 async def test_an_operator_handles_an_incident_with_the_dashboard_alone(tmp_path: Path) -> None:
     with revision_cluster(tmp_path, 3) as cluster:
-        cluster.start(site_table(cluster.origin))
+        start_with_revision(cluster, site_table(cluster.origin))
         leader = cluster.nodes[1].get_json("/api/v1/status")[1]["store"]["leader"]
         follower, dead = sorted(cluster.nodes.keys() - {leader})
         for _ in range(2):  # The first request may go through the key's owner.
-            assert cluster.get(follower, "/private")[0] == 200
+            assert get_page(cluster, follower, "/private")[0] == 200
         link = web.make_login_link(cluster.nodes[follower])
         cluster.kill(dead)
         async with web.open_browser() as browser:

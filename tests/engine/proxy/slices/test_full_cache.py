@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.soak.range_files import OBJECT_BYTES_MAX, SLICE_BYTES
+from tests.soak.stress.workloads.range_files import OBJECT_BYTES_MAX, SLICE_BYTES
 from tests.support.edge import MIB
 
 BODY = bytes(range(256)) * 200

@@ -5,29 +5,27 @@ A failure prints its history and the command that reproduces it.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
-from tests.soak import ranges
-
-VISIT_COUNT = 1_500
+from tests.soak.stress.runner import run_workload
+from tests.soak.stress.workloads import ranges
 
 
 @pytest.mark.slow
-def test_every_response_matches_its_request(capsys: pytest.CaptureFixture[str]) -> None:
-    status = ranges.main(["--seed", "1", "--count", str(VISIT_COUNT)])
-    assert status == 0, capsys.readouterr().out
+def test_every_response_matches_its_request(tmp_path: Path) -> None:
+    run = run_workload(ranges.Ranges(cases=1_500), 1, tmp_path)
+    assert (run.failures, run.counts["cases"]) == ([], 1_500)
 
 
-def test_a_wrong_byte_is_found(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_wrong_byte_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     right = ranges.find_body_fault
     monkeypatch.setattr(
         ranges,
         "find_body_fault",
         lambda file, request, reply, body: right(file, request, reply, body[:-1] + b"!"),
     )
-    assert ranges.main(["--seed", "1", "--count", "50"]) == 1
-    told = capsys.readouterr().out
-    assert "wrong bytes" in told
-    assert "the same again: python -m tests.soak.ranges --seed" in told
+    (failure,) = run_workload(ranges.Ranges(cases=50), 1, tmp_path).failures
+    assert "wrong bytes" in failure
+    assert "python -m tests.soak.stress ranges --seed" in failure

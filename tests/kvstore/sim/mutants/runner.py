@@ -19,7 +19,7 @@ PLANTED = ("neuro.raft", "neuro.kvstore", "tests.kvstore")
 SURROUNDINGS = (
     "tests.kvstore.sim.mutants.runner",
     "unittest.mock",
-    "neuro.testbed.linearizability",
+    "tests.support.linearizability",
 )
 """Modules that no mutant changes, with their imports. They are loaded once for all runs."""
 

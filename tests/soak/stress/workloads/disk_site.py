@@ -12,7 +12,7 @@ import threading
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.soak.range_files import find_span
+from tests.soak.stress.workloads.range_files import find_span
 from tests.support.ranges import Span
 from tests.support.recording_origin import RecordedRequest
 

@@ -1,4 +1,4 @@
-"""Partitionable networks between members: network namespaces, or relays as a fallback.
+"""The networks of a `Cluster`: plain loopback, and relays or namespaces that can be partitioned.
 
 Clients are never cut off, so they observe the members' behavior. All resources are named after this
 process and removed afterwards.
@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from typing import Protocol
+from collections import defaultdict
 
-from neuro.testbed.network_partition_proxy import Relay
-from tests.support.ports import reserve_port
+from tests.support.ports import reserve_ports
+from tests.support.relay import Relay
 
 RAFT_PORT = 7000
 CLIENT_PORT = 3000
@@ -22,41 +22,49 @@ class NotPermitted(Exception):
     """Network namespaces can not be made here; the text says why."""
 
 
-class Network(Protocol):
-    """What connects the members."""
+class Network:
+    """Loopback without faults. Each member gets its ports when they are first needed."""
 
-    name: str
+    name = "loopback"
+    is_exact = False
+    """Whether single directions between two members can be cut, and packets can be lost."""
+
+    def __init__(self) -> None:
+        self._ports: dict[int, list[int]] = defaultdict(lambda: reserve_ports(2))
 
     async def start(self, nodes: tuple[int, ...], *, is_udp: bool) -> None:
         """Create the links."""
 
     async def close(self) -> None:
-        """Removes them."""
+        """Remove the links."""
 
     def command(self, node: int) -> list[str]:
         """Return the prefix for a member's command line."""
+        return []
 
     def binds(self, node: int) -> tuple[str, str]:
-        """Where a member listens for peers and for clients."""
+        """Return the addresses on which a member listens for peers and for clients."""
+        raft, client = self._ports[node]
+        return f"127.0.0.1:{raft}", f"127.0.0.1:{client}"
 
     def address(self, node: int) -> str:
-        """Where peers reach a member."""
+        """Return the address at which peers reach a member."""
+        return self.binds(node)[0]
 
     def hosts(self, node: int) -> tuple[str, ...]:
-        """Names for its certificate."""
+        """Return the additional names for a member's certificate."""
+        return ()
 
     def block(self, hearer: int, speaker: int) -> None:
-        """The first hears nothing of the second any more."""
+        """Drop the packets from `speaker` to `hearer`."""
+        raise NotImplementedError(f"{self.name} cannot be partitioned")
 
     def lose(self, hearer: int, percent: int) -> None:
-        """A member loses a share of what its peers send it."""
+        """Drop a share of the packets that a member gets from its peers."""
+        raise NotImplementedError(f"{self.name} cannot lose packets")
 
     def heal(self) -> None:
         """End all partitions and packet loss."""
-
-    @property
-    def is_exact(self) -> bool:
-        """Whether single directions between two members can be cut, and packets be lost."""
 
 
 def _run(*words: str, text: str = "") -> None:
@@ -67,13 +75,14 @@ def _run(*words: str, text: str = "") -> None:
         raise NotPermitted(f"`{' '.join(words[:4])}` failed: {str(said).strip()}") from error
 
 
-class NamespaceNetwork:
+class NamespaceNetwork(Network):
     """One network namespace per member, joined by a bridge and partitioned by packet filters."""
 
     name = "network namespaces"
     is_exact = True
 
     def __init__(self) -> None:
+        super().__init__()
         self._tag = f"{os.getpid() % 100_000}"
         # A private range, moved by the process so that two runs do not meet.
         self._net = f"10.{200 + os.getpid() % 50}.{os.getpid() // 50 % 250}"
@@ -184,44 +193,32 @@ class NamespaceNetwork:
         return f"{self._net}.{node}"
 
 
-class RelayNetwork:
-    """Loopback, with a relay in front of each member: it can be made deaf, and no more."""
+class RelayNetwork(Network):
+    """Loopback with a relay in front of each member, which can drop all traffic to that member.
+
+    The relays run on the caller's event loop, so the caller must not block while it waits for
+    nodes.
+    """
 
     name = "relays on loopback"
-    is_exact = False
 
     def __init__(self) -> None:
+        super().__init__()
         self._relays: dict[int, Relay] = {}
-        self._raft_ports: dict[int, int] = {}
-        self._client_ports: dict[int, int] = {}
 
     async def start(self, nodes: tuple[int, ...], *, is_udp: bool) -> None:
         for node in nodes:
-            self._raft_ports[node], self._client_ports[node] = reserve_port(), reserve_port()
-            target = ("127.0.0.1", self._raft_ports[node])
-            self._relays[node] = Relay(target, is_udp=is_udp)
+            self._relays[node] = Relay(("127.0.0.1", self._ports[node][0]), is_udp=is_udp)
             await self._relays[node].start()
 
     async def close(self) -> None:
         for relay in self._relays.values():
             await relay.close()
 
-    def command(self, node: int) -> list[str]:
-        return []
-
-    def binds(self, node: int) -> tuple[str, str]:
-        return f"127.0.0.1:{self._raft_ports[node]}", f"127.0.0.1:{self._client_ports[node]}"
-
     def address(self, node: int) -> str:
         return self._relays[node].address
 
-    def hosts(self, node: int) -> tuple[str, ...]:
-        return ()
-
     def block(self, hearer: int, speaker: int) -> None:
-        self._relays[hearer].cut()
-
-    def lose(self, hearer: int, percent: int) -> None:
         self._relays[hearer].cut()
 
     def heal(self) -> None:

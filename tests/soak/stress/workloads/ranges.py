@@ -1,23 +1,16 @@
-"""Soak of range requests for large and small files: `python -m tests.soak.ranges`.
+"""Range requests in every order, for files on origins that disagree with each other.
 
-Each case is one file behind one server, two servers sharing an address, or two origins, which may
-use different ETags for the same bytes. Clients request it in full and in ranges of every form,
-concurrently, and some disconnect early. In between, it is purged or redeployed. Each response must
-contain the requested bytes of a single version. The case number reproduces the case.
+The edges run in this process, because the cases need smaller slices and limits than a node's
+configuration allows.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
-import contextlib
 import logging
 import random
-import sys
-import time
 import zlib
 from collections import deque
-from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,7 +20,9 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
-from tests.soak.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
+from tests.soak.stress.runner import Setup, Workload
+from tests.soak.stress.state import Run
+from tests.soak.stress.workloads.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
 from tests.support.edge import CALM, Edge, run_edge
 from tests.support.ranges import Unsatisfiable, parse_ranges
 from tests.support.scripted_origin import ScriptedOrigin
@@ -44,7 +39,7 @@ BROKEN: Final = "it broke off"
 
 
 @dataclass(frozen=True)
-class Setup:
+class Layout:
     """A kind of node, and what is behind it."""
 
     name: str
@@ -55,71 +50,64 @@ class Setup:
     has_slices: bool = True
 
 
-SETUPS: Final = (
-    Setup("one server"),
-    Setup("two servers behind one address", server_count=2),
-    Setup("two origins", server_count=2, origin_count=2),
-    Setup("a node that compresses", compresses=True),
-    Setup("a node without space", server_count=2, has_space=False),
-    Setup("a node without slices", server_count=2, has_slices=False),
+LAYOUTS: Final = (
+    Layout("one server"),
+    Layout("two servers behind one address", server_count=2),
+    Layout("two origins", server_count=2, origin_count=2),
+    Layout("a node that compresses", compresses=True),
+    Layout("a node without space", server_count=2, has_space=False),
+    Layout("a node without slices", server_count=2, has_slices=False),
 )
 
 
 class World:
     """A running one."""
 
-    def __init__(self, setup: Setup, edge: Edge, origins: list[ScriptedOrigin]) -> None:
-        self.setup = setup
+    def __init__(self, layout: Layout, edge: Edge, origins: list[ScriptedOrigin]) -> None:
+        self.layout = layout
         self.edge = edge
         self._origins = origins
 
     def place(self, number: int) -> File:
         """Puts the file of this number behind the node."""
-        file = File.draw(number, self.setup.server_count)
+        file = File.draw(number, self.layout.server_count)
 
         def serve(origin: int) -> Any:
             async def respond(request: Any) -> None:
-                turn = file.respond_count % self.setup.server_count
+                turn = file.respond_count % self.layout.server_count
                 await file.respond(request, origin if len(self._origins) > 1 else turn)
 
             return respond
 
         for index, origin in enumerate(self._origins):
-            origin.requests.clear()  # in a long run there are too many to keep
-            origin.counts.clear()
             origin.paths[file.path] = serve(index)
             if len(origin.paths) > FILES_MAX:
                 del origin.paths[next(iter(origin.paths))]
         return file
 
 
-@contextlib.asynccontextmanager
-async def build(setup: Setup) -> AsyncIterator[World]:
-    """A node of this kind, and its origins."""
-    async with contextlib.AsyncExitStack() as stack:
-        origins = [ScriptedOrigin() for _ in range(setup.origin_count)]
-        for origin in origins:
-            await origin.start()
-            stack.push_async_callback(origin.stop)
-        members = [OriginMember(OriginSettings(origin.url, timeouts=CALM)) for origin in origins]
-        options: dict[str, Any] = {"origins": OriginsSettings(tuple(members))}
-        if setup.compresses:
-            options["rules"] = SiteConfig(
-                hosts=("*",),
-                origins=(OriginEntry(origins[0].url),),
-                compression=CompressionConfig(encodings=("gzip",)),
-            )
-        if not setup.has_space:
-            options |= {"arena_bytes": 8 << 20, "limits": EdgeLimits(fills_max=2)}
-        edge = await stack.enter_async_context(
-            run_edge(
-                origins[0].url,
-                slice_bytes=SLICE_BYTES if setup.has_slices else 0,
-                object_bytes_max=OBJECT_BYTES_MAX,
-                **options,
-            )
+async def build(layout: Layout, setup: Setup) -> World:
+    """Start an edge of this kind, and its origins."""
+    origins = [await setup.start_origin(None) for _ in range(layout.origin_count)]
+    members = [OriginMember(OriginSettings(origin.url, timeouts=CALM)) for origin in origins]
+    options: dict[str, Any] = {"origins": OriginsSettings(tuple(members))}
+    if layout.compresses:
+        options["rules"] = SiteConfig(
+            hosts=("*",),
+            origins=(OriginEntry(origins[0].url),),
+            compression=CompressionConfig(encodings=("gzip",)),
         )
-        yield World(setup, edge, origins)
+    if not layout.has_space:
+        options |= {"arena_bytes": 8 << 20, "limits": EdgeLimits(fills_max=2)}
+    edge = await setup.stack.enter_async_context(
+        run_edge(
+            origins[0].url,
+            slice_bytes=SLICE_BYTES if layout.has_slices else 0,
+            object_bytes_max=OBJECT_BYTES_MAX,
+            **options,
+        )
+    )
+    return World(layout, edge, origins)
 
 
 # ------------------------------------------------------------------------------- one visit
@@ -165,8 +153,8 @@ async def visit(world: World, number: int, told: list[str]) -> None:
     """
     chance = random.Random(number + 1)
     file = world.place(number)
-    servers = range(world.setup.server_count)
-    told.append(f"{world.setup.name}: {file}")
+    servers = range(world.layout.server_count)
+    told.append(f"{world.layout.name}: {file}")
     for _ in range(chance.randrange(2, 9)):
         event = chance.random()
         if event < 0.08:
@@ -197,8 +185,8 @@ async def fetch_and_check(world: World, file: File, send: RangeRequest) -> None:
         raise AssertionError(f"{send}: no response, {error!r}") from None
     finally:
         client.close()
-    fault = find_fault(file, send, reply, is_packed_here=world.setup.compresses)
-    if fault == BROKEN and not world.setup.has_space:
+    fault = find_fault(file, send, reply, is_packed_here=world.layout.compresses)
+    if fault == BROKEN and not world.layout.has_space:
         # If concurrent reads do not fit in the cache, only one reader gets the rest of the
         # response. A reader that started on a version that no server has any more cannot get it
         # elsewhere.
@@ -208,15 +196,6 @@ async def fetch_and_check(world: World, file: File, send: RangeRequest) -> None:
 
 
 # ------------------------------------------------------------------------------- many visits
-
-
-def parse(words: list[str] | None = None) -> argparse.Namespace:
-    """The options."""
-    parser = argparse.ArgumentParser(prog="python -m tests.soak.ranges", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=10.0, help="how long (default: 10)")
-    parser.add_argument("--seed", type=int, default=0, help="number of the first visit (0: any)")
-    parser.add_argument("--count", type=int, help="of visits, if they end before the time is up")
-    return parser.parse_args(words)
 
 
 class RecentLogs(logging.Handler):
@@ -230,34 +209,38 @@ class RecentLogs(logging.Handler):
         self.lines.append(f"node: {record.getMessage()} {getattr(record, 'reason', '')}".rstrip())
 
 
-async def soak(options: argparse.Namespace) -> int:
-    """Run the cases. Return 1 if a response was wrong."""
-    first = options.seed or random.SystemRandom().randrange(1, 1 << 31)
-    ends_s = time.monotonic() + 60 * options.minutes
-    number = first
-    words, log = RecentLogs(), logging.getLogger("neuro.edge")
-    log.addHandler(words)
-    log.setLevel(logging.INFO)
-    async with contextlib.AsyncExitStack() as stack:
-        worlds = [await stack.enter_async_context(build(setup)) for setup in SETUPS]
-        while number - first != options.count and time.monotonic() < ends_s:
-            told: list[str] = []
+@dataclass
+class Ranges(Workload):
+    """Request files in full and in ranges of every form, from origins that disagree.
+
+    Each of the `cases` is one file behind one server, two servers sharing an address, or two
+    origins, which may use different ETags for the same bytes. Clients request it concurrently, and
+    some disconnect early. In between, it is purged or redeployed. Each response must contain the
+    requested bytes of a single version. The seed is the number of the first case.
+    """
+
+    cases: int = 10_000
+
+    def make_loop(self) -> asyncio.AbstractEventLoop:
+        return uvloop.new_event_loop()
+
+    async def drive(self, run: Run, setup: Setup) -> None:
+        recent, log = RecentLogs(), logging.getLogger("neuro.edge")
+        setup.stack.callback(log.removeHandler, recent)
+        setup.stack.callback(log.setLevel, log.level)
+        log.addHandler(recent)
+        log.setLevel(logging.INFO)
+        worlds = [await build(layout, setup) for layout in LAYOUTS]
+        for number in range(run.number, run.number + self.cases):
+            steps: list[str] = []
             try:
                 async with asyncio.timeout(VISIT_S_MAX):
-                    await visit(worlds[number % len(worlds)], number, told)
+                    await visit(worlds[number % len(worlds)], number, steps)
             except (AssertionError, TimeoutError) as error:
-                print("\n".join((*told, *words.lines, f"FAILED: {error!r}")))
-                print(f"the same again: python -m tests.soak.ranges --seed {number} --count 1")
-                return 1
-            number += 1
-    print(f"PASSED: {number - first} files, all responses correct")
-    return 0
-
-
-def main(words: list[str] | None = None) -> int:
-    """Run the soak. Return exit code 1 if a response was wrong."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(soak(parse(words)))
+                command = f"python -m tests.soak.stress ranges --seed {number} --cases 1"
+                run.failures.append("\n".join((repr(error), *steps, *recent.lines, command)))
+                return
+            run.counts["cases"] += 1
 
 
 # -- Response checks: the bytes must be the requested ones, from one version of the file. The checks
@@ -380,7 +363,3 @@ def may_be_whole(file: File, send: RangeRequest, reply: Reply) -> bool:
     is_plain = reply.get(b"content-encoding") is None
     is_one = b"," not in (send.get(b"range") or b"")
     return not (all(file.supports_ranges) and is_plain and is_one and not send.get(b"if-range"))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,74 +1,75 @@
-"""Soak of a cache ten times the size of memory, with kills: `python -m tests.soak.disk`.
-
-The node runs in a cgroup (as root). It is filled until it evicts and then loaded at a fixed rate,
-and every byte is checked. After each `kill -9`, its file is dropped from the page cache and the
-time to the first hit is measured. Only a kill may break a request or end the process.
-"""
+"""A cache ten times the size of memory, with kills. Needs root for a cgroup."""
 
 from __future__ import annotations
 
-import argparse
+import asyncio
 import contextlib
-import random
-import re
 import signal
-import sys
-import tempfile
 import threading
 import time
-import traceback
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from dataclasses import dataclass
 from typing import Final
 
-from neuro.util.units import Address
 from tests.engine.disk import kernel
 from tests.engine.disk.cgroup import MemoryCgroup, cgroup_skip_reason, limit_memory
-from tests.soak.cache_node import PURGE_TOKEN, is_fault
-from tests.soak.disk_client import BROKEN, CheckingClient, WrongResponse
-from tests.soak.disk_site import MIB, PICTURE, File, Site
-from tests.support.node_process import ServedNode, wait_until
-from tests.support.ports import reserve_port
+from tests.soak.stress.runner import Setup, Workload, list_errors
+from tests.soak.stress.state import Run
+from tests.soak.stress.workloads.disk_client import BROKEN, CheckingClient
+from tests.soak.stress.workloads.disk_site import MIB, PICTURE, File, Site
+from tests.support.cluster import Cluster
+from tests.support.node_process import wait_until
 from tests.support.recording_origin import RecordingOrigin
 
-FIRST_HIT_S_MAX: Final = 5.0
 CLIENTS: Final = 16
 FILLERS: Final = 4
 _THREADS: Final = {"serving threads": "nc-edge", "event loop": None}
 
 
-def parse(words: list[str] | None = None) -> argparse.Namespace:
-    """The options."""
-    parser = argparse.ArgumentParser(prog="python -m tests.soak.disk", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60.0, help="after the fill (default: 60)")
-    parser.add_argument("--cache-mib", type=int, default=20 << 10)
-    parser.add_argument("--memory-mib", type=int, default=2 << 10, help="of the control group")
-    parser.add_argument("--rate", type=float, default=20.0, help="requests a second")
-    parser.add_argument("--kills", type=int, default=4)
-    parser.add_argument("--seed", type=int, default=0, help="of files and requests (0: any)")
-    parser.add_argument("--folder", default="/var/tmp", help="on a disk with space for the cache")
-    parser.add_argument("--check", action="store_true", help="a first hit after 5 s is a failure")
-    return parser.parse_args(words)
+@dataclass
+class Disk(Workload):
+    """Fill a cache that exceeds the node's memory, then load and kill the node.
+
+    The node runs in a cgroup of `memory_mib`. It is filled until it evicts, and then gets
+    `requests` at `rate` per second. Every byte is checked. After each of the `kills`, its file is
+    dropped from the page cache, and a hit must follow within `first_hit_s_max`, unless that is 0.
+    Only a kill may break a request or end the process.
+    """
+
+    requests: int = 72_000
+    rate: float = 20.0
+    cache_mib: int = 20 << 10
+    memory_mib: int = 2 << 10
+    kills: int = 4
+    first_hit_s_max: float = 0.0
+
+    async def drive(self, run: Run, setup: Setup) -> None:
+        why = cgroup_skip_reason()
+        assert not why, why
+        group = setup.stack.enter_context(limit_memory(self.memory_mib * MIB))
+        # The origin and the clients use threads, so that large bodies do not delay other requests.
+        origin = setup.stack.enter_context(RecordingOrigin())
+        cluster = await setup.start_nodes(
+            *("--origin", origin.url, "--no-cluster", "--cache-size", f"{self.cache_mib}MiB"),
+            *setup.write_purge_token(),
+            origin=origin,
+            memory="",
+            launcher=group.launcher,
+        )
+        await asyncio.to_thread(_Traffic(self, run, cluster, group).send)
 
 
-class Soak:
-    """One run, with a node that is restarted, the site and the clients."""
+class _Traffic:
+    """The site and the clients of one run, and the kills between their requests."""
 
-    def __init__(
-        self,
-        options: argparse.Namespace,
-        folder: Path,
-        group: MemoryCgroup,
-        origin: RecordingOrigin,
-    ) -> None:
-        self._options, self._folder, self._group, self._origin = options, folder, group, origin
-        self._site = Site(options.cache_mib * MIB, options.seed)
-        origin.default = self._site.respond
-        (folder / "purge.token").write_text(PURGE_TOKEN)
-        self._edge = Address("127.0.0.1", reserve_port())
+    def __init__(self, options: Disk, run: Run, cluster: Cluster, group: MemoryCgroup) -> None:
+        self._options, self._run, self._cluster, self._group = options, run, cluster, group
+        self._site = Site(options.cache_mib * MIB, run.number)
+        self._origin, self.node = cluster.origin, cluster.nodes[1]
+        self._origin.default, self._edge = self._site.respond, self.node.edge
         self._visitors = [
-            CheckingClient(self._site, self._edge, options.seed + n) for n in range(CLIENTS)
+            CheckingClient(self._site, self._edge, run.number + n) for n in range(CLIENTS)
         ]
         self._is_up, self._is_over = threading.Event(), threading.Event()
         self._kill_count = 0
@@ -77,11 +78,8 @@ class Soak:
         self._faults: Counter[str] = Counter()
         self._faults_seen: dict[str, int] = {}
         self._begun_s = time.monotonic()
-        self.node = self._start()
 
-    def run(self) -> None:
-        """Raises what has gone wrong."""
-        self.node.wait_until_ready()
+    def send(self) -> None:
         self._fill()
         self._is_up.set()
         with ThreadPoolExecutor(CLIENTS) as clients:
@@ -93,32 +91,15 @@ class Soak:
                 self._is_over.set()
                 self._is_up.set()
         self._check()
-        self._say(self._tell())
-        self.node.signal(signal.SIGTERM)
-        assert self.node.wait() == 0, "the node did not stop cleanly"
-        self._check_log()
-        times = ", ".join(f"{one:.2f} s" for one in self._first_hits_s) or "no kills"
-        self._say(f"first hits: {times}; the bar is {FIRST_HIT_S_MAX:g} s")
-        is_late = max(self._first_hits_s, default=0) > FIRST_HIT_S_MAX
-        assert not (self._options.check and is_late), "a first hit came too late"
-
-    def _start(self) -> ServedNode:
-        return ServedNode(
-            self._folder,
-            *("--origin", self._origin.url, "--edge", str(self._edge), "--no-cluster"),
-            *(
-                "--cache-size",
-                f"{self._options.cache_mib}MiB",
-                "--set",
-                "admin.purge_token_file=purge.token",
-            ),
-            memory="",
-            launcher=self._group.launcher,
-        )
+        for visitor in self._visitors:
+            self._run.counts.update(visitor.counts)
+        first_hit_s = max(self._first_hits_s, default=0)
+        self._run.counts["slowest first hit in ms"] = int(1_000 * first_hit_s)
+        assert first_hit_s <= (self._options.first_hit_s_max or first_hit_s), "a late first hit"
 
     def _fill(self) -> None:
         files = [file for files in self._site.files.values() for file in files]
-        random.Random(self._options.seed).shuffle(files)
+        self._run.shuffle(files)
 
         def read(visitor: CheckingClient, some: list[File]) -> None:
             for file in some:
@@ -131,12 +112,12 @@ class Soak:
                 shares = [files[tenth::10][n::FILLERS] for n in range(FILLERS)]
                 list(clients.map(read, self._visitors, shares))
                 self._check()
-                self._say(f"filling: {self._tell()}")
+                self._print(f"filling: {self._describe()}")
         assert self._read_metric("evictions_total"), "the cache has evicted nothing: it is not full"
         self._faults.clear()
         for visitor in self._visitors:
             visitor.counts.clear()
-        self._say("the cache is full; resetting the clock and the counters")
+        self._print("the cache is full; resetting the clock and the counters")
         self._begun_s = time.monotonic()
 
     def _visit(self, number: int) -> None:
@@ -163,19 +144,22 @@ class Soak:
                     visitor.counts["cut by kills"] += 1
 
     def _watch(self) -> None:
-        """Kill the node at even intervals, and print progress at least once a minute."""
-        life_s = 60 * self._options.minutes / (self._options.kills + 1)
-        for life in range(self._options.kills + 1):
+        """Kill the node after equal shares of the requests, and print progress once a minute."""
+        lives = self._options.kills + 1
+        for life in range(lives):
             if life:
                 self._kill_and_start()
-            ends_s = time.monotonic() + life_s
-            while (left_s := ends_s - time.monotonic()) > 0:
-                self._is_over.wait(min(60.0, left_s))
+            goal, report_s = self._options.requests * (life + 1) // lives, time.monotonic() + 60
+            while sum(visitor.counts["requests"] for visitor in self._visitors) < goal:
+                self._is_over.wait(0.2)
                 self._check()
-                self._say(self._tell())
+                if time.monotonic() > report_s:
+                    report_s += 60
+                    self._print(self._describe())
+            self._print(self._describe())
             if life:
                 wait_until(lambda: self.node.find("cache restored"), "the scan ends")
-                self._say(f"after the kill: {self.node.find('cache restored')}")
+                self._print(f"after the kill: {self.node.find('cache restored')}")
 
     def _kill_and_start(self) -> None:
         held = self._read_metric('cache_objects{state="live"}')
@@ -187,14 +171,14 @@ class Soak:
         assert self.node.wait() == -signal.SIGKILL, "the node had ended by itself"
         ending_s = time.monotonic() - killed_s
         self._check_log()
-        kernel.reclaim(str(self._folder / "data" / "arena"))
+        kernel.reclaim(str(self._cluster.make_directory(1) / "data" / "arena"))
         started_s = time.monotonic()
-        self.node, self._faults_seen = self._start(), {}
+        self.node, self._faults_seen = self._cluster.spawn(1), {}
         miss_count = self._wait_for_hit()
         self._first_hits_s.append(ending_s + time.monotonic() - started_s)
         self.node.wait_until_ready()
         found, found_s = self._read_metric("objects_restored_total"), time.monotonic() - started_s
-        self._say(
+        self._print(
             f"kill -9: first hit after {self._first_hits_s[-1]:.2f} s ({ending_s:.2f} s until the "
             f"process had ended, then {miss_count} misses); after {ending_s + found_s:.2f} s it "
             f"has found {found:,} of {held:,} objects"
@@ -230,14 +214,11 @@ class Soak:
         self._check_log()
 
     def _check_log(self) -> None:
-        faults = list(filter(is_fault, self.node.log_file.read_text().splitlines()))
+        faults = list_errors(self.node)
         assert not faults, "the node's log: " + "\n".join(faults[:20])
 
     def _read_metric(self, name: str) -> int:
-        text = self.node.get("/metrics", admin=True)[2].decode()
-        values = re.findall(rf"^neurocache_{re.escape(name)}\S* (\S+)$", text, re.MULTILINE)
-        assert values, f"the node has no metric {name}"
-        return round(sum(map(float, values)))
+        return round(self.node.read_metric(name))
 
     def _count_faults(self) -> None:
         """Adds those since the last call; the first one of a process leaves out its start."""
@@ -246,7 +227,7 @@ class Soak:
             self._faults[what] += count - self._faults_seen.get(what, count)
             self._faults_seen[what] = count
 
-    def _tell(self) -> str:
+    def _describe(self) -> str:
         self._count_faults()
         counts = sum((visitor.counts.copy() for visitor in self._visitors), Counter[str]())
         requests, size, hits = (counts.pop(name, 0) for name in ("requests", "bytes", "hits"))
@@ -257,38 +238,6 @@ class Soak:
             f"hits; major faults: {faults}; peak memory {self._group.peak_bytes() // MIB:,} MiB"
         )
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         minutes, seconds = divmod(int(time.monotonic() - self._begun_s), 60)
         print(f"{minutes}:{seconds:02d} {text}", flush=True)
-
-
-def main(words: list[str] | None = None) -> int:
-    """Runs; exit code 1 when a promise was broken."""
-    options = parse(words)
-    options.seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
-    if why := cgroup_skip_reason():
-        raise SystemExit(why)
-    print(f"{options.cache_mib:,} MiB in {options.memory_mib:,} of memory, seed {options.seed}")
-    with (
-        limit_memory(options.memory_mib * MIB) as group,
-        tempfile.TemporaryDirectory(prefix="soak-disk-", dir=options.folder) as folder,
-        RecordingOrigin() as origin,
-    ):
-        soak = Soak(options, Path(folder), group, origin)
-        try:
-            soak.run()
-        except (WrongResponse, *BROKEN) as error:
-            traceback.print_exception(error, file=sys.stdout)
-            print("\n".join(soak.node.log_file.read_text().splitlines()[-20:]))
-            print(f"FAILED: {error!r}; the node's exit code: {soak.node.process.poll()}")
-            return 1
-        finally:
-            soak.node.process.kill()
-            soak.node.process.wait()
-    print("PASSED: every byte right, no request failed but by a kill, nothing wrong in the log")
-    return 0
-
-
-if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    sys.exit(main())

@@ -17,9 +17,9 @@ from typing import Final
 from neuro.util.units import Address
 from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
-from tests.soak.cache_node import PURGE_TOKEN
-from tests.soak.disk_site import KIB, KINDS, MIB, VIDEO, File, Site
+from tests.soak.stress.workloads.disk_site import KIB, KINDS, MIB, VIDEO, File, Site
 from tests.support.node_process import DEADLINE_S, request
+from tests.support.purge_client import TOKEN
 
 BROKEN: Final = (OSError, http.client.HTTPException, AssertionError)
 """How a connection ends before its time; the client of HTTP/2 asserts."""
@@ -133,7 +133,7 @@ class CheckingClient:
                 file.is_changing = True
             self._site.change(file)
             self.unpurged = file
-        fields = {"Host": HOST, "Authorization": f"Bearer {PURGE_TOKEN}"}
+        fields = {"Host": HOST, "Authorization": f"Bearer {TOKEN}"}
         status, _, body = request(self._edge, "PURGE", file.path, headers=fields)
         if status != 200:
             raise WrongResponse(f"the purge of {file.path} returned {status}: {body!r}")

@@ -75,7 +75,7 @@ class Host:
         return False
 
 
-class Cluster:
+class InProcessMembers:
     """Members in this process, without an edge."""
 
     def __init__(self, directory: Path, transport: str = "tcp") -> None:
@@ -154,16 +154,16 @@ class Cluster:
 
 
 @pytest.fixture
-async def group(tmp_path: Path) -> AsyncIterator[Cluster]:
-    group = Cluster(tmp_path)
+async def group(tmp_path: Path) -> AsyncIterator[InProcessMembers]:
+    group = InProcessMembers(tmp_path)
     await group.start(group.first)
     yield group
     await group.stop()
 
 
 @contextlib.asynccontextmanager
-async def running(directory: Path, transport: str) -> AsyncIterator[Cluster]:
-    cluster = Cluster(directory, transport)
+async def running(directory: Path, transport: str) -> AsyncIterator[InProcessMembers]:
+    cluster = InProcessMembers(directory, transport)
     await cluster.start(cluster.first)
     try:
         yield cluster
@@ -171,11 +171,11 @@ async def running(directory: Path, transport: str) -> AsyncIterator[Cluster]:
         await cluster.stop()
 
 
-async def remove(cluster: Cluster, node: int, by: Host) -> None:
+async def remove(cluster: InProcessMembers, node: int, by: Host) -> None:
     await by.call(by, "member_change", changes=[{"kind": "remove", "node": node}])
 
 
-async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
+async def is_admitted_as_peer(cluster: InProcessMembers, host: Host) -> bool:
     """Whether node 1 accepts the host with the contexts and the check of its content port."""
     tls = cluster.running[1].content_tls
     assert tls is not None

@@ -1,0 +1,1 @@
+"""The workloads of the stress test. Each module's docstring says what it checks."""
