@@ -11,7 +11,6 @@ import argparse
 import asyncio
 import itertools
 import re
-import signal
 import sys
 import tempfile
 import time
@@ -117,16 +116,15 @@ def measure_cpu_ms(cluster: Cluster) -> float:
     return (read_cpu_ms() - before - idle_ms_per_s * (time.monotonic() - started_s)) / count
 
 
-def restart_with_objects(cluster: Cluster, count: int, options: dict[str, Any]) -> None:
+def restart_with_objects(cluster: Cluster, count: int) -> None:
     """Stop each node, add objects to its cache file, and start it again."""
     for number in NODES:
-        cluster.nodes[number].signal(signal.SIGTERM)
-        cluster.nodes[number].wait()
+        cluster.stop(number)
         file = max((cluster.directory / str(number)).rglob("*"), key=lambda f: f.stat().st_size)
         slab = Slab(file.stat().st_size, path=str(file))
         fill(slab, count)
         slab.close()
-        cluster.spawn(number, **options)
+        cluster.spawn(number)
         cluster.wait_until_joined()
 
 
@@ -141,12 +139,12 @@ async def measure_sharing(cluster: Cluster, origin: RecordingOrigin) -> float:
     return sum(origin.request_counts[path] for path in paths) / len(paths)
 
 
-def measure_absence(cluster: Cluster, options: dict[str, Any]) -> tuple[bool, float]:
+def measure_absence(cluster: Cluster) -> tuple[bool, float]:
     """Purge while a node is down. Return whether it keeps its cache, and its start time in s."""
     cluster.kill(3)
     asyncio.run(send_purges(list_edges(cluster), MISSED_COUNT, float("inf"), BURST_CONNECTIONS))
     started_s = time.monotonic()
-    node = cluster.spawn(3, **options)
+    node = cluster.spawn(3)
     cluster.wait_until_joined()
     is_kept = node.find("cluster purges missed, entire cache purged") is None
     return is_kept and count_objects(cluster) > 0, time.monotonic() - started_s
@@ -156,10 +154,10 @@ def count_objects(cluster: Cluster) -> float:
     return min(node.read_metric('cache_objects{state="live"}') for node in cluster.nodes.values())
 
 
-def run(cluster: Cluster, origin: RecordingOrigin, count: int, options: dict[str, Any]) -> bool:
+def run(cluster: Cluster, origin: RecordingOrigin, count: int) -> bool:
     """Print each result, and return whether all targets are met."""
     empty_ms = measure_cpu_ms(cluster)
-    restart_with_objects(cluster, count, options)
+    restart_with_objects(cluster, count)
     full_ms = measure_cpu_ms(cluster)
     print(f"CPU per URL purge, all nodes: {empty_ms:.2f} ms with no objects,", end=" ")
     print(f"{full_ms:.2f} ms with {count_objects(cluster):,.0f} each ({full_ms / empty_ms:.2f}x)")
@@ -170,7 +168,7 @@ def run(cluster: Cluster, origin: RecordingOrigin, count: int, options: dict[str
     statuses = asyncio.run(burst)
     rate = BURST_COUNT / (time.monotonic() - started_s)
     print(f"burst of {BURST_COUNT:,} purges: statuses {dict(statuses)}, {rate:,.0f} per second")
-    is_kept, ready_s = measure_absence(cluster, options)
+    is_kept, ready_s = measure_absence(cluster)
     print(f"after {MISSED_COUNT:,} missed purges: cache kept {is_kept}, ready in {ready_s:.1f} s")
     is_cheap = full_ms <= CPU_RATIO_MAX * empty_ms
     return is_cheap and per_url < REQUESTS_PER_URL_MAX and set(statuses) == {200} and is_kept
@@ -183,14 +181,14 @@ def main() -> int:
     parser.add_argument("--program", type=Path, help="a single binary instead of the sources")
     args = parser.parse_args()
     program = [str(args.program.resolve())] if args.program else SOURCES
-    options = {"memory": MEMORY, "program": program}
+    options: dict[str, Any] = {"memory": MEMORY, "program": program}
     raise_limit(4 * BURST_CONNECTIONS)
     with (
         tempfile.TemporaryDirectory() as directory,
         start_tagging_origin() as origin,
         run_sharing_cluster(Path(directory), origin, args.control_plane, **options) as cluster,
     ):
-        return 0 if run(cluster, origin, args.objects, options) else 1
+        return 0 if run(cluster, origin, args.objects) else 1
 
 
 if __name__ == "__main__":

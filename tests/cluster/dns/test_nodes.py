@@ -133,10 +133,8 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
         wait_for_one_serial(port, (1, 2, 3))
 
         text += f'[https]\ncertificates = "acme"\nacme_directory = "{ca.directory_url}"\n'
-        assert (
-            push_config(cluster, 1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--canary", "0s")
-            == 0
-        )
+        text += f'acme_ca_file = "{ca.ca_file}"\n'
+        assert push_config(cluster, 1, text, "--canary", "0s") == 0
         pages = partial(map, lambda node: node.get("/api/v1/status", admin=True)[2], nodes)
         wait_until(lambda: all(b'"has_certificate":true' in page for page in pages()), "acme")
         assert (
@@ -146,19 +144,8 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
         assert len(proofs) >= 3 and all(response[7] == 1 for response in proofs)
 
         assert nodes[1].get(READY)[0] == 200
-        assert (
-            main(
-                [
-                    "ctl",
-                    "drain",
-                    "--admin",
-                    str(nodes[1].admin),
-                    "--token-file",
-                    str(tmp_path / "2/data/token"),
-                ]
-            )
-            == 0
-        )
+        admin = ("--admin", str(nodes[1].admin), "--token-file", str(tmp_path / "2/data/token"))
+        assert main(["ctl", "drain", *admin]) == 0
         assert nodes[1].get(READY)[0] == nodes[1].get(f"{READY}?never=stored")[0] == 503
         wait_for_named(port, (1, 2, 3), (1,))
 
