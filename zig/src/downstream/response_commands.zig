@@ -234,6 +234,17 @@ fn write(worker: *Worker, exchange: *Exchange, command: *Command) void {
     proceed(worker, exchange);
 }
 
+/// Abort a response whose body has broken off. A multiplexed stream first sends what is queued,
+/// because an immediate reset would discard it together with the status.
+pub fn truncate(worker: *Worker, exchange: *Exchange) void {
+    if (!exchange.isOpen()) return;
+    if (Socket.of(exchange.link) != null or exchange.source.kind != .stream) {
+        return teardown.close(worker, exchange.link);
+    }
+    exchange.source.is_truncated = true;
+    if (!exchange.link.is_blocked) proceed(worker, exchange);
+}
+
 fn finish(worker: *Worker, exchange: *Exchange) void {
     if (!exchange.isResponding() or exchange.source.kind != .stream) return;
     if (!exchange.source.finish()) return teardown.close(worker, exchange.link);

@@ -3,6 +3,7 @@
 const abi_types = @import("../shared/abi_types.zig");
 const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");
+const response_commands = @import("../downstream/response_commands.zig");
 const upstream_fetch = @import("../upstream/fetch.zig");
 const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
@@ -123,7 +124,9 @@ pub fn advance(miss: *Miss) void {
         if (body.state == .ended) return miss.finish();
         if (body.state == .failed) {
             report.recordBrokenBody(miss, "");
-            return abort(miss);
+            miss.finish();
+            const worker = miss.input.context.worker;
+            return response_commands.truncate(worker, miss.client() orelse return);
         }
     }
     if (fetch.phase == .draining) return miss.releaseOriginSlot();

@@ -79,6 +79,8 @@ pub const Source = struct {
     unsent: u64 = 0,
     since_writable: u64 = 0,
     is_finished: bool = false,
+    /// For a stream: whether its writer has failed, so that it fails after the queued bytes.
+    is_truncated: bool = false,
     /// For a stream: whether it is waiting for the fill `handle` to pass `position`.
     is_waiting: bool = false,
     read_ahead: ReadAhead = .{},
@@ -364,6 +366,7 @@ pub const Source = struct {
         if (vectors.isFull()) return .more;
         vectors.add(self.frameRest());
         if (vectors.count > 0) return .more;
+        if (self.is_truncated) return .failed;
         if (!self.is_finished) return .starved;
         return .finished;
     }
