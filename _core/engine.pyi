@@ -32,7 +32,6 @@ class RequestEvent:
     content_length: int | None
     has_body: bool
     is_object_api: bool
-    is_upgrade: bool
     scheme: bytes
     client_address: str
     client_networks: tuple[bytes, bytes]

@@ -23,7 +23,6 @@ cdef class RequestEvent:
     cdef readonly object content_length
     cdef readonly bint has_body
     cdef readonly bint is_object_api
-    cdef readonly bint is_upgrade
     cdef readonly bint peer_is_loopback
     cdef readonly bint is_relayed
     cdef readonly bint is_from_node
@@ -128,7 +127,6 @@ cdef RequestEvent request_event(const nc_event *event):
         self.content_length = event.content_length
     self.has_body = event.flags & NC_EVENT_HAS_BODY != 0
     self.is_object_api = event.flags & NC_EVENT_OBJECT_API != 0
-    self.is_upgrade = event.flags & NC_EVENT_UPGRADE != 0
     self.peer_is_loopback = event.flags & NC_EVENT_PEER_LOOPBACK != 0
     self.is_from_node = event.flags & NC_EVENT_FROM_NODE != 0
     self.is_relayed = event.flags & NC_EVENT_RELAYED != 0

@@ -247,7 +247,7 @@ cdef class Fill:
 
     @property
     def handle(self):
-        """The handle of the filling object. Readers are notified with it even after `publish`."""
+        """The handle of the filling object."""
         return self.object_handle
 
     @property

@@ -194,7 +194,7 @@ class ClientExchange:
         self._check(self._engine.write(self.request.request, data))
 
     def put_object(self, handle: int, offset: int, length: int) -> None:
-        """Queue a range of a cached object for zero-copy sending. The object may still be filling.
+        """Queue a range of a cached object for zero-copy sending.
 
         The caller's pin is needed only until this returns.
         """
@@ -219,7 +219,7 @@ class ClientExchange:
     ) -> None:
         """Send a response whose body is `length` bytes of a cached object, starting at `offset`.
 
-        The object may still be filling. The caller's pin is needed only until this returns.
+        The caller's pin is needed only until this returns.
         """
         self._begin(
             status, headers, length=length, outcome=outcome, object_handle=handle, offset=offset

@@ -131,7 +131,7 @@ class EngineFetches:
     def publish_routing(self) -> None:
         """Tell the engine which requests the router handles; see `Routing` in abi_types.zig."""
         methods = self._router.purge_methods
-        bits = 1 | (b"PURGE" in methods) << 1 | (b"BAN" in methods) << 2
+        bits = (b"PURGE" in methods) | (b"BAN" in methods) << 1
         self._engine.control(Control.SET_ROUTING, number=bits)
 
     def publish_acme_challenges(self, by_token: Mapping[bytes, bytes]) -> None:

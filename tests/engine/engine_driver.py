@@ -1,37 +1,54 @@
-"""Test driver for the native engine: stores objects, opens raw sockets and reads events.
+"""A node's edge in front of a real origin, for tests that use blocking sockets.
 
-All waits have deadlines instead of sleeps. The response parser is independent of the engine.
+The tests store objects, send raw bytes, and act as the origin or as the object API. All waits have
+deadlines instead of sleeps. The response parser is independent of the engine.
 """
 
 from __future__ import annotations
 
+import asyncio
 import select
 import socket
+import struct
+import threading
 import time
-from dataclasses import dataclass, field
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 from neuro._core.engine import (
     OUTCOME_MISS,
     BodyEvent,
     ClosedEvent,
-    Engine,
+    FetchEvent,
     RequestEvent,
     WritableEvent,
 )
 from neuro._core.slab import Slab
+from neuro.config.schema import ObjectsConfig
+from neuro.config.sites.schema import SiteConfig
 from neuro.engine.abi_constants import Control
-from neuro.engine.settings import ListenSettings
-from neuro.sites.host_routing import encode_sites
+from neuro.engine.settings import (
+    EdgeSettings,
+    ListenSettings,
+    ObjectApiSettings,
+    OriginSettings,
+    SiteSettings,
+    UpstreamTimeouts,
+)
+from neuro.engine.storage import ObjectStore
+from neuro.server.edge_service import EdgeService
 from neuro.telemetry.stat_declarations import read_counter
+from neuro.util.clock import SystemClock
 from neuro.util.units import Address
-from tests.support.waiting import DEADLINE_S
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 
 WAIT_S = 30.0
 """Timeout for any single step, generous enough for a busy host."""
 HOST = "example.test"
+FRESH = b"Cache-Control: max-age=600"
 ETAG = b'"v1"'
 LAST_MODIFIED = b"Sun, 06 Nov 1994 08:49:37 GMT"
 LAST_MODIFIED_S = 784111777
@@ -159,6 +176,11 @@ class Client:
     def close(self) -> None:
         self.socket.close()
 
+    def reset(self) -> None:
+        """Close with a reset, which the server cannot mistake for a half-close."""
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.socket.close()
+
 
 def listen_settings(
     host: str = "127.0.0.1", port: int = 0, thread_count: int = 1, **options: Any
@@ -168,19 +190,86 @@ def listen_settings(
 
 
 class EngineDriver:
-    """A slab with an engine in front of it. Use as a context manager."""
+    """An edge with one site for all hosts, whose event loop runs in a thread. A context manager.
+
+    A request that is no hit takes one of three ways:
+
+    - `/held`, with any query, goes to the origin, where it waits for the test to respond; see
+      `next_origin_request`.
+    - Paths under `/cache/` belong to the object API. The test takes the place of its handler: it
+      reads the engine's events with `next_request`, and responds with the engine's commands.
+    - Any other path goes to the origin, which responds with `origin: TARGET` and `no-store`.
+
+    Attributes:
+        polling: While a test holds this lock, Python reads no events, like a stalled event loop.
+    """
 
     def __init__(
-        self, *, arena_bytes: int = 32 << 20, slab: Slab | None = None, **options: int
+        self,
+        *,
+        arena_bytes: int = 32 << 20,
+        slab: Slab | None = None,
+        sites: Sequence[SiteConfig | None] = (None,),
+        trusted: Sequence[str] = (),
+        text_every: int = 0,
+        origin_url: str | None = None,
+        origin_ca_file: str | None = None,
+        **options: Any,
     ) -> None:
-        self.slab = slab or Slab(arena_bytes)
-        listen: dict[str, Any] = {"port": 0, "client_bytes_per_s_min": 0, **options}
-        self.engine = Engine(self.slab, listen_settings(**listen))
-        self.engine.start()
-        self.clients: list[Client | socket.socket] = []
-        self.waiting: list[Event] = []
+        """Start the edge.
 
-    def __enter__(self) -> EngineDriver:
+        Args:
+            sites: The rules of each site. None is a site for all hosts without rules.
+            trusted: The networks of trusted proxies.
+            text_every: The access log records 1 in this many requests; 0 for none.
+            origin_url: An origin that the test runs itself, instead of `self.origin`.
+            options: Arguments of `listen_settings`.
+        """
+        self.slab = slab or Slab(arena_bytes)
+        self.origin = RecordingOrigin()
+        self.origin.responses[b"/held"] = lambda _: None
+        self.clients: list[Client | socket.socket] = []
+        self.polling = threading.Condition()
+        self._events: list[Event] = []
+        self._origin_settings = OriginSettings(
+            origin_url or self.origin.url,
+            tls_ca_file=origin_ca_file,
+            timeouts=UpstreamTimeouts(connect_ms=int(WAIT_S * 1_000)),
+        )
+        self._settings = EdgeSettings(
+            listen=listen_settings(**{"client_bytes_per_s_min": 0, **options}),
+            sites=tuple(map(self._make_site, sites)),
+            object_api=ObjectApiSettings(ObjectsConfig(hosts=("*",))),
+            trusted_proxies=tuple(map(ip_network, trusted)),
+            access_text_every=text_every,
+        )
+        self._store = ObjectStore(self.slab)
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._run_loop, daemon=True)
+        self._thread.start()
+        self._run(self._start())
+
+    def _run_loop(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop):
+            self._loop.run_forever()
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        asyncio.run_coroutine_threadsafe(work, self._loop).result(WAIT_S)
+
+    async def _start(self) -> None:
+        self._service = EdgeService(self._settings, self._store, clock=SystemClock())
+        self.engine = self._service._engine
+        await self._service.start()
+        # As in a cluster, Python also gets the reads of objects that are not in the slab.
+        self.engine.control(Control.SET_STANDALONE, number=0)
+        self.engine.defer_wakes(None)  # The commands come from the test's thread.
+        self._loop.add_reader(self.engine.event_fd, self._collect_events)
+
+    def _make_site(self, rules: SiteConfig | None, **options: Any) -> SiteSettings:
+        hosts = rules.hosts if rules else ()
+        return SiteSettings(self._origin_settings, hosts=hosts, rules=rules, **options)
+
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(
@@ -191,10 +280,18 @@ class EngineDriver:
     ) -> None:
         for client in self.clients:
             client.close()
-        self.engine.stop()
+        with self.origin:
+            self._run(self._service.stop())
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
         if error is None:
             # This raises while the engine holds a pin, so every test checks for leaks.
-            self.slab.close()
+            self._store.close()
+
+    def reload(self, rules: SiteConfig | None = None, **options: Any) -> None:
+        """Replace the sites by one with these rules and these arguments of `SiteSettings`."""
+        settings = replace(self._settings, sites=(self._make_site(rules, **options),))
+        self._run(self._service.reload(settings))
 
     def client(self, *, receive_bytes: int = 0, address: str = "") -> Client:
         client = Client(self.engine.port, receive_bytes=receive_bytes, address=address)
@@ -239,29 +336,71 @@ class EngineDriver:
         fill.publish().release()
         return body
 
-    def set_joinable(self, handle: int, is_open: bool) -> None:
-        """Set whether new requests may read a fill that the test writes."""
-        self.engine.control(Control.OPEN_FILL if is_open else Control.CLOSE_FILL, number=handle)
+    def wait_for_stat(self, name: str, value: int) -> None:
+        """Wait until a counter reaches `value`."""
+        deadline = time.monotonic() + WAIT_S
+        while (seen := read_counter(self.engine.stats(), name)) != value:
+            assert time.monotonic() < deadline, f"{name} is {seen}, not {value}"
+            select.select([], [], [], 0.002)
 
-    def notify_fill(self, handle: int) -> None:
-        self.engine.control(Control.NOTIFY_FILL, number=handle)
+    def assert_not_forwarded(self) -> None:
+        """Assert that no request went to the origin or to Python, except those already taken."""
+        assert self.poll() == []
+        assert self.engine.stats()["requests_in_flight"] == 0
+        assert self.origin.requests == []
+
+    # ------------------------------------------------------------- the origin
+
+    def next_origin_request(self) -> RecordedRequest:
+        """Wait until the origin has received a complete request, and take the oldest."""
+        deadline = time.monotonic() + WAIT_S
+        while not self.origin.requests:
+            assert time.monotonic() < deadline, "no request reached the origin"
+            select.select([], [], [], 0.001)
+        return self.origin.requests.pop(0)
+
+    def begin_fill(self, length: int | None, *lines: bytes) -> RecordedRequest:
+        """Send the head of a cacheable response to the next request for `/held`.
+
+        The caller sends the body on the result, in chunks if `length` is None.
+        """
+        request = self.next_origin_request()
+        framing = (
+            b"Transfer-Encoding: chunked" if length is None else b"Content-Length: %d" % length
+        )
+        request.send(b"\r\n".join((b"HTTP/1.1 200 OK", FRESH, framing, *lines, b"\r\n")))
+        return request
+
+    # --------------------------------------------------------- the object API
+
+    def _collect_events(self) -> None:
+        """Keep the events of requests for the test, and pass those of fetches to the edge."""
+        dispatcher = self._service._bridge
+        assert dispatcher is not None
+        with self.polling:
+            for event in self.engine.poll():
+                if isinstance(event, FetchEvent) or getattr(event, "is_report", False):
+                    self._loop.call_soon_threadsafe(dispatcher._dispatch, event)
+                else:
+                    self._events.append(event)
+                    self.polling.notify_all()
+
+    def has_event(self) -> bool:
+        self._collect_events()
+        return bool(self._events)
 
     def poll(self) -> list[Event]:
-        """Return the pending events. An engine without origins emits only request events."""
-        return cast("list[Event]", self.engine.poll())
-
-    def _poll(self, deadline: float) -> None:
-        left = deadline - time.monotonic()
-        assert left > 0, f"no such event; waiting: {self.waiting}"
-        select.select([self.engine.event_fd], [], [], left)
-        self.waiting.extend(self.poll())
+        """Take the pending events."""
+        with self.polling:
+            self._collect_events()
+            events, self._events = self._events, []
+        return events
 
     def next_any(self) -> Event:
         """Wait for the next event of any type."""
-        deadline = time.monotonic() + WAIT_S
-        while not self.waiting:
-            self._poll(deadline)
-        return self.waiting.pop(0)
+        with self.polling:
+            assert self.polling.wait_for(self.has_event, WAIT_S), "no event"
+            return self._events.pop(0)
 
     def next_event(self, kind: type[E], request: int | None = None) -> E:
         """Wait for the next event, and assert its type and optionally its request."""
@@ -272,10 +411,6 @@ class EngineDriver:
 
     def next_request(self) -> RequestEvent:
         return self.next_event(RequestEvent)
-
-    def assert_no_event(self) -> None:
-        self.waiting.extend(self.poll())
-        assert self.waiting == []
 
     def respond_in_full(
         self, request: int, body: bytes = b"from python", status: int = 200
@@ -298,24 +433,3 @@ class EngineDriver:
             parts.append(event.data)
             if event.is_last:
                 return b"".join(parts)
-
-    def wait_for_stat(self, name: str, value: int) -> None:
-        """Wait until a counter reaches `value`."""
-        deadline = time.monotonic() + WAIT_S
-        while (seen := read_counter(self.engine.stats(), name)) != value:
-            assert time.monotonic() < deadline, f"{name} is {seen}, not {value}"
-            select.select([], [], [], 0.002)
-
-
-def trust(driver: EngineDriver, *networks: str) -> None:
-    table = encode_sites((), text_every=0, trusted=[ip_network(name) for name in networks])
-    driver.engine.set_sites(table)
-    while not driver.engine.are_sites_settled():
-        pass
-
-
-def install(driver: EngineDriver, encoded: bytes) -> None:
-    driver.engine.set_sites(encoded)
-    deadline = time.monotonic() + DEADLINE_S
-    while not driver.engine.are_sites_settled():
-        assert time.monotonic() < deadline

@@ -1,36 +1,31 @@
-"""A proxy in a background thread, for tests that use blocking sockets as client and as origin."""
+"""An engine driver for tests that act as the origin on a raw socket."""
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import contextlib
 import hashlib
 import re
 import socket
 import ssl
-import threading
 from collections.abc import Iterator
-from typing import Any, cast
+from typing import Any
 
-from neuro._core.engine import Engine
 from neuro.config.sites.access import RequestBufferingRule
 from neuro.config.sites.schema import SiteConfig
-from neuro.engine.settings import OriginSettings
-from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
-from tests.support.edge import CALM, Edge, run_edge, site_rules
+from tests.engine.engine_driver import WAIT_S, EngineDriver
+from tests.support.edge import site_rules
 
 UPGRADE_HEADERS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
 SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
 
 
 class ProxyDriver(EngineDriver):
-    """A driver whose engine forwards to `listener`. The edge consumes the engine's events."""
+    """A driver whose engine forwards to `listener`."""
 
-    def __init__(self, edge: Edge, listener: socket.socket) -> None:
-        self.slab, self.engine = edge.slab, cast("Engine", edge.service.tls)
+    def __init__(self, listener: socket.socket, **options: Any) -> None:
+        super().__init__(**options)
         self.listener = listener
-        self.clients = []
 
     def accept(self) -> tuple[socket.socket, bytes]:
         """Accept a connection as the origin, and return it with its request head."""
@@ -65,21 +60,9 @@ def run_proxy(
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(*origin_tls)
         listener, ca_file = context.wrap_socket(listener, server_side=True), str(origin_tls[0])
-    origin = OriginSettings(url, tls_ca_file=ca_file, timeouts=CALM)
-    edge = run_edge(url, origins=origin, rules=rules, listen=listen_settings(**options))
-    with listener, asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-        loop, stack = runner.get_loop(), contextlib.AsyncExitStack()
-        driver = ProxyDriver(runner.run(stack.enter_async_context(edge)), listener)
-        thread = threading.Thread(target=loop.run_forever)
-        thread.start()
-        try:
-            yield driver
-        finally:
-            for client in driver.clients:
-                client.close()
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            runner.run(stack.aclose())
+    options |= {"origin_url": url, "origin_ca_file": ca_file, "sites": [rules]}
+    with listener, ProxyDriver(listener, **options) as driver:
+        yield driver
 
 
 def format_accept(key: bytes) -> bytes:

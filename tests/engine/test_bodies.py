@@ -20,7 +20,7 @@ def test_request_body_arrives_exactly_and_the_next_request_follows(
     body = os.urandom(size)
     client = driver.client()
     client.socket.setblocking(False)
-    head = b"PUT /up HTTP/1.1\r\nHost: h\r\n"
+    head = b"PUT /cache/up HTTP/1.1\r\nHost: h\r\n"
     if is_chunked:
         data = head + b"Transfer-Encoding: chunked\r\n\r\n"
         for at in range(0, size, 50_001):
@@ -29,7 +29,7 @@ def test_request_body_arrives_exactly_and_the_next_request_follows(
         data += b"0\r\nTrailer: dropped\r\n\r\n"
     else:
         data = head + b"Content-Length: %d\r\n\r\n%b" % (size, body)
-    data += b"GET /next HTTP/1.1\r\nHost: h\r\n\r\n"
+    data += b"GET /cache/next HTTP/1.1\r\nHost: h\r\n\r\n"
     sent = 0
     request = 0
     received = b""
@@ -55,14 +55,14 @@ def test_request_body_arrives_exactly_and_the_next_request_follows(
     driver.respond_in_full(request)
     assert client.read_response().body == b"from python"
     driver.next_event(ClosedEvent, request)
-    assert driver.next_request().target == b"/next"
+    assert driver.next_request().target == b"/cache/next"
 
 
 def test_no_body_byte_comes_without_a_grant_and_no_more_than_granted(driver: EngineDriver) -> None:
     client = driver.client()
-    client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n0123456789")
+    client.send(b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n0123456789")
     request = driver.next_request().request
-    driver.assert_no_event()
+    assert not driver.has_event()
     driver.engine.read(request, 4)
     event = driver.next_event(BodyEvent, request)
     assert (event.data, event.is_last) == (b"0123", False)
@@ -73,7 +73,9 @@ def test_no_body_byte_comes_without_a_grant_and_no_more_than_granted(driver: Eng
 
 def test_continue_is_sent_on_the_first_grant_only(driver: EngineDriver) -> None:
     client = driver.client()
-    client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
+    client.send(
+        b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n"
+    )
     request = driver.next_request().request
     driver.engine.read(request, 2)
     driver.engine.read(request, 2)
@@ -87,7 +89,7 @@ def test_continue_is_sent_on_the_first_grant_only(driver: EngineDriver) -> None:
 def test_client_that_sends_its_body_at_once_gets_no_continue(driver: EngineDriver) -> None:
     client = driver.client()
     client.send(
-        b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\nbody"
+        b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\nbody"
     )
     request = driver.next_request().request
     assert driver.read_body(request) == b"body"
@@ -97,7 +99,9 @@ def test_client_that_sends_its_body_at_once_gets_no_continue(driver: EngineDrive
 
 def test_final_response_instead_of_continue_closes(driver: EngineDriver) -> None:
     client = driver.client()
-    client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
+    client.send(
+        b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n"
+    )
     request = driver.next_request().request
     driver.respond_in_full(request, b"no", 403)
     response = client.read_response()
@@ -106,12 +110,14 @@ def test_final_response_instead_of_continue_closes(driver: EngineDriver) -> None
     client.send(b"GET /smuggled HTTP/1.1\r\nHost: h\r\n\r\n")
     client.assert_closed()
     driver.next_event(ClosedEvent, request)
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_early_response_to_an_unread_body_reaches_the_client(driver: EngineDriver) -> None:
     client = driver.client()
-    client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 400000\r\n\r\n" + b"x" * 100_000)
+    client.send(
+        b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 400000\r\n\r\n" + b"x" * 100_000
+    )
     request = driver.next_request().request
     driver.respond_in_full(request, b"too large", 413)
     response = client.read_response()
@@ -122,15 +128,15 @@ def test_early_response_to_an_unread_body_reaches_the_client(driver: EngineDrive
 def test_body_that_arrived_in_full_is_dropped_and_the_connection_kept(driver: EngineDriver) -> None:
     client = driver.client()
     client.send(
-        b"GET /fat HTTP/1.1\r\nHost: h\r\nContent-Length: 35\r\n\r\n"
+        b"GET /cache/fat HTTP/1.1\r\nHost: h\r\nContent-Length: 35\r\n\r\n"
         b"GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
-        b"GET /next HTTP/1.1\r\nHost: h\r\n\r\n"
+        b"GET /cache/next HTTP/1.1\r\nHost: h\r\n\r\n"
     )
     request = driver.next_request().request
     driver.respond_in_full(request)
     assert client.read_response().get(b"Connection") is None
     driver.next_event(ClosedEvent, request)
-    assert driver.next_request().target == b"/next"
+    assert driver.next_request().target == b"/cache/next"
 
 
 def test_partial_body_after_an_unawaited_response_closes_at_once(
@@ -138,11 +144,11 @@ def test_partial_body_after_an_unawaited_response_closes_at_once(
 ) -> None:
     driver.put("/a")
     client = driver.client()
-    client.send(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n")
+    client.send(b"GET /cache/slow HTTP/1.1\r\nHost: h\r\n\r\n")
     slow = driver.next_request().request
     driver.engine.respond(slow, 200, b"", length=10, outcome=OUTCOME_MISS)
     driver.engine.write(slow, b"01234")
-    client.send(b"POST /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nhalf")
+    client.send(b"POST /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nhalf")
     client.socket.shutdown(socket.SHUT_WR)
     # One thread serves requests in arrival order, so it has seen the end of the stream by then.
     other = driver.client()
@@ -161,7 +167,7 @@ def test_partial_body_after_an_unawaited_response_closes_at_once(
 
 def _begin_response(driver: EngineDriver, client: Client, head: bytes, grant: int) -> int:
     """Send half of a 4-byte response while the request body is still outstanding."""
-    client.send(b"POST /up HTTP/1.1\r\nHost: h\r\n" + head + b"\r\n\r\n")
+    client.send(b"POST /cache/up HTTP/1.1\r\nHost: h\r\n" + head + b"\r\n\r\n")
     request = driver.next_request().request
     if grant:
         driver.engine.read(request, grant)
@@ -176,7 +182,7 @@ def test_body_continues_after_the_response_starts_and_no_request_follows(
 ) -> None:
     client = driver.client()
     request = _begin_response(driver, client, b"Content-Length: 5", 100)
-    client.send(b"abcdeGET /next HTTP/1.1\r\nHost: h\r\n\r\n")
+    client.send(b"abcdeGET /cache/next HTTP/1.1\r\nHost: h\r\n\r\n")
     event = driver.next_event(BodyEvent, request)
     assert (event.data, event.is_last) == (b"abcde", True)
     driver.engine.write(request, b"34")
@@ -184,7 +190,7 @@ def test_body_continues_after_the_response_starts_and_no_request_follows(
     assert client.read_exactly(4) == b"1234"
     client.assert_closed()
     assert driver.next_event(ClosedEvent, request).is_complete
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_ungranted_body_after_a_streamed_response_is_not_a_request(
@@ -198,7 +204,7 @@ def test_ungranted_body_after_a_streamed_response_is_not_a_request(
     assert client.read_exactly(4) == b"1234"
     client.assert_closed()
     driver.next_event(ClosedEvent, request)
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_malformed_body_aborts_a_started_response(driver: EngineDriver) -> None:
@@ -213,7 +219,7 @@ def test_malformed_body_aborts_a_started_response(driver: EngineDriver) -> None:
 @pytest.mark.parametrize("sent", [b"", b"half"])
 def test_disconnect_during_an_unread_body_is_detected(driver: EngineDriver, sent: bytes) -> None:
     client = driver.client()
-    client.send(b"POST /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n" + sent)
+    client.send(b"POST /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n" + sent)
     request = driver.next_request().request
     client.close()
     assert not driver.next_event(ClosedEvent, request).is_complete

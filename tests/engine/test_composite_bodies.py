@@ -8,12 +8,12 @@ import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent, WritableEvent
 from neuro.errors import InvalidArgument
-from tests.engine.engine_driver import FIELDS, HOST, Client, EngineDriver
+from tests.engine.engine_driver import HOST, Client, EngineDriver
 
 
 def start(driver: EngineDriver, length: int | None) -> tuple[Client, int]:
     client = driver.client()
-    client.get("/pieces")
+    client.get("/cache/pieces")
     request = driver.next_request().request
     assert driver.engine.respond(request, 206, b"", length=length, outcome=OUTCOME_MISS)
     return client, request
@@ -57,55 +57,6 @@ def test_stored_bytes_stay_whole_for_a_slow_reader_after_their_object_was_replac
     for _ in range(20):
         driver.put("/stored", os.urandom(3_000_000))
     assert client.read_response().body == body
-
-
-def test_a_piece_of_a_fill_is_sent_as_it_arrives(driver: EngineDriver) -> None:
-    body = os.urandom(100_000)
-    fill = driver.slab.begin_fill(
-        b"vary:piece",
-        status=206,
-        headers=FIELDS,
-        headers_304=b"",
-        meta=b"",
-        body_length=len(body),
-        born=0,
-        expires=2**32 - 1,
-    )
-    client, request = start(driver, 50_000 + 4)
-    driver.engine.write_object(request, fill.handle, 10, 50_000)
-    driver.engine.write(request, b"tail")
-    driver.engine.finish(request)
-    assert client.read_head().status == 206
-    fill.write(body[:30_010])
-    driver.notify_fill(fill.handle)
-    assert client.read_exactly(30_000) == body[10:30_010]
-    fill.write(body[30_010:])
-    driver.notify_fill(fill.handle)
-    assert client.read_exactly(20_004) == body[30_010:50_010] + b"tail"
-    fill.publish().release()
-
-
-def test_a_fill_that_fails_aborts_the_response(driver: EngineDriver) -> None:
-    fill = driver.slab.begin_fill(
-        b"vary:piece",
-        status=206,
-        headers=FIELDS,
-        headers_304=b"",
-        meta=b"",
-        body_length=1000,
-        born=0,
-        expires=2**32 - 1,
-    )
-    client, request = start(driver, 1000)
-    driver.engine.write_object(request, fill.handle, 0, 1000)
-    fill.write(b"x" * 100)
-    driver.notify_fill(fill.handle)
-    assert client.read_head().get(b"Content-Length") == b"1000"
-    assert client.read_exactly(100) == b"x" * 100
-    handle = fill.handle
-    fill.abort()
-    driver.notify_fill(handle)
-    client.assert_cut()
 
 
 def test_stored_bytes_must_exist_and_may_be_chunked(driver: EngineDriver) -> None:

@@ -8,8 +8,7 @@ import time
 
 import pytest
 
-from neuro._core.engine import OUTCOME_MISS, ClosedEvent
-from neuro._core.slab import AUTHORIZED_OK, BODILESS, NO_DIRECT_HIT, PREFETCHED
+from neuro._core.slab import AUTHORIZED_OK, BODILESS, PREFETCHED
 from tests.engine.engine_driver import ETAG, HOST, LAST_MODIFIED, EngineDriver
 
 
@@ -27,7 +26,7 @@ def test_hit_carries_length_stored_headers_age_and_cache_status(driver: EngineDr
     assert 7 <= age_s <= 8 + time.time() - stored_s
     assert response.get(b"Cache-Status") == b"NeuroCache; hit; ttl=%d" % (107 - age_s)
     assert response.get(b"Connection") is None
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize("size", [5, 1 << 20])
@@ -38,7 +37,7 @@ def test_client_that_shut_its_side_gets_its_hit(driver: EngineDriver, size: int)
     client.socket.shutdown(socket.SHUT_WR)
     assert client.read_response().body == body
     client.assert_closed()
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize("size", [0, 1, 16384, 16385, 65536, 1 << 20, 5_000_001])
@@ -48,7 +47,7 @@ def test_body_is_exact_at_every_size(driver: EngineDriver, size: int) -> None:
     for _ in range(3):
         client.get("/a")
         assert client.read_response().body == body
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_head_of_a_hit_has_the_length_and_no_body(driver: EngineDriver) -> None:
@@ -71,7 +70,7 @@ def test_pipelined_hits_in_one_packet_are_served_in_order(driver: EngineDriver, 
     )
     for i in range(count):
         assert client.read_response().body == bodies[i % 10]
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_pipeline_of_small_and_large_hits_keeps_order(driver: EngineDriver) -> None:
@@ -89,12 +88,14 @@ def test_misses_between_pipelined_hits_keep_order(driver: EngineDriver) -> None:
     client = driver.client()
     paths = ["/hit", "/miss1", "/hit", "/miss2", "/hit"]
     client.send(b"".join(f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode() for path in paths))
-    for _ in range(2):
-        event = driver.next_request()
-        driver.respond_in_full(event.request, event.target)
-        driver.next_event(ClosedEvent)
     bodies = [client.read_response().body for _ in paths]
-    assert bodies == [b"from the slab", b"/miss1", b"from the slab", b"/miss2", b"from the slab"]
+    assert bodies == [
+        b"from the slab",
+        b"origin: /miss1",
+        b"from the slab",
+        b"origin: /miss2",
+        b"from the slab",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -175,12 +176,6 @@ def test_range_that_is_not_understood_is_ignored(driver: EngineDriver, value: st
     assert client.read_response().body == BODY
 
 
-def test_several_ranges_are_left_to_python(driver: EngineDriver) -> None:
-    driver.put("/a", BODY)
-    driver.client().get("/a", "Range: bytes=0-1,300-400")
-    assert dict(driver.next_request().headers)[b"Range"] == b"bytes=0-1,300-400"
-
-
 def test_range_behind_the_end_gives_416_with_the_length(driver: EngineDriver) -> None:
     driver.put("/a", BODY)
     client = driver.client()
@@ -227,25 +222,23 @@ def test_bodiless_object_has_no_length_and_no_body(driver: EngineDriver) -> None
 
 
 @pytest.mark.parametrize(
-    ("options", "lines"),
+    ("lifetime_s", "lines", "body"),
     [
-        ({"lifetime_s": 0}, ()),
-        ({"flags": NO_DIRECT_HIT}, ()),
-        ({}, ("Authorization: Basic eA==",)),
-        ({}, ("Upgrade: websocket", "Connection: upgrade")),
-        ({}, ('If-Match: "v1"',)),
-        ({}, ("Content-Length: 1",)),
+        (0, (), b""),
+        (1000, ("Authorization: Basic eA==",), b""),
+        (1000, ("Upgrade: websocket", "Connection: upgrade"), b""),
+        (1000, ('If-Match: "v1"',), b""),
+        (1000, ("Content-Length: 1",), b"x"),
     ],
 )
-def test_what_is_no_plain_hit_goes_to_python_with_the_stale_flag(
-    driver: EngineDriver, options: dict[str, int], lines: tuple[str, ...]
+def test_request_that_the_stored_response_cannot_satisfy_goes_to_the_origin(
+    driver: EngineDriver, lifetime_s: int, lines: tuple[str, ...], body: bytes
 ) -> None:
-    driver.put("/a", **options)  # type: ignore[arg-type]
+    driver.put("/a", lifetime_s=lifetime_s)
     client = driver.client()
     client.get("/a", *lines)
-    event = driver.next_request()
-    driver.engine.respond(event.request, 200, b"", length=0, outcome=OUTCOME_MISS)
-    assert client.read_response().status == 200
+    client.send(body)
+    assert client.read_response().body == b"origin: /a"
 
 
 def test_authorized_request_is_a_hit_where_the_object_allows_it(driver: EngineDriver) -> None:
@@ -253,7 +246,7 @@ def test_authorized_request_is_a_hit_where_the_object_allows_it(driver: EngineDr
     client = driver.client()
     client.get("/a", "Authorization: Basic eA==")
     assert client.read_response().body == b"hello"
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_object_api_key_has_neither_host_nor_query(driver: EngineDriver) -> None:
@@ -275,7 +268,7 @@ def test_one_host_has_one_key(driver: EngineDriver, host: str) -> None:
     assert client.read_response().body == b"hello"
     client.send(f"GET http://{host}/a HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
     assert client.read_response().body == b"hello"
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_connection_close_is_honoured(driver: EngineDriver) -> None:

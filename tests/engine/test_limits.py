@@ -14,7 +14,7 @@ import pytest
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent, Engine, RequestEvent
 from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, SlabBusy
-from tests.engine.engine_driver import HOST, EngineDriver, listen_settings, trust
+from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
 from tests.support.ports import needs_ipv6
 from tests.support.waiting import DEADLINE_S
 
@@ -25,7 +25,7 @@ ADDRESSES = (
 MAGIC = b"\r\n\r\n\0\r\nQUIT\n"
 BINARY = MAGIC + b"\x21\x11" + struct.pack(">H", 12 + 8) + ADDRESSES + b"\x20\0\x05\x01\0\0\0\0"
 LOCAL = MAGIC + b"\x20\0\0\0"
-GET = f"GET /a HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
+GET = f"GET /cache/a HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
 
 
 def test_head_that_does_not_end_in_time_gets_408() -> None:
@@ -69,7 +69,7 @@ def test_idle_connection_is_closed_silently() -> None:
 def test_body_that_stalls_gets_408_and_ends_the_request() -> None:
     with EngineDriver(body_timeout_ms=80) as driver:
         client = driver.client()
-        client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n")
+        client.send(b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n")
         request = driver.next_request().request
         driver.engine.read(request, 10)
         assert client.read_response().status == 408
@@ -84,7 +84,7 @@ def test_waiting_for_python_has_no_deadline_of_the_engine() -> None:
         idle_timeout_ms=3_000, body_timeout_ms=3_000, header_timeout_ms=3_000
     ) as driver:
         waiting = driver.client()
-        waiting.get("/miss")
+        waiting.get("/cache/a")
         request = driver.next_request().request
         other = driver.client()
         other.assert_closed()  # Several scans have run since the idle timeout.
@@ -106,13 +106,13 @@ def test_connections_beyond_the_bound_get_503() -> None:
         driver.put("/a")
         kept = [driver.client() for _ in range(3)]
         for client in kept:
-            client.get("/miss")
-            driver.next_request()
+            client.get("/held")
+        driver.wait_for_stat("requests_in_flight", 3)
         refused = driver.client()
         response = refused.read_response()
         assert (response.status, response.get(b"Retry-After")) == (503, b"1")
         refused.assert_closed()
-        kept[0].close()
+        kept[0].reset()
         driver.wait_for_stat("connections_open", 2)
         again = driver.client()
         again.get("/a")
@@ -129,8 +129,8 @@ def test_longest_idle_connection_is_evicted() -> None:
             client.get("/a")
             client.read_response()
         busy = clients.pop()
-        busy.get("/miss")
-        request = driver.next_request().request
+        busy.get("/held")
+        request = driver.next_origin_request()
         time.sleep(0.01)  # The engine orders idle clients with millisecond resolution.
         for idle in reversed(clients[-80:]):
             newcomer = driver.client()
@@ -139,7 +139,7 @@ def test_longest_idle_connection_is_evicted() -> None:
             idle.assert_closed()
         clients[0].get("/a")
         assert clients[0].read_response().status == 200
-        driver.respond_in_full(request)
+        request.respond(b"late")
         assert busy.read_response().status == 200
         assert driver.engine.stats()["connections_refused"] == 0
 
@@ -160,9 +160,9 @@ def test_requests_beyond_the_bound_get_503_and_hits_continue() -> None:
     with EngineDriver(requests_in_flight_max=2) as driver:
         driver.put("/a")
         waiting = [driver.client() for _ in range(2)]
-        for client in waiting:
-            client.get("/miss")
-        events = [driver.next_request() for _ in waiting]
+        for number, client in enumerate(waiting):
+            client.get(f"/held?{number}")
+        requests = [driver.next_origin_request() for _ in waiting]
         client = driver.client()
         client.get("/miss")
         response = client.read_response()
@@ -171,12 +171,11 @@ def test_requests_beyond_the_bound_get_503_and_hits_continue() -> None:
         client.get("/a")
         assert client.read_response().body == b"hello"
         assert driver.engine.stats()["shed"] == 1
-        for event in events:
-            driver.respond_in_full(event.request)
-            driver.next_event(ClosedEvent)
+        for request in requests:
+            request.respond(b"late")
+        assert [each.read_response().body for each in waiting] == [b"late"] * 2
         client.get("/miss")
-        driver.respond_in_full(driver.next_request().request)
-        assert client.read_response().body == b"from python"
+        assert client.read_response().body == b"origin: /miss"
 
 
 def test_full_access_ring_drops_and_counts() -> None:
@@ -210,12 +209,12 @@ def test_drain_finishes_what_is_in_flight_and_takes_nothing_new() -> None:
         idle.get("/a")
         idle.read_response()
         busy = driver.client()
-        busy.get("/miss")
-        request = driver.next_request().request
+        busy.get("/held")
+        request = driver.next_origin_request()
         half = driver.client()
         half.send(b"GET /a HTTP/1.1\r\n")
         driver.wait_for_stat("connections_open", 3)
-        received = len(f"GET /a HTTP/1.1\r\nHost: {HOST}\r\n\r\nGET /miss HTTP/1.1\r\n")
+        received = len(f"GET /a HTTP/1.1\r\nHost: {HOST}\r\n\r\nGET /held HTTP/1.1\r\n")
         received += len(f"Host: {HOST}\r\n\r\nGET /a HTTP/1.1\r\n")
         driver.wait_for_stat("bytes_received", received)
         driver.engine.drain()
@@ -225,7 +224,7 @@ def test_drain_finishes_what_is_in_flight_and_takes_nothing_new() -> None:
         half.send(f"Host: {HOST}\r\n\r\n".encode())
         assert half.read_response().get(b"Connection") == b"close"
         half.assert_closed()
-        driver.respond_in_full(request)
+        request.respond(b"late")
         assert busy.read_response().get(b"Connection") == b"close"
         busy.assert_closed()
         for client in (half, busy):
@@ -237,13 +236,13 @@ def test_stop_ends_open_connections_and_reports_each_request_once() -> None:
     with EngineDriver(thread_count=2) as driver:
         clients = [driver.client() for _ in range(8)]
         for client in clients:
-            client.get("/miss")
+            client.get("/cache/a")
         requests = {driver.next_request().request for _ in clients}
         driver.engine.stop()
         closed = [driver.next_event(ClosedEvent) for _ in clients]
         assert {event.request for event in closed} == requests
         assert not any(event.is_complete for event in closed)
-        driver.assert_no_event()
+        driver.assert_not_forwarded()
         for client in clients:
             client.assert_cut()
         driver.engine.stop()
@@ -283,20 +282,13 @@ def test_address_errors_show_at_creation() -> None:
 
 @needs_ipv6
 def test_ipv6_clients_are_served() -> None:
-    slab = Slab(8 << 20)
-    engine = Engine(slab, listen_settings(host="::1", port=0))
-    engine.start()
-    with socket.create_connection(("::1", engine.port)) as connection:
-        connection.sendall(b"GET / HTTP/1.1\r\nHost: [::1]\r\n\r\n")
-        events: list[object] = []
-        while not events:
-            events = list(engine.poll())
-        event = events[0]
-        assert isinstance(event, RequestEvent)
-        assert event.peer_address == "::1"
-        assert event.peer_is_loopback
-    engine.stop()
-    slab.close()
+    with (
+        EngineDriver(host="::1") as driver,
+        socket.create_connection(("::1", driver.engine.port)) as connection,
+    ):
+        connection.sendall(b"GET /cache/a HTTP/1.1\r\nHost: [::1]\r\n\r\n")
+        event = driver.next_request()
+        assert (event.peer_address, event.peer_is_loopback) == ("::1", True)
 
 
 def test_thousands_of_connections_over_several_threads() -> None:
@@ -320,7 +312,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
         driver.put("/a")
         before = resource.getrlimit(resource.RLIMIT_NOFILE)
         first = driver.client()
-        first.get("/miss")  # An idle connection would be evicted.
+        first.get("/cache/a")  # An idle connection would be evicted.
         request = driver.next_request().request
         used = max(int(name) for name in os.listdir("/proc/self/fd"))
         waiting = socket.socket()
@@ -351,8 +343,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
 
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
-    with EngineDriver(proxy_protocol=1) as driver:
-        trust(driver, "127.0.0.0/8")
+    with EngineDriver(proxy_protocol=1, trusted=["127.0.0.0/8"]) as driver:
         yield driver
 
 
@@ -372,7 +363,7 @@ def test_the_named_client_is_the_peer_wherever_the_bytes_are_split(
         assert (event.peer_address, event.peer_port) == ("192.0.2.7", 4660)
         assert event.client_address == "192.0.2.7"
         assert not event.peer_is_loopback
-        assert event.key.startswith(b"https:" if header == BINARY else b"http:")
+        assert event.scheme == (b"https" if header == BINARY else b"http")
 
 
 @pytest.mark.parametrize("header", [TEXT, BINARY], ids=["v1", "v2"])
@@ -405,22 +396,21 @@ def test_without_a_header_a_proxy_is_rejected(driver: EngineDriver, start: bytes
     client.send(start)
     assert client.read_response().status == 400
     client.assert_closed()
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize("start", [TEXT[:-1], BINARY[:-1]], ids=["v1", "v2"])
 def test_an_unfinished_header_is_not_waited_for_long(start: bytes) -> None:
-    with EngineDriver(proxy_protocol=1, header_timeout_ms=500) as driver:
-        trust(driver, "127.0.0.0/8")
+    with EngineDriver(proxy_protocol=1, header_timeout_ms=500, trusted=["127.0.0.0/8"]) as driver:
         client = driver.client()
         client.send(start)
         assert client.read_response().status == 408
 
 
 @pytest.mark.parametrize("header", [TEXT, BINARY], ids=["v1", "v2"])
-def test_untrusted_peer_cannot_set_the_client_address(driver: EngineDriver, header: bytes) -> None:
-    trust(driver, "192.0.2.0/24")
-    client = driver.client()
-    client.send(header + GET)
-    assert client.read_response().status == 400
-    assert send_pieces(driver, GET).peer_address == "127.0.0.1"
+def test_untrusted_peer_cannot_set_the_client_address(header: bytes) -> None:
+    with EngineDriver(proxy_protocol=1, trusted=["192.0.2.0/24"]) as driver:
+        client = driver.client()
+        client.send(header + GET)
+        assert client.read_response().status == 400
+        assert send_pieces(driver, GET).peer_address == "127.0.0.1"

@@ -1,18 +1,16 @@
-"""Malformed requests get a complete error response and a closed connection, without reaching
-Python.
-"""
+"""Malformed requests get a complete error response and a closed connection, and go no further."""
 
 from __future__ import annotations
 
+import contextlib
 import random
-import select
 import socket
 from collections.abc import Iterator
 
 import pytest
 
-from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent, RequestEvent
-from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
+from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent
+from tests.engine.engine_driver import HOST, EngineDriver
 
 
 @pytest.fixture(scope="module")
@@ -136,7 +134,7 @@ def test_malformed_request_is_rejected_and_closed(
     assert response.get(b"Cache-Status") == b"NeuroCache; detail=bad-request"
     client.assert_closed()
     client.close()
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 ACCEPTED = [
@@ -162,7 +160,7 @@ def test_correct_request_is_accepted(driver: EngineDriver, data: bytes) -> None:
     client = driver.client()
     client.send(data)
     assert client.read_response().body == b"hello"
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 SPLIT = [GET + b"\r\n", b"\r\n" + GET + b"Aaaa: bbbb\r\n\r\n"]
@@ -188,34 +186,24 @@ def test_split_at_every_offset_gives_the_same_response(driver: EngineDriver, dat
             continue
         assert (response.status, response.body) == (expected.status, expected.body)
         client.close()
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def _interpretation(driver: EngineDriver, pieces: list[bytes]) -> list[object]:
-    """Return the statuses that the engine sends and the requests that it passes to Python."""
+    """Return the requests that reach the origin, or else the first status that the engine sends."""
     client = driver.client()
-    seen: list[object] = []
-    try:
+    with contextlib.suppress(OSError):  # Rejected before the last piece.
         for piece in pieces:
             client.send(piece)
         client.socket.shutdown(socket.SHUT_WR)
-    except OSError:
-        pass  # Rejected before the last piece.
-    waiting = [client.socket.fileno(), driver.engine.event_fd]
-    is_open = True
-    while is_open:
-        ready, _, _ = select.select(waiting, [], [], WAIT_S)
-        assert ready, "neither a response nor a request nor the end"
-        for event in driver.engine.poll():
-            if isinstance(event, RequestEvent):
-                seen.append((event.method, event.key, event.content_length, event.headers))
-                driver.engine.abort(event.request)
-        if client.socket.fileno() in ready:
-            try:
-                is_open = client._fill()
-            except ConnectionResetError:
-                is_open = False
+    with contextlib.suppress(ConnectionResetError):
+        while client._fill():
+            pass
     client.close()
+    assert driver.origin.faults == []
+    seen: list[object] = [
+        (each.method, each.target, each.lines, each.body) for each in driver.origin.take()
+    ]
     return seen or [line[:3] for line in client.buffer.split(b"HTTP/1.1 ")[1:2]]
 
 
@@ -275,7 +263,7 @@ def test_malformed_chunked_body_is_rejected_and_ends_the_request(
     driver: EngineDriver, body: bytes, step: int
 ) -> None:
     client = driver.client()
-    client.send(b"POST /up HTTP/1.1\r\n" + H + b"Transfer-Encoding: chunked\r\n\r\n")
+    client.send(b"POST /cache/up HTTP/1.1\r\n" + H + b"Transfer-Encoding: chunked\r\n\r\n")
     event = driver.next_request()
     assert (event.content_length, event.has_body) == (None, True)
     assert driver.engine.read(event.request, 1 << 20)
@@ -300,7 +288,7 @@ def test_malformed_chunked_body_is_rejected_and_ends_the_request(
     assert b"hello".startswith(received)
     assert not driver.engine.respond(event.request, 200, b"", length=0, outcome=OUTCOME_MISS)
     client.close()
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_request_bytes_after_the_rejected_one_are_never_a_request(driver: EngineDriver) -> None:
@@ -313,4 +301,4 @@ def test_request_bytes_after_the_rejected_one_are_never_a_request(driver: Engine
     assert client.read_response().status == 400
     client.assert_closed()
     assert driver.engine.stats()["requests"] == before
-    driver.assert_no_event()
+    driver.assert_not_forwarded()

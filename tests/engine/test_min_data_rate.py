@@ -19,13 +19,12 @@ def wait_s(seconds: float) -> None:
     select.select([], [], [], seconds)
 
 
-def drip_until_cut(driver: EngineDriver, client: Client, step: bytes) -> None:
+def drip_until_cut(client: Client, step: bytes) -> None:
     """Send small pieces until the server closes the connection.
 
     Incoming data is read, because a client that waits for the server never counts as slow.
     """
     for _ in range(int(WAIT_S / 0.05)):
-        driver.waiting.extend(driver.poll())
         try:
             client.send(step)
         except OSError:
@@ -87,7 +86,7 @@ def test_early_response_does_not_shorten_another_streams_timeout() -> None:
         client = Http2Client(driver.engine.port, settings={4: 1 << 30})
         driver.clients.append(client)
         client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4, "big")))
-        upload = client.send_request("/up", method="POST", is_end=False)
+        upload = client.send_request("/cache/up", method="POST", is_end=False)
         driver.respond_in_full(driver.next_request().request, b"no")
         while client.responses[upload].body != b"no":
             client.read_frame()
@@ -106,7 +105,7 @@ def test_upload_below_the_minimum_rate_is_disconnected() -> None:
         )
         request = driver.next_request().request
         driver.engine.read(request, 1 << 20)
-        drip_until_cut(driver, client, b"x")
+        drip_until_cut(client, b"x")
         while not isinstance(event := driver.next_any(), ClosedEvent):
             pass
         assert (event.request, event.is_complete) == (request, False)
@@ -132,7 +131,9 @@ def test_a_steady_upload_goes_through() -> None:
 def test_upload_that_stalls_after_the_response_starts_is_aborted() -> None:
     with EngineDriver(body_timeout_ms=TIMEOUT_MS, client_bytes_per_s_min=500) as driver:
         client = driver.client()
-        client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n" + bytes(9_000))
+        client.send(
+            b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n" + bytes(9_000)
+        )
         request = driver.next_request().request
         driver.engine.read(request, 1 << 20)
         driver.engine.respond(request, 200, b"", length=6, outcome=OUTCOME_MISS)

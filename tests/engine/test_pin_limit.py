@@ -29,7 +29,7 @@ def test_unread_responses_leave_space_for_new_and_hot_objects() -> None:
             silent.send_request(f"/large{number}")
             silent.ping()
         replace_all(driver, "/wanted")
-        assert driver.engine.stats()["slow_path"] == 0
+        driver.assert_not_forwarded()
 
 
 def test_connections_that_are_always_new_hold_no_more_than_half() -> None:

@@ -5,17 +5,12 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Iterator
-from ipaddress import ip_network
 
 import pytest
 
-from neuro._core.engine import OUTCOME_MISS, ClosedEvent
-from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry
-from neuro.sites.host_routing import encode_sites
-from neuro.sites.site_rules import SiteRules
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
+from tests.support.edge import site_rules
 
 PLACE_COUNT = 90
 CLIENT_SHARE = 72  # 4/5
@@ -28,20 +23,17 @@ INITIAL_WINDOW_SIZE = 4
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
     """Run an engine with two sites, behind a trusted proxy that supplies client addresses."""
-    sites = [
-        SiteRules(SiteConfig(hosts=(host,), origins=(OriginEntry("http://o"),)))
-        for host in ("a.test", "b.test")
-    ]
-    table = encode_sites(sites, trusted=[ip_network("127.0.0.0/8")], object_hosts=["*"])
-    with EngineDriver(requests_in_flight_max=PLACE_COUNT, proxy_protocol=1) as driver:
-        driver.engine.set_sites(table)
-        while not driver.engine.are_sites_settled():
-            pass
+    with EngineDriver(
+        sites=[site_rules("a.test"), site_rules("b.test")],
+        trusted=["127.0.0.0/8"],
+        requests_in_flight_max=PLACE_COUNT,
+        proxy_protocol=1,
+    ) as driver:
         yield driver
 
 
 def send_request(
-    driver: EngineDriver, address: str, host: str = "a.test", path: str = "/miss"
+    driver: EngineDriver, address: str, host: str = "a.test", path: str = "/held"
 ) -> Client:
     client = driver.client()
     family = "TCP6 %s ::1" if ":" in address else "TCP4 %s 127.0.0.1"
@@ -73,27 +65,25 @@ def test_busiest_client_leaves_slots_for_others(
 
     for number in range(share):
         send_request(driver, name(number))
-        driver.next_request()
+    driver.wait_for_stat("requests_in_flight", share)
     assert_rejected(send_request(driver, name(share)))
-    client = send_request(driver, *other)
-    driver.respond_in_full(driver.next_request().request)
+    client = send_request(driver, *other, "/miss")
     assert client.read_response().status == 200
 
 
 def test_few_clients_cannot_take_all_slots_of_a_site(driver: EngineDriver) -> None:
     for number in range(NETWORK_SHARE):
         send_request(driver, f"192.0.2.{number % 6}")
-        driver.next_request()
+        driver.wait_for_stat("requests", number + 1)
     assert_rejected(send_request(driver, "192.0.2.0"))
-    client = send_request(driver, "192.0.2.200")
-    driver.respond_in_full(driver.next_request().request)
+    client = send_request(driver, "192.0.2.200", path="/miss")
     assert client.read_response().status == 200
 
 
 def test_object_api_has_reserved_slots(driver: EngineDriver) -> None:
     for number in range(SITE_SHARE):
         send_request(driver, f"192.0.2.{number}")
-        driver.next_request()
+    driver.wait_for_stat("requests_in_flight", SITE_SHARE)
     assert_rejected(send_request(driver, "192.0.2.200"))
     send_request(driver, "192.0.2.200", path="/cache/a")
     assert driver.next_request().is_object_api
@@ -101,49 +91,33 @@ def test_object_api_has_reserved_slots(driver: EngineDriver) -> None:
 
 def test_started_response_holds_no_slot(driver: EngineDriver) -> None:
     """Event streams and downloads count as connections, not as pending requests."""
-    requests = []
-    for _ in range(PLACE_COUNT * 2):
-        client = send_request(driver, "192.0.2.1")
-        request = driver.next_request().request
-        driver.engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
-        assert client.read_head().status == 200
-        requests.append(request)
+    head = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: 9\r\n\r\n"
+    driver.origin.responses[b"/download"] = head + b"half"
+    for _ in range(PLACE_COUNT + 1):
+        assert send_request(driver, "192.0.2.1", path="/download").read_head().status == 200
     assert driver.engine.stats()["requests_in_flight"] == 0
-    for request in requests:
-        driver.engine.finish(request)
-    for _ in requests:
-        assert driver.next_event(ClosedEvent).is_complete
 
 
-def test_request_holds_its_slot_until_python_sees_the_disconnect(
-    driver: EngineDriver,
-) -> None:
+def test_request_holds_its_slot_until_python_sees_the_disconnect(driver: EngineDriver) -> None:
     """Otherwise short-lived clients would queue unbounded events for a stalled event loop."""
-    for _ in range(CLIENT_SHARE):
-        send_request(driver, "192.0.2.1").close()
-    driver.wait_for_stat("slow_path", CLIENT_SHARE)
-    driver.wait_for_stat("connections_open", 0)
-    assert driver.engine.stats()["requests_in_flight"] == CLIENT_SHARE
-    assert_rejected(send_request(driver, "192.0.2.1"))
-    while driver.engine.stats()["requests_in_flight"]:
-        driver.engine.poll()
+    with driver.polling:
+        for _ in range(CLIENT_SHARE):
+            send_request(driver, "192.0.2.1", path="/cache/a").close()
+        driver.wait_for_stat("slow_path", CLIENT_SHARE)
+        driver.wait_for_stat("connections_open", 0)
+        assert driver.engine.stats()["requests_in_flight"] == CLIENT_SHARE
+        assert_rejected(send_request(driver, "192.0.2.1"))
+    driver.wait_for_stat("requests_in_flight", 0)
 
 
 def test_networks_of_one_client_share_a_quota() -> None:
     """Its connections are evicted for others, although each comes from a different /64."""
-    with EngineDriver(connections_max=8, proxy_protocol=1) as driver:
-        driver.engine.set_sites(encode_sites((), text_every=0, trusted=[ip_network("127.0.0.0/8")]))
-        while not driver.engine.are_sites_settled():
-            pass
+    with EngineDriver(connections_max=8, proxy_protocol=1, trusted=["127.0.0.0/8"]) as driver:
         for number in range(8):
             send_request(driver, f"2001:db8:0:{number:x}::1")
-            driver.next_request()
-        client = driver.client()
-        client.send(b"PROXY TCP4 192.0.2.1 127.0.0.1 4660 80\r\n")
-        client.send(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
-        assert not driver.next_event(ClosedEvent).is_complete
-        driver.respond_in_full(driver.next_request().request)
-        assert client.read_response().status == 200
+        driver.wait_for_stat("requests_in_flight", 8)
+        assert send_request(driver, "192.0.2.1", path="/miss").read_response().status == 200
+        driver.wait_for_stat("connections_open", 8)
 
 
 def test_a_few_clients_together_leave_a_connection_for_another() -> None:
@@ -157,26 +131,23 @@ def test_a_few_clients_together_leave_a_connection_for_another() -> None:
             return one
 
         for number in range(30):
-            send(f"127.0.1.{number % 3 + 1}", "/miss")
-            driver.next_request()
+            send(f"127.0.1.{number % 3 + 1}", "/held")
+        driver.wait_for_stat("requests_in_flight", 30)
         assert send("127.0.1.2", "/a").recv(100).startswith(b"HTTP/1.1 503")
         assert send("127.0.2.1", "/a").recv(100).startswith(b"HTTP/1.1 200")
 
 
 def test_proxies_that_are_trusted_keep_their_connections_whatever_they_speak() -> None:
-    with EngineDriver(connections_max=4) as driver:
-        driver.engine.set_sites(encode_sites((), text_every=0, trusted=[ip_network("127.0.0.1")]))
-        while not driver.engine.are_sites_settled():
-            pass
+    with EngineDriver(connections_max=4, trusted=["127.0.0.1"]) as driver:
         for _ in range(4):
             proxy = Http2Client(driver.engine.port)
             driver.clients.append(proxy)
-            proxy.send_request("/miss")
-            driver.next_request()
+            proxy.send_request("/held")
+        driver.wait_for_stat("requests_in_flight", 4)
         address = ("127.0.0.1", driver.engine.port)
         with socket.create_connection(address, WAIT_S, ("127.0.0.2", 0)) as other:
             assert other.recv(100).startswith(b"HTTP/1.1 503")
-        driver.assert_no_event()
+        assert driver.engine.stats()["requests_in_flight"] == 4
 
 
 @pytest.mark.parametrize("address_count", [1, 3, 16])

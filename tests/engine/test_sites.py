@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import random
 import struct
 import threading
+import time
 from fnmatch import fnmatchcase
+from itertools import combinations, product
 from typing import Any
 from urllib.parse import unquote
 
@@ -17,6 +20,7 @@ from neuro.config.sites.rules import BypassRule, CorsConfig, RewriteRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache.key import site_key, target_of_key
+from neuro.engine.dry_run import dry_run
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying.implicit_vary import GROUPS
 from neuro.engine.internal_request_info import RequestInfo
@@ -24,8 +28,8 @@ from neuro.errors import InvalidArgument
 from neuro.native import ANY_COOKIE
 from neuro.sites.host_routing import HostTable, encode_sites
 from neuro.sites.site_rules import SiteRules
-from tests.engine.engine_driver import HOST, Client, EngineDriver, install
-from tests.engine.http.caching_rules import needs_implicit_vary
+from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
+from tests.support.edge import site_rules
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
 NAMES = st.lists(LABEL, min_size=1, max_size=4).map(".".join)
@@ -40,16 +44,22 @@ PARTS = st.lists(
 PATTERNS = st.lists(st.sampled_from(["a", "b", "utm_*", "ab", "*"]), max_size=3, unique=True)
 
 
-def table(
-    *,
-    hosts: tuple[str, ...] = ("*",),
-    object_hosts: tuple[str, ...] = (),
-    **settings: Any,
-) -> bytes:
-    """Build a table with one site, which ignores the cookie `a`."""
-    key = KeyConfig(ignored_cookies=("a",))
-    config = SiteConfig(hosts=hosts, origins=(OriginEntry("http://o"),), key=key, **settings)
-    return encode_sites([SiteRules(config)], object_hosts=object_hosts)
+def make_site(*, hosts: tuple[str, ...] = ("*",), **settings: Any) -> SiteConfig:
+    """Return a site that ignores the cookie `a`."""
+    return site_rules(*hosts, key=KeyConfig(ignored_cookies=("a",)), **settings)
+
+
+def table(**settings: Any) -> bytes:
+    return encode_sites([SiteRules(make_site(**settings))])
+
+
+def install(driver: EngineDriver, encoded: bytes) -> None:
+    """Activate a table much faster than a reload. Its sites are not open, so they serve only hits."""
+    driver.engine.set_sites(encoded)
+    deadline = time.monotonic() + WAIT_S
+    while not driver.engine.are_sites_settled():
+        assert time.monotonic() < deadline
+        os.sched_yield()
 
 
 def normalize_query(key: KeyConfig, target: str) -> str:
@@ -96,149 +106,99 @@ def test_site_and_key_match_the_python_reference() -> None:
             for name, parts in requested:
                 host = name.replace("*.", "x.").replace("*", "other")
                 target = "/p" + ("?" + "&".join(parts) if parts else "")
-                client.send(f"GET {target} HTTP/1.1\r\nHost: {host}:80\r\n\r\n".encode())
-                event = driver.next_request()
                 site = hosts.find(host.encode())
                 wanted = normalize_query(site.config.key if site else KeyConfig(), target).encode()
-                assert event.key == site_key(host.encode(), wanted)
-                assert target_of_key(event.key, host.encode()) == wanted
-                driver.respond_in_full(event.request)
-                driver.next_any()
-                client.read_response()
+                key = site_key(host.encode(), wanted)
+                assert target_of_key(key, host.encode()) == wanted
+                driver.put(key=key, body=key)
+                client.send(f"GET {target} HTTP/1.1\r\nHost: {host}:80\r\n\r\n".encode())
+                response = client.read_response()
+                assert response.body == key if site else response.status == 404
 
         check()
 
 
-IMPLICIT_VARY_HEADERS = {
-    "Accept": [
-        *("", "*/*", "text/html", "text/html, application/xml;q=0.9, */*;q=0.8", "TEXT/HTML;Q=.2"),
-        *(
-            "image/png",
-            "application/json",
-            "text/html;q=0, */*",
-            "*/*;q=0.0",
-            "*/*;v=1",
-            ";q=1",
-            ",",
-        ),
-        *(
-            "application/xml, text/html",
-            "text/html;q=0.1, application/xml",
-            "text/css;x=1 , * ; q=1",
-        ),
-        *("application/font-woff;q=1, */*", "application/signed-exchange;v=b3;q=0.7,text/*", "x"),
-        *(
-            "text/html,application/signed-exchange;v=b3 ; q=0.7",
-            "image/png, text/html",
-            "text/html",
-        ),
-        *(
-            "image/application/json, */*",
-            "*/*;q=0.1, image/png",
-            "*/*;q=0.1",
-            "*, */*;q=0.1",
-            "*/*;q=1.0.1",
-            "*/*;;q=1",
-            "Image/HEIC;q=.1,*",
-            "text/css",
-        ),
-    ],
-    "X-Requested-With": [
-        "",
-        "com.example.app",
-        "XMLHttpRequest",
-        "a.xmlHttpRequest",
-        "app",
-        "a.b c",
-    ],
-    "Sec-Purpose": ["prefetch"],
-    "X-Moz": ["", "prefetch"],
-    "Purpose": ["prefetch"],
-    "X-Purpose": ["preview"],
-    "Content-Type": ["", "application/json"],
-    "X-Other": ["application/json"],
-}
-LINES = st.sampled_from(
-    [(name, value) for name, values in IMPLICIT_VARY_HEADERS.items() for value in values]
-)
+ORDINARY_ACCEPTS = [
+    *("", ",", "*/*", "text/html", "text/html, application/xml;q=0.9, */*;q=0.8"),
+    *("application/font-woff;q=1, */*", "text/html,application/signed-exchange;v=b3 ; q=0.7"),
+    "*, */*;q=0.1",
+]
+SPECIAL_ACCEPTS = [
+    *("TEXT/HTML;Q=.2", "image/png", "application/json", "text/html;q=0, */*", "*/*;q=0.0"),
+    *("*/*;v=1", ";q=1", "application/xml, text/html", "text/html;q=0.1, application/xml"),
+    *("text/css;x=1 , * ; q=1", "application/signed-exchange;v=b3;q=0.7,text/*", "x"),
+    *("image/png, text/html", "image/application/json, */*", "*/*;q=0.1, image/png"),
+    *("*/*;q=0.1", "*/*;q=1.0.1", "*/*;;q=1", "Image/HEIC;q=.1,*", "text/css"),
+]
+IMPLICIT_VARY: list[tuple[str, str, str | None]] = [
+    *(("Accept", value, None) for value in ORDINARY_ACCEPTS),
+    *(("Accept", value, "accept") for value in SPECIAL_ACCEPTS),
+    *(("X-Requested-With", value, None) for value in ("", "com.example.app")),
+    *(
+        ("X-Requested-With", value, "x-requested-with")
+        for value in ("XMLHttpRequest", "a.xmlHttpRequest", "app", "a.b c")
+    ),
+    *((name, "prefetch", "sec-purpose") for name in ("Sec-Purpose", "X-Moz", "Purpose")),
+    ("X-Purpose", "preview", "sec-purpose"),
+    ("Content-Type", "application/json", "content-type"),
+    ("X-Other", "application/json", None),
+]
+"""Request headers, each with the group of `GROUPS` that gives it a separate key."""
 
 
-@pytest.mark.slow
-def test_implicit_vary_matches_python() -> None:
-    with EngineDriver() as driver:
-        client = driver.client()
-
-        @settings(max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
-        @given(
-            st.lists(LINES, max_size=3),
-            st.lists(st.sampled_from([*GROUPS, b"sec-*"]), max_size=2),
-            st.sampled_from(["GET", "HEAD", "OPTIONS"]),
-        )
-        def check(lines: list[tuple[str, str]], harmless: list[bytes], method: str) -> None:
-            key = KeyConfig(ignored_headers=tuple(name.decode() for name in harmless))
-            site = SiteRules(SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), key=key))
-            install(driver, encode_sites([site]))
-            head = "".join(f"{name}: {value}\r\n" for name, value in lines)
-            client.send(f"{method} /a HTTP/1.1\r\nHost: a\r\n{head}\r\n".encode())
-            event = driver.next_request()
-            headers = Headers([(name.encode(), value.encode()) for name, value in lines])
-            wanted = method != "OPTIONS" and needs_implicit_vary(headers, site.vary_names)
-            assert event.key == site_key(b"a", b"/a", has_implicit_vary=wanted)
-            assert target_of_key(event.key, b"a") == b"/a"
-            driver.respond_in_full(event.request)
-            driver.next_any()
-            client.read_response(is_head=method == "HEAD")
-
-        check()
+@pytest.mark.parametrize("ignored", ["x-other", "sec-*", *(name.decode() for name in GROUPS)])
+def test_implicit_vary_selects_a_separate_key_unless_its_header_is_ignored(ignored: str) -> None:
+    with EngineDriver(sites=[site_rules(key=KeyConfig(ignored_headers=(ignored,)))]) as driver:
+        for (name, value, group), method in product(IMPLICIT_VARY, (b"GET", b"HEAD", b"OPTIONS")):
+            request = RequestInfo(
+                method=method, target=b"/a", authority=b"a", key=b"", client_address="::1"
+            )
+            headers = Headers([(name.encode(), value.encode())])
+            key = dry_run(driver.engine, request, headers).request.key
+            varies = group is not None and not fnmatchcase(group, ignored) and method != b"OPTIONS"
+            assert key == site_key(b"a", b"/a", has_implicit_vary=varies), (name, value)
+            assert target_of_key(key, b"a") == b"/a"
 
 
 def test_too_many_parameters_stay_as_they_came() -> None:
-    for count in (128, 129):
-        target = "/?" + "&".join(f"p{count - index:03}" for index in range(count))
-        config = SiteConfig(
-            hosts=("*",), origins=(OriginEntry("http://o"),), key=KeyConfig(query_sort=True)
-        )
-        with EngineDriver() as driver:
-            install(driver, encode_sites([SiteRules(config)]))
-            client = driver.client()
+    key = KeyConfig(query_sort=True)
+    with EngineDriver(sites=[site_rules(key=key)]) as driver:
+        client = driver.client()
+        for count in (128, 129):
+            target = "/?" + "&".join(f"p{count - index:03}" for index in range(count))
+            driver.put(target if count == 129 else normalize_query(key, target))
             client.get(target)
-            event = driver.next_request()
-            wanted = target if count == 129 else normalize_query(config.key, target)
-            assert event.key == site_key(HOST.encode(), wanted.encode())
-            assert event.key.endswith(target.encode()) == (count == 129)
-            driver.respond_in_full(event.request)
-            client.read_response()
+            assert client.read_response().body == b"hello"
 
 
 @pytest.mark.parametrize(
-    ("encoded", "lines", "is_native"),
+    ("site", "lines", "is_hit"),
     [
-        (table(), (), True),
-        (table(hosts=(HOST,)), (), True),
-        (table(hosts=("*.test",)), (), True),
-        (table(hosts=("other.test",)), (), False),
-        (table(hosts=(f"*.{HOST}",)), (), False),
-        (table(bypass=(BypassRule(),)), (), False),
-        (table(bypass=(BypassRule(cookies=("a",)),)), (), True),
-        (table(bypass=(BypassRule(cookies=("a",)),)), ("Cookie: a=1",), False),
-        (table(bypass=(BypassRule(cookies=("a",)),)), ("Cookie: _ga=1",), True),
-        (table(cors=CorsConfig(origins=("https://a",))), ("Origin: https://a",), True),
-        (table(bypass=(BypassRule(path=("/a*",)),)), (), False),
-        (table(bypass=(BypassRule(path=("/b*", "*.css")),)), (), True),
+        (make_site(), (), True),
+        (make_site(hosts=(HOST,)), (), True),
+        (make_site(hosts=("*.test",)), (), True),
+        (make_site(hosts=("other.test",)), (), False),
+        (make_site(hosts=(f"*.{HOST}",)), (), False),
+        (make_site(bypass=(BypassRule(),)), (), False),
+        (make_site(bypass=(BypassRule(cookies=("a",)),)), (), True),
+        (make_site(bypass=(BypassRule(cookies=("a",)),)), ("Cookie: a=1",), False),
+        (make_site(bypass=(BypassRule(cookies=("a",)),)), ("Cookie: _ga=1",), True),
+        (make_site(cors=CorsConfig(origins=("https://a",))), ("Origin: https://a",), True),
+        (make_site(bypass=(BypassRule(path=("/a*",)),)), (), False),
+        (make_site(bypass=(BypassRule(path=("/b*", "*.css")),)), (), True),
     ],
 )
-def test_a_stored_response_is_served_natively_only_where_no_rule_objects(
-    encoded: bytes, lines: tuple[str, ...], is_native: bool
+def test_a_stored_response_is_served_only_if_its_site_and_rules_allow_it(
+    site: SiteConfig, lines: tuple[str, ...], is_hit: bool
 ) -> None:
-    with EngineDriver() as driver:
+    with EngineDriver(sites=[site]) as driver:
         driver.put("/a")
-        install(driver, encoded)
         client = driver.client()
         client.get("/a", *lines)
-        if not is_native:
-            driver.respond_in_full(driver.next_request().request)
         response = client.read_response()
-        assert (response.get(b"X-From") is None) is is_native
+        assert (response.body == b"hello") is is_hit
+        if not is_hit:
+            assert response.status == (200 if site.bypass else 404)
 
 
 COOKIE_NAMES = st.sampled_from(
@@ -265,65 +225,62 @@ COOKIES = st.lists(st.tuples(COOKIE_NAMES, COOKIE_VALUES), max_size=4)
 
 
 def test_session_cookie_detection_matches_python() -> None:
-    with EngineDriver() as driver:
-        driver.put("/a")
-        driver.put("/open", flags=ANY_COOKIE)
+    patterns = ["a", "ab*", "abc", "*", "_g*"]
+    lists = [names for count in range(3) for names in combinations(patterns, count)]
+    sites = [
+        site_rules(f"{number}.test", key=KeyConfig(ignored_cookies=names))
+        for number, names in enumerate(lists)
+    ]
+    with EngineDriver(sites=sites) as driver:
         client = driver.client()
 
         @settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
         @given(
-            st.lists(st.sampled_from(["a", "ab*", "abc", "*", "_g*"]), max_size=2),
+            st.sampled_from([SiteRules(site) for site in sites]),
             st.lists(COOKIES, max_size=2),
             st.sampled_from([";", "; ", " ;\t"]),
         )
-        def check(more: list[str], lines: list[list[tuple[str, str]]], separator: str) -> None:
-            key = KeyConfig(ignored_cookies=tuple(more))
-            config = SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), key=key)
-            rules = SiteRules(config)
-            install(driver, encode_sites([rules]))
+        def check(rules: SiteRules, lines: list[list[tuple[str, str]]], separator: str) -> None:
             sent = [separator.join(name + value for name, value in line) for line in lines]
             requested = Headers((b"Cookie", line.encode()) for line in sent)
-            client.get("/open", *(f"Cookie: {line}" for line in sent))
-            assert client.read_response().get(b"X-From") is None
-            client.get("/a", *(f"Cookie: {line}" for line in sent))
-            is_native = rules.ignored_cookies.covers_all(requested)
-            if not is_native:
-                driver.respond_in_full(driver.next_request().request)
-                driver.next_any()  # The request's closed event.
-            assert (client.read_response().get(b"X-From") is None) is is_native
+            is_anonymous = rules.ignored_cookies.covers_all(requested)
+            host = rules.hosts[0].encode()
+            for path, flags, is_hit in ((b"/open", ANY_COOKIE, True), (b"/a", 0, is_anonymous)):
+                driver.put(key=site_key(host, path), flags=flags)
+                head = b"GET %b HTTP/1.1\r\nHost: %b\r\n" % (path, host)
+                client.send(head + requested.to_bytes() + b"\r\n")
+                assert client.read_response().body == (b"hello" if is_hit else b"origin: /a")
 
         check()
 
 
-@pytest.mark.parametrize(
-    "path",
-    ["/%70rivate/a", "//private/a", "/x/..%2fa", "/.%2fprivate/a", "/private;b/a", "/Private\\a"],
-)
-def test_a_bypass_covers_every_spelling_of_its_path(path: str) -> None:
-    with EngineDriver() as driver:
-        driver.put(path)
-        install(driver, table(bypass=(BypassRule(path=("/private/*",)),)))
+def test_a_bypass_covers_every_spelling_of_its_path() -> None:
+    with EngineDriver(sites=[make_site(bypass=(BypassRule(path=("/private/*",)),))]) as driver:
         client = driver.client()
-        client.get(path)
-        driver.respond_in_full(driver.next_request().request)
-        assert client.read_response().get(b"X-From") is not None
+        for path in (
+            *("/%70rivate/a", "//private/a", "/x/..%2fa"),
+            *("/.%2fprivate/a", "/private;b/a", "/Private\\a"),
+        ):
+            driver.put(path)
+            client.get(path)
+            assert client.read_response().body == b"origin: " + path.encode()
 
 
 def test_x_cache_stands_alongside_cache_status_and_not_on_objects() -> None:
     with EngineDriver() as driver:
         driver.put("/a")
         driver.put(key=b"cache:/cache/a")
-        install(driver, table(x_cache=True, bypass=(BypassRule(),), object_hosts=("*",)))
+        driver.reload(make_site(x_cache=True, bypass=(BypassRule(),)))
         client = driver.client()
         client.get("/cache/a")
         assert client.read_response().get(b"X-Cache") is None
-        install(driver, table(x_cache=True))
+        driver.reload(make_site(x_cache=True))
         client.get("/a")
         assert client.read_response().get(b"X-Cache") == b"HIT"
 
 
 def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
-    good = table(hosts=("a.test", "*"), bypass=(BypassRule(), BypassRule(path=("/x",))))
+    good = table(hosts=("a.test", "*"), x_cache=True, bypass=(BypassRule(path=("/x",)),))
     seed = random.Random(7)
     with EngineDriver() as driver:
         driver.put("/a")
@@ -352,8 +309,7 @@ def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
             install(driver, good)
         client = driver.client()
         client.get("/a")
-        driver.respond_in_full(driver.next_request().request)
-        assert client.read_response().get(b"X-From") is not None
+        assert client.read_response().get(b"X-Cache") == b"HIT"
 
 
 def test_tables_change_under_load_without_a_wrong_response() -> None:
@@ -386,7 +342,7 @@ def test_tables_change_under_load_without_a_wrong_response() -> None:
         stop.set()
         for thread in threads:
             thread.join()
-        driver.assert_no_event()
+        driver.assert_not_forwarded()
     assert failures == []
 
 

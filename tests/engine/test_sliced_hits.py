@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,12 +18,6 @@ from tests.engine.stalled_streams import NO_WINDOW, connect, open_windows, repla
 MIB = 1 << 20
 SLICE = 65_536
 NONCE = (1 << 62) + 5
-
-
-@pytest.fixture
-def driver() -> Iterator[EngineDriver]:
-    with EngineDriver() as running:
-        yield running
 
 
 def key_of(number: int, path: str = "/a") -> bytes:
@@ -64,12 +57,12 @@ def test_pipelined_ranges_around_every_slice_boundary(driver: EngineDriver) -> N
         assert response.get(b"Content-Range") == b"bytes %d-%d/%d" % (first, last, len(body))
         assert (response.status, response.body) == (206, body[first : last + 1])
     assert driver.engine.stats()["hits_partial"] == len(ranges)
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize("is_truncated", [False, True])
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_request_that_needs_a_missing_slice_is_not_a_hit(
+def test_only_a_request_that_needs_a_missing_slice_goes_to_the_origin(
     driver: EngineDriver, number: int, is_truncated: bool
 ) -> None:
     body, client = put_sliced(driver, 4 * SLICE), driver.client()
@@ -78,11 +71,10 @@ def test_request_that_needs_a_missing_slice_is_not_a_hit(
         driver.put(key=key_of(number), body=b"short", status=206, flags=NO_DIRECT_HIT)
     client.get("/a", f"Range: bytes=0-{number * SLICE - 1}")
     assert client.read_response().body == body[: number * SLICE]
+    driver.assert_not_forwarded()
     client.get("/a", f"Range: bytes={SLICE}-")
-    event = driver.next_request()
-    driver.respond_in_full(event.request)
-    assert client.read_response().body == b"from python"
-    assert driver.engine.stats()["hits_native"] == 1
+    fetched = driver.next_origin_request().get(b"Range") or b""
+    assert fetched.startswith(b"bytes=%d-" % (number * SLICE))
 
 
 def test_corrupt_slice_is_never_sent(tmp_path: Path) -> None:
@@ -92,11 +84,10 @@ def test_corrupt_slice_is_never_sent(tmp_path: Path) -> None:
         client, stream = begin_unread(driver)
         change_in_memory(path, body[1_500:1_532])
         open_windows(client, stream, len(body))
-        # The response continues as a miss, which first needs the settings of its site.
-        assert b"open-site" in driver.next_request().payload
-        while len(client.responses[stream].body) < 1_000:
-            client.read_frame()
-        assert client.responses[stream].body == body[:1_000]
+        # The response continues as a miss, but the origin now has another representation.
+        response = client.read_stream(stream)
+        assert driver.next_origin_request().target == b"/a"
+        assert (response.is_whole, response.body) == (False, body[:1_000])
 
 
 def test_unread_response_pins_only_the_slice_that_is_being_sent(driver: EngineDriver) -> None:
@@ -127,4 +118,4 @@ def test_slices_on_disk_are_read_by_the_disk_threads() -> None:
             client.get("/a", f"Range: bytes={first}-{end - 1}")
             assert client.read_response().body == body[first:end]
         assert count(driver.slab, "disk_read_bytes") - read_before > 0.9 * len(body)
-        driver.assert_no_event()
+        driver.assert_not_forwarded()

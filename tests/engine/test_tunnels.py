@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from neuro._core.engine import ClosedEvent
 from tests.engine.engine_driver import WAIT_S, Client, EngineDriver
 from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, read_exactly, run_proxy
 from tests.support.certificate_files import certificate
@@ -168,13 +167,12 @@ def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> Non
     client = driver.client()
     client.get("/chat", *UPGRADE_HEADERS)
     client.get("/admin")
-    driver.respond_in_full(driver.next_request().request, b"no")
+    assert driver.next_origin_request().target == b"/chat"
     response = client.read_response()
-    assert (response.status, response.body) == (200, b"no")
+    assert (response.status, response.body) == (200, b"origin: /chat")
     assert response.get(b"Connection") == b"close"
     client.assert_closed()
-    driver.next_event(ClosedEvent)
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize(
@@ -209,7 +207,8 @@ def test_unsafe_or_malformed_upgrade_is_ignored(
 ) -> None:
     client = driver.client()
     client.get("/chat", *lines, method=method, version=version)
-    assert not driver.next_request().is_upgrade
+    client.send(b"x" if "Content-Length: 1" in lines else b"")
+    assert driver.next_origin_request().get(b"Upgrade") is None
 
 
 def test_a_hit_is_native_for_clients_that_offer_another_protocol(driver: EngineDriver) -> None:
@@ -218,4 +217,4 @@ def test_a_hit_is_native_for_clients_that_offer_another_protocol(driver: EngineD
     client.get("/a", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AA")
     assert client.read_response().body == body
     client.get("/a", *UPGRADE_HEADERS)
-    assert driver.next_request().is_upgrade
+    assert driver.next_origin_request().get(b"Upgrade") == b"websocket"

@@ -1,41 +1,30 @@
-"""Variants, stale hits and conditionals in proxy/hit.zig agree with the full caching rules.
-
-A response counts as native if Python received no event.
-"""
+"""Variants, stale hits and conditionals in proxy/hit.zig agree with the full caching rules."""
 
 from __future__ import annotations
 
 import random
 import time
+from itertools import count, permutations
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from neuro._core.slab import NO_DIRECT_HIT, VARIANTS
 from neuro.config.sites.rules import CompressionConfig
-from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry
+from neuro.config.sites.schema import KeyConfig
 from neuro.engine.cache import (
     CacheRequest,
     EntryMeta,
     StoredResponse,
-    variant_key,
 )
 from neuro.engine.cache.reply import build_reply
-from neuro.engine.http.caching.vary import selecting_values
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage import ObjectHead
-from neuro.native import call_caching_rule
-from neuro.sites.host_routing import encode_sites
-from neuro.sites.site_rules import SiteRules
-from tests.engine.cache.decisions import variant_suffix
-from tests.engine.engine_driver import HOST, Client, EngineDriver, Response, install
-from tests.engine.http.caching_rules import select_headers
-from tests.support.waiting import DEADLINE_S
+from tests.engine.engine_driver import FRESH, HOST, EngineDriver, Response
+from tests.support.edge import site_rules
 
-CODINGS = st.lists(st.sampled_from(["gzip", "br", "zstd"]), max_size=3, unique=True)
+CODINGS = [each for size in range(4) for each in permutations(["gzip", "br", "zstd"], size)]
 ITEM = st.sampled_from(
     ["gzip", "br", "zstd", "identity", "*", "deflate", "GZIP", "x-gzip", "de", ""]
 )
@@ -70,59 +59,39 @@ NAMES = st.lists(
 ).map(lambda names: tuple(sorted(names)))
 
 
-def put_marker(driver: EngineDriver, path: str, names: tuple[bytes, ...], nonce: int) -> None:
-    body = call_caching_rule("marker_body", nonce, names, True)
-    driver.put(path, body, flags=NO_DIRECT_HIT | VARIANTS, headers=b"")
-
-
-def make_rules(codings: list[str]) -> SiteRules:
-    compression = CompressionConfig(encodings=tuple(codings))
-    return SiteRules(
-        SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), compression=compression)
-    )
-
-
 @pytest.mark.slow
-def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
-    """The engine never serves the wrong variant, and serves typical browser requests natively."""
-    with EngineDriver() as driver:
-        client = driver.client()
-        count = 0
+def test_a_hit_finds_the_variant_that_a_miss_has_stored() -> None:
+    """Typical browser requests do not need the full lookup of fetch/lookup.zig."""
+    key = KeyConfig(ignored_headers=("x-kind",))  # Unless Vary names it.
+    sites = [
+        site_rules(f"{number}.test", key=key, compression=CompressionConfig(encodings=codings))
+        for number, codings in enumerate(CODINGS)
+    ]
+    with EngineDriver(sites=sites) as driver:
+        client, numbers = driver.client(), count()
 
         @settings(max_examples=300, deadline=None, suppress_health_check=list(HealthCheck))
-        @given(CODINGS, NAMES, LINES)
-        def check(
-            codings: list[str], names: tuple[bytes, ...], lines: list[tuple[str, str]]
-        ) -> None:
-            nonlocal count
-            count += 1
-            path = f"/{count}"
-            rules = make_rules(codings)
-            install(driver, encode_sites([rules]))
-            put_marker(driver, path, names, count)
+        @given(st.sampled_from([site.hosts[0] for site in sites]), NAMES, LINES)
+        def check(host: str, names: tuple[bytes, ...], lines: list[tuple[str, str]]) -> None:
+            vary = b"Vary: " + b", ".join(names)
+            driver.origin.default = lambda request: request.respond(b"right", FRESH, vary)
             sent = Headers((name.encode(), value.strip().encode()) for name, value in lines)
-            values = selecting_values(names, select_headers(rules.table, sent))
-            key = variant_key(f"http://{HOST}{path}".encode(), count, variant_suffix(names, values))
-            assert key is not None
-            driver.put(key=key, body=b"right")
-            client.get(path, *(f"{name}: {value}" for name, value in lines))
+            head = f"GET /{next(numbers)} HTTP/1.1\r\nHost: {host}\r\n".encode()
+            hits = driver.engine.stats()["hits_native"]
+            for _ in range(2):
+                client.send(head + sent.to_bytes() + b"\r\n")
+                assert client.read_response().body == b"right"
+            fetched = driver.origin.take()
             odd = ('"', "q=2", "q=x", "v=1", "x-gzip", "a" * 99, "Q=")
             text = " ".join(value for _, value in lines)
-            events = driver.engine.stats()["slow_path"]
-            if any(mark in text for mark in odd) or ", ;" in f", {text}" or has_repeats(sent):
-                # If unsure, the engine may fall back to Python, but it must not serve a wrong
-                # variant.
-                respond_or_read_hit(driver, client, b"right")
-                return
-            assert client.read_response().body == b"right"
-            assert driver.engine.stats()["slow_path"] == events
-            driver.assert_no_event()
+            if not (any(mark in text for mark in odd) or ", ;" in f", {text}" or has_repeats(sent)):
+                assert (len(fetched), driver.engine.stats()["hits_native"]) == (1, hits + 1)
 
         check()
 
 
 def has_repeats(sent: Headers) -> bool:
-    """Whether a list header is empty or repeats an item. Such requests fall back to Python."""
+    """Whether a list header is empty or repeats an item. Such requests need the full lookup."""
     for name in (b"accept-encoding", b"accept-language"):
         items = [member.partition(b";")[0].strip().lower() for member in sent.list_members(name)]
         if len(set(items)) != len(items) or b"" in items:
@@ -130,96 +99,40 @@ def has_repeats(sent: Headers) -> bool:
     return False
 
 
-def respond_or_read_hit(driver: EngineDriver, client: Client, body: bytes) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    client.socket.settimeout(0.002)
-    try:
-        while time.monotonic() < deadline:
-            driver.waiting.extend(driver.poll())
-            if driver.waiting:
-                client.socket.settimeout(DEADLINE_S)
-                driver.respond_in_full(driver.next_request().request)
-                driver.next_any()
-                assert client.read_response().body == b"from python"
-                return
-            try:
-                if client._fill():
-                    client.socket.settimeout(DEADLINE_S)
-                    assert client.read_response().body == body
-                    return
-            except TimeoutError:
-                continue
-        raise AssertionError("neither a response nor an event")
-    finally:
-        client.socket.settimeout(DEADLINE_S)
-
-
-def test_a_variant_that_is_not_stored_or_no_marker_goes_to_python() -> None:
-    with EngineDriver() as driver:
-        put_marker(driver, "/a", (b"accept-encoding",), 7)
-        client = driver.client()
-        client.get("/a", "Accept-Encoding: gzip")
-        event = driver.next_request()
-        driver.respond_in_full(event.request)
-        assert client.read_response().body == b"from python"
-
-
-def test_stale_hits_are_native_but_for_the_one_that_revalidates() -> None:
-    with EngineDriver() as driver:
-        install(driver, encode_sites([make_rules([])]))
-        driver.put("/a", b"old", lifetime_s=-5, age_s=65, stale_while_revalidate_s=1000)
-        clients = [driver.client() for _ in range(8)]
-        for client in clients:
-            client.get("/a")
-        event = driver.next_request()
-        others = 0
-        for client in clients:
-            client.socket.settimeout(0.5)
-            try:
-                response = client.read_response()
-            except TimeoutError:
-                continue  # This request went to Python.
-            others += 1
-            assert response.body == b"old"
-            age, left = response.get(b"Age"), -5
-            assert age is not None and int(age) >= 65
-            left = 60 - int(age)
-            status = f"NeuroCache; hit; ttl={left}; detail=stale-while-revalidate"
-            assert response.get(b"Cache-Status") == status.encode()
-        assert others == 7
-        driver.assert_no_event()
-        assert driver.engine.stats()["outcomes"]["stale"] == 7
-        driver.respond_in_full(event.request)
+def test_stale_hits_are_served_while_one_revalidation_runs(driver: EngineDriver) -> None:
+    driver.put("/held", b"old", lifetime_s=-5, age_s=65, stale_while_revalidate_s=1000)
+    for client in [driver.client() for _ in range(8)]:
+        client.get("/held")
+        response = client.read_response()
+        age_s = int(response.get(b"Age") or 0)
+        assert (response.body, age_s >= 65) == (b"old", True)
+        status = f"NeuroCache; hit; ttl={60 - age_s}; detail=stale-while-revalidate"
+        assert response.get(b"Cache-Status") == status.encode()
+    assert driver.next_origin_request().target == b"/held"
+    driver.wait_for_stat("access_recorded", 8)
+    assert driver.engine.stats()["outcomes"]["stale"] == 8
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize(("stale_s", "window_s"), [(5, 0), (5, 5), (5, 4), (100, 99)])
-def test_beyond_the_window_every_request_goes_to_python(stale_s: int, window_s: int) -> None:
-    with EngineDriver() as driver:
-        driver.put("/a", lifetime_s=-stale_s, stale_while_revalidate_s=window_s)
-        client = driver.client()
-        for _ in range(3):
-            client.get("/a")
-            event = driver.next_request()
-            driver.respond_in_full(event.request)
-            assert client.read_response().body == b"from python"
-            driver.next_any()
+def test_request_beyond_the_stale_window_waits_for_the_origin(
+    driver: EngineDriver, stale_s: int, window_s: int
+) -> None:
+    driver.put("/a", lifetime_s=-stale_s, stale_while_revalidate_s=window_s)
+    client = driver.client()
+    client.get("/a")
+    assert client.read_response().body == b"origin: /a"
 
 
-def test_request_directives_go_to_python_if_enabled() -> None:
-    rules = SiteRules(
-        SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),)), obeys_directives=True
-    )
-    with EngineDriver() as driver:
-        install(driver, encode_sites([rules]))
+def test_request_directives_reach_the_origin_if_enabled(driver: EngineDriver) -> None:
+    driver.reload(ignore_request_cache_control=False)
+    client = driver.client()
+    for line in ("Cache-Control: no-cache", "pragma: no-cache"):
         driver.put("/a")
-        client = driver.client()
         client.get("/a")
         assert client.read_response().body == b"hello"
-        for line in ("Cache-Control: no-cache", "pragma: no-cache"):
-            client.get("/a", line)
-            driver.respond_in_full(driver.next_request().request)
-            assert client.read_response().body == b"from python"
-            driver.next_any()
+        client.get("/a", line)
+        assert client.read_response().body == b"origin: /a"
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
@@ -268,7 +181,7 @@ def test_hits_match_the_general_reply_builder(seed: int) -> None:
             client.get(f"/{number}", *(f"{n}: {v}" for n, v in conditions), method=method)
             response = client.read_response(is_head=method == "HEAD")
             check_reply(driver, key, method, conditions, response, body)
-        assert driver.engine.stats()["slow_path"] == 0
+        driver.assert_not_forwarded()
 
 
 def choose_conditions(

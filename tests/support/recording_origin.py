@@ -52,6 +52,11 @@ class RecordedRequest:
         response = build_response(body, date, *lines, status=status)
         self.send(response.removesuffix(body) if self.method == b"HEAD" else response)
 
+    def close(self) -> None:
+        """End the connection in an orderly way. Any thread may call this."""
+        assert self.socket is not None
+        self.socket.shutdown(socket.SHUT_RDWR)
+
     def cut(self) -> None:
         """Reset the connection."""
         assert self.socket is not None

@@ -669,7 +669,6 @@ enum { /* nc_event.flags */
     NC_EVENT_OBJECT_API = 1u << 1,    /* the request is for the object API (/cache/) */
     NC_EVENT_HAS_BODY = 1u << 2,      /* Content-Length above 0 or chunked */
     NC_EVENT_PEER_LOOPBACK = 1u << 5, /* the peer's address is 127.0.0.0/8 or ::1 */
-    NC_EVENT_UPGRADE = 1u << 6,       /* WebSocket upgrade; the connection's last request */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a trusted proxy */
     NC_EVENT_FROM_NODE = 1u << 11,    /* the request arrived on the peer port */
 };
@@ -759,9 +758,8 @@ typedef struct nc_response {
 /* Grant credit for `count` request body bytes. The first grant sends 100 Continue if expected. */
 nc_status nc_request_read(nc_engine *engine, nc_request request, uint64_t count);
 /*
- * Start the response. It is complete if it has no body, or if the body is an object (LIVE or
- * FILLING), which the engine pins and streams. Otherwise continue with nc_request_write and
- * nc_request_finish.
+ * Start the response. It is complete if it has no body, or if the body is a complete object, which
+ * the engine pins and streams. Otherwise continue with nc_request_write and nc_request_finish.
  */
 nc_status nc_request_respond(nc_engine *engine, nc_request request, const nc_response *response);
 /*
@@ -770,8 +768,8 @@ nc_status nc_request_respond(nc_engine *engine, nc_request request, const nc_res
  */
 nc_status nc_request_write(nc_engine *engine, nc_request request, const uint8_t *data, uint64_t length);
 /*
- * Queue a range of a LIVE or FILLING object without copying; the engine pins it. The bytes count
- * toward NC_WRITE_HIGH_BYTES.
+ * Queue a range of a complete object without copying; the engine pins it. The bytes count toward
+ * NC_WRITE_HIGH_BYTES.
  */
 nc_status nc_request_write_object(nc_engine *engine, nc_request request, nc_object object, uint64_t offset, uint64_t length);
 nc_status nc_request_finish(nc_engine *engine, nc_request request);
@@ -854,9 +852,8 @@ enum { /* the records of the request history; there are none if access_text_byte
 uint64_t nc_engine_poll_history(nc_engine *engine, uint32_t part, uint8_t *out, uint64_t capacity);
 
 /*
- * Replace the site table (format: rules/site_table.zig). Until the first call, every host is served
- * natively. A malformed table returns NC_INVALID and leaves the old one active. Call from one
- * thread only.
+ * Replace the site table (format: rules/site_table.zig). Until the first call, no host has a site.
+ * A malformed table returns NC_INVALID and leaves the old one active. Call from one thread only.
  */
 nc_status nc_engine_set_sites(nc_engine *engine, const uint8_t *table, uint64_t length);
 
@@ -1140,9 +1137,6 @@ enum {
     /* Fills in progress (shared/active_fills.zig). */
     NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
     NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */
-    NC_CONTROL_OPEN_FILL,            /* for tests: let requests read the fill `number` */
-    NC_CONTROL_CLOSE_FILL,           /* for tests: admit no further readers */
-    NC_CONTROL_NOTIFY_FILL,          /* for tests: wake its readers */
     NC_CONTROL_PREPARE_DRY_RUN,      /* returns the first argument of the caching rule `dry_run` */
     NC_CONTROL_SET_ACME_TARGET,      /* key: a request target; number: whether its challenge is pending */
     NC_CONTROL_SET_CHALLENGE_KEYS,   /* key: 3 keys of 16 bytes, newest first (challenge.zig) */

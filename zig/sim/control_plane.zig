@@ -51,7 +51,6 @@ pub const ControlPlane = struct {
         kernel.fileOf(engine.shared.events.event_fd).owner = &self.task;
         const origins = [_]*Origin{ self.createOrigin(false), self.createOrigin(false) };
         for (&self.sets, 0..) |*set, index| set.* = self.createSet(origins[@min(index, 1)..]);
-        self.control(.set_routing, @as(u8, @bitCast(abi_types.Routing{ .opens_sites = true })), "");
         if (node.all.len > 1) self.joinCluster();
     }
 

@@ -38,7 +38,7 @@ def test_many_clients_at_once_get_their_bytes_from_the_disk_threads(driver: Engi
         assert client.read_response().body == bodies[name]
     # Bytes that a serving thread read through the mapping would not be counted.
     assert count(driver.slab, "disk_read_bytes") > sum(map(len, bodies.values())) * 0.9
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_pipelined_ranges_keep_order_and_read_only_their_length(
@@ -120,7 +120,7 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
     bodies = put_on_disk(driver, *LENGTHS)
     expected = b"".join(b"-" + body[5:] for body in bodies.values())
     client = driver.client()
-    client.get("/pieces")
+    client.get("/cache/pieces")
     request = driver.next_request().request
     driver.engine.respond(request, 200, b"", length=len(expected), outcome=OUTCOME_MISS)
     for name, body in bodies.items():
@@ -185,10 +185,10 @@ def test_unverified_body_is_not_sent_before_its_check(path: str) -> None:
     with EngineDriver(slab=open_scarce(path)) as driver:
         for name, expected in (("/0", bodies["/0"]), ("/1", b"")):
             client = driver.client()
-            client.get(name, "Connection: close")
+            client.get("/cache/a", "Connection: close")
             # Python is expected to verify it, but this test does not.
             requested = driver.next_request()
-            stored = driver.slab.acquire(requested.key)
+            stored = driver.slab.acquire(f"http://{HOST}{name}".encode())
             assert stored is not None
             driver.engine.respond(
                 requested.request,

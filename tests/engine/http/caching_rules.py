@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
 from typing import Any, NamedTuple, cast
 
 from neuro.engine.cache import SharedCachePolicy
@@ -13,9 +12,6 @@ from neuro.engine.http.caching.vary import (
     SelectingValues,
 )
 from neuro.engine.http.headers import Header, Headers
-from neuro.engine.http.proxying.implicit_vary import (
-    GROUPS,
-)
 from neuro.native import call_caching_rule
 from neuro.sites.rule_table import OriginSettings, RuleTable
 
@@ -58,10 +54,6 @@ def parse_groups(headers: Headers) -> tuple[bytes, ...]:
     return cast("tuple[bytes, ...]", call_caching_rule("parse_groups", headers, b"cache-groups"))
 
 
-def is_deceptive(target_uri: bytes, content_type: bytes | None) -> bool:
-    return cast("bool", call_caching_rule("is_deceptive", target_uri, content_type))
-
-
 def origin_request_fields(request: Headers, hop: Hop) -> Headers:
     return cast("Headers", call_caching_rule("forward_request", request, hop))
 
@@ -73,10 +65,6 @@ def client_response_fields(response: Headers) -> Headers:
 def rewrite_locations(response: Headers, origin: str, host: str, public_url: bytes) -> Headers:
     names = (origin.encode(), host.encode(), public_url)
     return cast("Headers", call_caching_rule("rewrite_locations", response, *names))
-
-
-def select_headers(table: RuleTable, request: Headers) -> Headers:
-    return cast("Headers", call_caching_rule("select_headers", table.site.address, request))
 
 
 def unkeyed_names(names: tuple[bytes, ...], ignored: tuple[bytes, ...] = ()) -> frozenset[bytes]:
@@ -182,18 +170,6 @@ def is_loop(request: Headers, cdn_id: bytes) -> bool:
 def remove_hop_by_hop(fields: Headers) -> Headers:
     """Return the end-to-end headers, without those that Connection lists."""
     return cast("Headers", call_caching_rule("remove_hop_by_hop", fields))
-
-
-def needs_implicit_vary(fields: Headers, groups: Container[bytes] = GROUPS) -> bool:
-    """Whether the response may differ from that to a normal request for the URL.
-
-    Args:
-        groups: The keys of `GROUPS` that the site's responses may depend on.
-    """
-    return cast(
-        "bool",
-        call_caching_rule("has_implicit_vary", fields, [name not in groups for name in GROUPS]),
-    )
 
 
 def is_internal(name: bytes) -> bool:

@@ -14,7 +14,6 @@ from tests.engine.http.caching_rules import (
     GROUP_BYTES_MAX,
     GROUPS_MAX,
     best_language,
-    is_deceptive,
     parse_groups,
 )
 from tests.support.ranges import Span, parse_content_range, parse_range
@@ -134,8 +133,3 @@ def test_a_range_lies_within_the_representation(value: bytes, total: int) -> Non
 def test_the_best_language_is_one_of_the_header(value: bytes) -> None:
     language = best_language(Headers([(b"Accept-Language", value)]))
     assert language is None or language in value.lower()
-
-
-@given(VALUES, VALUES)
-def test_any_path_and_type_give_a_result(path: bytes, media_type: bytes) -> None:
-    assert is_deceptive(b"http://h/" + path, media_type) in (True, False)

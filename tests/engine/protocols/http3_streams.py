@@ -56,7 +56,7 @@ class Streams:
         draw = self.random
         kind = draw.choice((HEADERS, HEADERS, HEADERS, DATA, UNKNOWN))
         if kind == HEADERS:
-            path = draw.choice((b"/a", b"/large", b"/miss"))
+            path = draw.choice((b"/a", b"/large", b"/miss", b"/cache/a"))
             trailer = b"\0\0\x23foo\3bar"
             head = BEGIN + b"\x51" + bytes((len(path),)) + path
             return encode_frame(HEADERS, draw.choice((head, head, head, trailer)))

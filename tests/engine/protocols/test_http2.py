@@ -12,7 +12,6 @@ import pytest
 from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent
 from neuro.config.sites.rules import RespondRule
 from neuro.engine.access_log import AccessLogWriter
-from neuro.sites.host_routing import encode_sites
 from tests.engine.engine_driver import ETAG, HOST, EngineDriver
 from tests.engine.protocols.http2_client import (
     DATA,
@@ -66,7 +65,7 @@ def test_hits_heads_conditions_and_ranges(driver: EngineDriver) -> None:
     assert (response.status, response.body) == (206, LARGE[7:100007])
     assert client.fetch("/gone").status == 404
     assert client.fetch("/large").body == LARGE
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_a_thousand_streams_on_one_connection(driver: EngineDriver) -> None:
@@ -81,18 +80,16 @@ def test_a_thousand_streams_on_one_connection(driver: EngineDriver) -> None:
 
 def test_misses_are_served_in_any_order(driver: EngineDriver) -> None:
     client = connect(driver)
-    streams = [client.send_request(f"/{number}") for number in range(5)]
-    requests = [driver.next_request() for _ in streams]
-    assert [request.target for request in requests] == [b"/%d" % number for number in range(5)]
-    assert {request.authority for request in requests} == {HOST.encode()}
-    for stream, request in reversed(list(zip(streams, requests, strict=True))):
-        driver.respond_in_full(request.request, request.target * 30_000)
-        assert client.read_stream(stream).body == request.target * 30_000
+    sent = [(client.send_request(f"/held?{n}"), driver.next_origin_request()) for n in range(5)]
+    assert {request.get(b"Host") for _, request in sent} == {HOST.encode()}
+    for stream, request in reversed(sent):
+        request.respond(request.target * 10_000)
+        assert client.read_stream(stream).body == request.target * 10_000
 
 
 def test_upload_is_flow_controlled_by_its_reader(driver: EngineDriver) -> None:
     client = connect(driver)
-    stream = client.send_request("/up", method="PUT", is_end=False)
+    stream = client.send_request("/cache/up", method="PUT", is_end=False)
     request = driver.next_request()
     assert (request.has_body, request.content_length) == (True, None)
     sent = 0
@@ -112,7 +109,7 @@ def test_upload_is_flow_controlled_by_its_reader(driver: EngineDriver) -> None:
     driver.engine.read(request.request, len(LARGE) + 1)
     received = b""
     while len(received) < len(LARGE):
-        for event in driver.engine.poll():
+        for event in driver.poll():
             assert isinstance(event, BodyEvent)
             received += event.data
         client.ping()
@@ -140,14 +137,14 @@ def send_what_fits(client: Http2Client, stream: int, count: int) -> int:
 def test_stalled_uploads_do_not_block_others(driver: EngineDriver) -> None:
     client = connect(driver)
     for _ in range(20):
-        stalled = client.send_request("/stalled", method="PUT", is_end=False)
+        stalled = client.send_request("/cache/stalled", method="PUT", is_end=False)
         request = driver.next_request().request
         send_what_fits(client, stalled, 1000)
         driver.engine.read(request, 1000)
         assert len(driver.next_event(BodyEvent, request).data) == 1000
         client.ping()
         assert send_what_fits(client, stalled, len(LARGE)) < 1 << 20
-    stream = client.send_request("/up", method="PUT", is_end=False)
+    stream = client.send_request("/cache/up", method="PUT", is_end=False)
     request = driver.next_request().request
     assert send_what_fits(client, stream, 10_000) == 10_000
     client.send(frame(DATA, END_STREAM, stream))
@@ -160,12 +157,13 @@ def test_the_end_of_an_upload_comes_however_many_pieces_wait(driver: EngineDrive
     """Eight chunks may be queued for Python. END_STREAM arrives in its own frame."""
     client = connect(driver)
     for count in range(6, 11):
-        stream = client.send_request("/up", method="PUT", is_end=False)
+        stream = client.send_request("/cache/up", method="PUT", is_end=False)
         request = driver.next_request()
         driver.engine.read(request.request, 1000)
         client.ping()
-        client.send(frame(DATA, 0, stream, b"x") * count + frame(DATA, END_STREAM, stream))
-        client.ping()
+        with driver.polling:
+            client.send(frame(DATA, 0, stream, b"x") * count + frame(DATA, END_STREAM, stream))
+            client.ping()
         pieces = [driver.next_event(BodyEvent)]
         while not pieces[-1].is_last:
             pieces.append(driver.next_event(BodyEvent))
@@ -178,7 +176,7 @@ def test_the_end_of_an_upload_comes_however_many_pieces_wait(driver: EngineDrive
 def test_a_response_before_the_end_of_its_request(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
-    stream = client.send_request("/up", method="PUT", is_end=False)
+    stream = client.send_request("/cache/up", method="PUT", is_end=False)
     request = driver.next_request()
     driver.respond_in_full(request.request, b"no")
     response = client.read_stream(stream)
@@ -227,20 +225,15 @@ def test_urgent_responses_come_first(driver: EngineDriver) -> None:
 
 def test_the_access_log_names_the_protocol() -> None:
     with (
-        EngineDriver(access_text_bytes=1 << 16) as driver,
+        EngineDriver(access_text_bytes=1 << 16, text_every=1) as driver,
         capture_log(AccessLogWriter(driver.engine)) as log,
     ):
-        driver.engine.set_sites(encode_sites((), text_every=1))
-        while not driver.engine.are_sites_settled():
-            pass
         client = connect(driver)
-        stream = client.send_request("/page")
-        driver.respond_in_full(driver.next_request().request, b"hello")
-        client.read_stream(stream)
+        body = client.fetch("/page").body
         client.ping()
         [entry] = log.read_entries(1)
     assert (entry["protocol"], entry["target"]) == ("HTTP/2.0", "/page")
-    assert (entry["status"], entry["bytes"]) == (200, 5)
+    assert (entry["status"], entry["bytes"]) == (200, len(body))
 
 
 def test_a_cancelled_request_ends_for_python_too(driver: EngineDriver) -> None:
@@ -248,7 +241,7 @@ def test_a_cancelled_request_ends_for_python_too(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
     client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 20).to_bytes(4, "big")))
-    miss = client.send_request("/slow")
+    miss = client.send_request("/cache/slow")
     client.opens_windows = False
     hit = client.send_request("/large")
     request = driver.next_request()
@@ -263,52 +256,45 @@ def test_a_cancelled_request_ends_for_python_too(driver: EngineDriver) -> None:
     assert client.fetch("/a").body == b"hello"
 
 
-def test_a_broken_response_resets_its_stream_alone(driver: EngineDriver) -> None:
+@pytest.mark.parametrize("directive", [b"max-age=600", b"no-store"])
+@pytest.mark.parametrize("size", [0, 4, 200_000])
+def test_truncated_response_arrives_as_far_as_it_came_and_resets_its_stream_alone(
+    driver: EngineDriver, directive: bytes, size: int
+) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
-    stream = client.send_request("/b")
-    request = driver.next_request()
-    driver.engine.respond(request.request, 200, b"", length=10, outcome=OUTCOME_MISS)
-    driver.engine.write(request.request, b"half")
-    while client.responses[stream].body != b"half":
-        client.read_frame()
-    driver.engine.abort(request.request)
-    assert client.read_stream(stream).reset not in (None, NO_ERROR)
+    stream = client.send_request("/held")
+    request = driver.next_origin_request()
+    head = b"HTTP/1.1 200 OK\r\nCache-Control: %b\r\nContent-Length: %d\r\n\r\n"
+    request.send(head % (directive, size + 96) + LARGE[:size])
+    request.close()
+    response = client.read_stream(stream)
+    assert (response.status, response.body) == (200, LARGE[:size])
+    assert response.reset not in (None, NO_ERROR)
     assert client.fetch("/a").body == b"hello"
 
 
 def test_requests_join_a_fill(driver: EngineDriver) -> None:
-    fill = driver.slab.begin_fill(
-        f"http://{HOST}/f".encode(),
-        status=200,
-        headers=b"",
-        headers_304=b"",
-        meta=b"",
-        body_length=len(LARGE),
-        born=0,
-        expires=4_000_000_000,
-    )
-    fill.write(LARGE[:100])
-    driver.set_joinable(fill.handle, True)
     client = connect(driver)
-    streams = [client.send_request("/f") for _ in range(3)]
-    while not all(len(client.responses[stream].body) == 100 for stream in streams):
-        client.read_frame()
-    fill.write(LARGE[100:])
-    driver.notify_fill(fill.handle)
-    driver.set_joinable(fill.handle, False)
-    fill.publish().release()
-    driver.notify_fill(fill.handle)
+    streams = [client.send_request("/held")]
+    fill = driver.begin_fill(len(LARGE))
+    fill.send(LARGE[:100])
+    for _ in range(3):
+        while len(client.responses[streams[-1]].body) < 100:
+            client.read_frame()
+        streams.append(client.send_request("/held"))
+    fill.send(LARGE[100:])
     assert all(client.read_stream(stream).body == LARGE for stream in streams)
+    driver.assert_not_forwarded()
 
 
 def test_stopping_server_sends_goaway_and_finishes(driver: EngineDriver) -> None:
     client = connect(driver)
-    stream = client.send_request("/slow")
-    request = driver.next_request()
+    stream = client.send_request("/held")
+    request = driver.next_origin_request()
     driver.engine.drain()
     assert client.read_goaway() == NO_ERROR
-    driver.respond_in_full(request.request, b"still")
+    request.respond(b"still")
     assert client.read_stream(stream).body == b"still"
     client.read_rest()
 
@@ -342,7 +328,9 @@ def test_both_ends_of_a_connection_close_with_streams_open(driver: EngineDriver)
     client.opens_windows = False
     for _ in range(5):
         client.send_request("/large")
-    client.send_request("/miss")
+    client.send_request("/held")
+    driver.next_origin_request()
+    client.send_request("/cache/a")
     request = driver.next_request()
     client.close()
     assert not driver.next_event(ClosedEvent, request.request).is_complete

@@ -6,9 +6,7 @@ import base64
 import hashlib
 import json
 import os
-import select
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,7 +14,6 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from neuro._core.engine import OUTCOME_MISS, ClosedEvent, RequestEvent
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.support.certificates import Certificate, make_certificate
 
@@ -57,7 +54,9 @@ def curl(driver: EngineDriver, certificate: Path, path: str, *arguments: str) ->
 @pytest.mark.needs("curl")
 def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> None:
     with subprocess.Popen(
-        curl(driver, certificate_file, "/a", "-i", "-H", "Expect: 100-continue", "-d", "body"),
+        curl(
+            driver, certificate_file, "/cache/a", "-i", "-H", "Expect: 100-continue", "-d", "body"
+        ),
         stdout=subprocess.PIPE,
     ) as process:
         request = driver.next_request()
@@ -78,31 +77,16 @@ def test_curl_sees_what_came_of_a_body_that_broke_off(
     driver: EngineDriver, certificate_file: Path
 ) -> None:
     """A reset in the same packet as the response would hide all of it, including the status."""
-    arguments = curl(driver, certificate_file, "/cut", "-w", "%{http_code}")
+    arguments = curl(driver, certificate_file, "/held", "-w", "%{http_code}")
     for _ in range(4):
         with subprocess.Popen(
             arguments, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
         ) as process:
-            request = driver.next_request()
-            fill = driver.slab.begin_fill(
-                b"cut", status=200, headers=b"", headers_304=b"", meta=b"", body_length=100, born=0,
-                expires=4_000_000_000,
-            )  # fmt: skip
-            fill.write(b"half")
-            driver.engine.respond(
-                request.request,
-                200,
-                b"",
-                length=100,
-                outcome=OUTCOME_MISS,
-                object_handle=fill.handle,
-            )
-            handle = fill.handle
-            fill.abort()
-            driver.notify_fill(handle)
+            fill = driver.begin_fill(100)
+            fill.send(b"half")
+            fill.close()
             assert process.stdout is not None
             assert process.stdout.read() == b"half200"
-        assert not driver.next_event(ClosedEvent, request.request).is_complete
 
 
 @pytest.mark.needs("h2load")
@@ -157,14 +141,9 @@ def test_chromium_loads_a_page_over_http3(tmp_path: Path) -> None:
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
         ) as browser:
-            deadline = time.monotonic() + 2 * WAIT_S
-            while browser.poll() is None and time.monotonic() < deadline:
-                select.select([driver.engine.event_fd], [], [], 0.1)
-                for event in driver.engine.poll():
-                    if isinstance(event, RequestEvent):  # The favicon request.
-                        driver.respond_in_full(event.request, b"", 404)
-            browser.kill()
-            assert browser.stdout is not None
-            page = browser.stdout.read()
+            try:
+                page, _ = browser.communicate(timeout=2 * WAIT_S)
+            finally:
+                browser.kill()
     title = page.partition("<title>")[2].partition("</title>")[0]
     assert json.loads(title) == ["h3", PART_COUNT]

@@ -59,8 +59,8 @@ def send_all(client: Http2Client, data: bytes) -> None:
         pass
 
 
-def flood_of_resets(client: Http2Client) -> bytes:
-    head = block(*request_headers("/miss"))
+def flood_of_resets(path: str) -> bytes:
+    head = block(*request_headers(path))
     return b"".join(
         frame(HEADERS, 5, stream, head) + frame(RST_STREAM, 0, stream, bytes((0, 0, 0, 8)))
         for stream in range(1, 2001, 2)
@@ -73,7 +73,8 @@ def flood_of_windows(client: Http2Client) -> bytes:
 
 
 FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
-    "resets": flood_of_resets,
+    "resets of misses": lambda _: flood_of_resets("/miss"),
+    "resets of object requests": lambda _: flood_of_resets("/cache/a"),
     "windows of one byte": flood_of_windows,
     "pings": lambda _: 3000 * frame(PING, 0, 0, bytes(8)),
     "settings": lambda _: 3000 * frame(SETTINGS, 0, 0),
@@ -97,8 +98,8 @@ def test_floods_get_enhance_your_calm(driver: EngineDriver, name: str) -> None:
     client.close()
     # Abandoned requests have been cancelled.
     driver.wait_for_stat("connections_open", 0)
-    driver.waiting.extend(driver.poll())
-    events = driver.waiting
+    driver.wait_for_stat("requests_in_flight", 0)
+    events = driver.poll()
     begun = {event.request for event in events if not isinstance(event, ClosedEvent)}
     assert begun == {event.request for event in events if isinstance(event, ClosedEvent)}
 
@@ -131,8 +132,8 @@ def test_malformed_frame_after_a_fatal_error_is_ignored(
 def test_flood_limit_also_applies_during_shutdown() -> None:
     with EngineDriver() as driver:
         client = connect(driver)
-        client.send_request("/miss")
-        driver.next_request()
+        client.send_request("/held")
+        driver.next_origin_request()
         driver.engine.drain()
         client.read_goaway()
         send_all(client, FLOODS["pings"](client))
@@ -236,7 +237,7 @@ def test_ambiguous_messages_are_rejected(
         client.send_header_block(block(*request_headers("/miss"), *headers))
     )
     assert response.status == 400 or response.reset == PROTOCOL_ERROR
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize(
@@ -262,12 +263,12 @@ def test_heads_that_name_nothing_are_rejected(
     headers = [(name, value) for name, value in (FIELDS | head).items() if value is not None]
     response = client.read_stream(client.send_header_block(block(*headers)))
     assert response.status == 400 or response.reset == PROTOCOL_ERROR
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_body_length_mismatch_resets_the_stream(driver: EngineDriver) -> None:
     client = connect(driver)
-    stream = client.send_request("/up", ("content-length", "3"), method="PUT", is_end=False)
+    stream = client.send_request("/cache/up", ("content-length", "3"), method="PUT", is_end=False)
     request = driver.next_request()
     driver.engine.read(request.request, 100)
     client.send(frame(DATA, 1, stream, b"12345"))
@@ -317,7 +318,6 @@ def test_random_frames_do_not_affect_other_clients(driver: EngineDriver) -> None
         held.append(client)
         if source.randrange(2) or len(held) > 50:
             held.pop(source.randrange(len(held))).close()
-        driver.engine.poll()
     driver.clients += held
 
 
@@ -334,6 +334,5 @@ def test_incomplete_preface_times_out(driver: EngineDriver, junk: bytes) -> None
 def test_the_host_of_a_key_is_the_authority(driver: EngineDriver) -> None:
     client = connect(driver)
     client.send_request("/miss", ("host", HOST.upper()))
-    request = driver.next_request()
-    assert request.key == f"http://{HOST}/miss".encode()
-    assert [value for name, value in request.headers if name == b"host"] == [HOST.encode()]
+    assert driver.next_origin_request().get(b"Host") == HOST.encode()
+    assert client.fetch("/a", ("host", HOST.upper())).body == b"hello"

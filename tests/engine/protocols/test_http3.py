@@ -60,12 +60,7 @@ def put(driver: EngineDriver, path: str, body: bytes) -> None:
 
 def wait_for(driver: EngineDriver, client: QuicClient, kind: type[E]) -> E:
     """Drive the client until the next engine event, and assert its type."""
-
-    def has_come() -> bool:
-        driver.waiting.extend(driver.poll())
-        return bool(driver.waiting)
-
-    client.pump(has_come)
+    client.pump(driver.has_event)
     return driver.next_event(kind)
 
 
@@ -141,22 +136,13 @@ def test_priority_update_may_precede_its_request(driver: EngineDriver, client: Q
 
 
 def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver, client: QuicClient) -> None:
-    sent = LARGE[: 1 << 20]
     stream = client.begin("/up", method="PUT", is_end=False)
-    client.send_body(stream, sent, is_end=True)
-    request = next_request(driver, client)
-    assert (request.method, request.key) == (b"PUT", f"https://{HOST}/up".encode())
-    received = bytearray()
-    assert driver.engine.read(request.request, len(sent))
-    while len(received) < len(sent):
-        client.turn()
-        for event in driver.engine.poll():
-            received += event.data  # type: ignore[union-attr]
-    assert received == sent
-    driver.respond_in_full(request.request, b"taken", 201)
+    client.send_body(stream, LARGE[: 1 << 20], is_end=True)
     response = client.read(stream)
-    assert (response.status, response.body) == (201, b"taken")
-    assert driver.next_event(ClosedEvent, request.request).is_complete
+    assert (response.status, response.body) == (200, b"origin: /up")
+    request = driver.next_origin_request()
+    assert (request.method, request.get(b"X-Forwarded-Proto")) == (b"PUT", b"https")
+    assert request.body == LARGE[: 1 << 20]
 
 
 @pytest.mark.slow
@@ -168,18 +154,12 @@ def test_nothing_is_missing_where_datagrams_get_lost(
     assert client.get("/large").body == LARGE[: 1 << 20]
     stream = client.begin("/up", method="PUT", is_end=False)
     client.send_body(stream, LARGE[: 1 << 20], is_end=True)
-    request = next_request(driver, client)
-    assert driver.engine.read(request.request, 1 << 20)
-    received = bytearray()
-    while len(received) < 1 << 20:
-        client.turn()
-        for event in driver.engine.poll():
-            received += event.data  # type: ignore[union-attr]
-    assert received == LARGE[: 1 << 20]
+    assert client.read(stream).status == 200
+    assert driver.next_origin_request().body == LARGE[: 1 << 20]
 
 
 def test_unread_request_body_blocks_the_client(driver: EngineDriver, client: QuicClient) -> None:
-    stream = client.begin("/up", method="PUT", is_end=False)
+    stream = client.begin("/cache/up", method="PUT", is_end=False)
     client.send_body(stream, LARGE)
     request = next_request(driver, client)
     upload = client.quic._streams[stream]
@@ -198,7 +178,7 @@ def test_unread_request_body_blocks_the_client(driver: EngineDriver, client: Qui
 def test_early_response_arrives_completely(driver: EngineDriver, body_bytes: int) -> None:
     """RFC 9114 section 4.1. The small window holds back the response, but not STOP_SENDING."""
     client = connect(driver, max_stream_data=2000)
-    stream = client.begin("/up", method="POST", is_end=False)
+    stream = client.begin("/cache/up", method="POST", is_end=False)
     driver.respond_in_full(next_request(driver, client).request, LARGE[:body_bytes], 403)
     response = client.read(stream)
     client.pump(lambda: response.stop_code == NO_ERROR)
@@ -211,7 +191,7 @@ def test_upload_may_end_early_after_the_response_has_begun(
 ) -> None:
     """curl ends its upload when it sees an error status. Only a complete body is marked as such."""
     put(driver, "/a", b"hello")
-    stream = client.begin("/up", ("content-length", "4"), method="POST", is_end=False)
+    stream = client.begin("/cache/up", ("content-length", "4"), method="POST", is_end=False)
     request = next_request(driver, client).request
     driver.engine.read(request, 100)
     driver.engine.respond(request, 413, b"", length=2, outcome=OUTCOME_MISS)
@@ -234,7 +214,7 @@ def test_upload_may_end_early_after_the_response_has_begun(
 def test_stop_sending_frees_the_request_and_its_stream(
     driver: EngineDriver, client: QuicClient, is_request_over: bool
 ) -> None:
-    stream = client.begin("/up", method="POST", is_end=is_request_over)
+    stream = client.begin("/cache/up", method="POST", is_end=is_request_over)
     request = next_request(driver, client)
     client.quic.stop_stream(stream, REQUEST_CANCELLED)
     assert client.read(stream).reset_code == REQUEST_CANCELLED
@@ -245,12 +225,12 @@ def test_stop_sending_frees_the_request_and_its_stream(
 
 def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicClient) -> None:
     for _ in range(20):
-        stalled = client.begin("/stalled", method="PUT", is_end=False)
+        stalled = client.begin("/cache/stalled", method="PUT", is_end=False)
         client.send_body(stalled, LARGE)
         request = next_request(driver, client)
         driver.engine.read(request.request, 1)  # More data could arrive as two events.
         assert wait_for(driver, client, BodyEvent).data
-    stream = client.begin("/up", method="PUT", is_end=False)
+    stream = client.begin("/cache/up", method="PUT", is_end=False)
     client.send_body(stream, b"hello", is_end=True)
     request = next_request(driver, client)
     driver.engine.read(request.request, 1000)
@@ -260,14 +240,14 @@ def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicC
 
 
 def test_unread_response_blocks_python(driver: EngineDriver, client: QuicClient) -> None:
-    stream = client.begin("/long")
+    stream = client.begin("/cache/long")
     request = next_request(driver, client)
     engine = driver.engine
     assert engine.respond(request.request, 200, b"", length=len(LARGE), outcome=OUTCOME_MISS)
     for start in range(0, len(LARGE), 1 << 16):
         assert engine.write(request.request, LARGE[start : start + (1 << 16)])
     # The client has read nothing, so the node buffers what exceeds the client's window.
-    driver.assert_no_event()
+    assert not driver.has_event()
     wait_for(driver, client, WritableEvent)
     engine.finish(request.request)
     assert client.read(stream).body == LARGE
@@ -276,11 +256,11 @@ def test_unread_response_blocks_python(driver: EngineDriver, client: QuicClient)
 
 
 def test_a_client_that_cancels_ends_the_request(driver: EngineDriver, client: QuicClient) -> None:
-    stream = client.begin("/slow")
+    stream = client.begin("/cache/slow")
     next_request(driver, client)
     client.quic.stop_stream(stream, REQUEST_CANCELLED)
     assert not wait_for(driver, client, ClosedEvent).is_complete
-    half = client.begin("/half", method="POST", is_end=False)
+    half = client.begin("/cache/half", method="POST", is_end=False)
     next_request(driver, client)
     client.quic.reset_stream(half, REQUEST_CANCELLED)
     assert not wait_for(driver, client, ClosedEvent).is_complete
@@ -289,7 +269,7 @@ def test_a_client_that_cancels_ends_the_request(driver: EngineDriver, client: Qu
 
 
 def test_a_client_that_vanishes_ends_its_requests(driver: EngineDriver, client: QuicClient) -> None:
-    client.begin("/slow")
+    client.begin("/cache/slow")
     request = next_request(driver, client)
     client.quic.close()
     client.send()
@@ -301,13 +281,13 @@ def test_stopping_node_finishes_accepted_requests(driver: EngineDriver, client: 
     idle = connect(driver)
     put(driver, "/a", b"hello")
     assert idle.get("/a").body == b"hello"
-    stream = client.begin("/slow")
-    request = next_request(driver, client)
+    stream = client.begin("/held")
+    client.pump(lambda: bool(driver.origin.requests))
     driver.engine.drain()
     while idle.closed is None:
         idle.turn()
     assert idle.closed.error_code == NO_ERROR
-    driver.respond_in_full(request.request, b"late")
+    driver.next_origin_request().respond(b"late")
     assert client.read(stream).body == b"late"
     while client.closed is None:
         client.turn()

@@ -9,7 +9,6 @@ from datetime import timedelta
 import pytest
 from aioquic.tls import Epoch
 
-from neuro._core.engine import ClosedEvent, RequestEvent
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
 from tests.support.certificates import make_certificate
@@ -26,7 +25,7 @@ HEAD = [
     (b":method", b"GET"),
     (b":scheme", b"https"),
     (b":authority", HOST.encode()),
-    (b":path", b"/b"),
+    (b":path", b"/held"),
 ]
 CLOSE = b"\x1c\0\0\0"
 PADDING_BYTES = 1160
@@ -61,19 +60,10 @@ def resume(driver: EngineDriver, *, is_known: bool = True, ahead_s: float = 0) -
     return connect(driver, session_ticket=ticket, token=first.tokens[0] if is_known else b"")
 
 
-def next_request(driver: EngineDriver, client: QuicClient) -> RequestEvent:
-    def has_come() -> bool:
-        driver.waiting.extend(driver.poll())
-        return bool(driver.waiting)
-
-    client.pump(has_come)
-    return driver.next_event(RequestEvent)
-
-
 def assert_no_request(driver: EngineDriver) -> None:
     """Assert that no request arrived, after the same thread has served another client."""
     assert connect(driver).get("/a").body == b"hello"
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def open_websocket(client: QuicClient) -> int:
@@ -88,19 +78,17 @@ def test_validated_client_may_send_early_requests(driver: EngineDriver) -> None:
     client = resume(driver)
     hit, miss, unsafe = client.begin("/a"), client.begin("/b"), client.begin("/c", method="POST")
     chat = open_websocket(client)
-    request = driver.next_event(RequestEvent)
-    assert (request.target, (b"early-data", b"1") in request.headers) == (b"/b", True)
-    driver.respond_in_full(request.request, b"miss")
+    request = driver.next_origin_request()
+    assert (request.target, request.get(b"Early-Data")) == (b"/b", b"1")
     assert client.read(hit).body == b"hello"
-    assert client.read(miss).body == b"miss"
+    assert client.read(miss).body == b"origin: /b"
     assert client.read(unsafe).status == TOO_EARLY
     assert client.read(chat).status == TOO_EARLY
     assert client.quic.tls.early_data_accepted
-    assert driver.next_event(ClosedEvent, request.request).is_complete
+    driver.assert_not_forwarded()
     # After the handshake all methods are allowed.
     late = client.begin("/c", method="POST")
-    driver.respond_in_full(next_request(driver, client).request, b"taken")
-    assert client.read(late).body == b"taken"
+    assert client.read(late).body == b"origin: /c"
 
 
 def test_early_request_from_an_unvalidated_address_waits(driver: EngineDriver) -> None:
@@ -114,11 +102,9 @@ def test_early_request_from_an_unvalidated_address_waits(driver: EngineDriver) -
     client.send_body(with_body, b"x", is_end=True)
     assert_no_request(driver)
     # Completing the handshake validates the address, and the request then proceeds normally.
-    request = next_request(driver, client)
+    assert client.read(stream).body == b"origin: /b"
     assert client.quic.tls.early_data_accepted
-    assert (request.target, (b"early-data", b"1") in request.headers) == (b"/b", False)
-    driver.respond_in_full(request.request, b"miss")
-    assert client.read(stream).body == b"miss"
+    assert driver.next_origin_request().get(b"Early-Data") is None
     assert client.read(ended).body == b"hello"
     assert client.read(with_body).status == TOO_EARLY
 
@@ -167,9 +153,11 @@ def test_replayed_early_data_is_processed_once(driver: EngineDriver) -> None:
     flight = [data for data, _ in client.quic.datagrams_to_send(now=time.monotonic())]
     for data in flight:
         client.socket.send(data)
-    request = driver.next_event(RequestEvent)
+    request = driver.next_origin_request()
     client.send_frames(CLOSE + bytes(PADDING_BYTES), Epoch.INITIAL)
-    driver.next_event(ClosedEvent, request.request)
+    driver.wait_for_stat("access_recorded", 1)  # The request has been aborted.
+    request.respond(b"once", b"Cache-Control: no-store")
+    driver.wait_for_stat("requests_in_flight", 0)
     with EngineDriver() as restarted:
         for one in (driver, restarted):
             set_up(one)

@@ -100,7 +100,7 @@ def converse(driver: EngineDriver, client: QuicClient, streams: Streams) -> None
         client.turn()
         if client.closed or quic._close_event:
             return
-        for event in driver.engine.poll():
+        for event in driver.poll():
             if isinstance(event, RequestEvent) and draw.random() < 0.7:
                 field = b"X-Number: %d\r\n" % draw.randrange(9)
                 driver.engine.respond(event.request, 200, field, length=5, outcome=OUTCOME_MISS)
@@ -150,7 +150,7 @@ def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool)
     started_s = time.monotonic()
     handshake(client)
     for number in range(1500):
-        stream = client.begin("/miss", method="POST", is_end=is_whole)
+        stream = client.begin("/held", method="POST", is_end=is_whole)
         if is_whole:
             client.quic.stop_stream(stream, REQUEST_CANCELLED)
         else:

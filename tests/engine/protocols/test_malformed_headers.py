@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 from aioquic.h3.connection import encode_frame
@@ -41,6 +41,7 @@ class Request:
 
     lines: tuple[tuple[str, str], ...] = ()
     pseudo: tuple[tuple[str, str], ...] | None = None
+    path: str = "/a"
     body: bytes = b""
     trailer: tuple[tuple[str, str], ...] = ()
     old_takes: bool = False
@@ -53,7 +54,12 @@ class Request:
 
     def head(self, scheme: str) -> tuple[tuple[str, str], ...]:
         method = "POST" if self.body else "GET"
-        usual = ((":method", method), (":scheme", scheme), (":authority", HOST), (":path", "/a"))
+        usual = (
+            (":method", method),
+            (":scheme", scheme),
+            (":authority", HOST),
+            (":path", self.path),
+        )
         return (usual if self.pseudo is None else self.pseudo) + self.lines
 
 
@@ -204,7 +210,7 @@ def test_all_protocols_reject_the_same_requests(driver: EngineDriver, name: str)
         assert send_over_http1(driver, request) == 400
     assert send_over_http2(driver, request) in (PROTOCOL_ERROR, 400)
     assert send_over_http3(driver, request) in (MESSAGE_ERROR, 400)
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize("name", BROKEN_OFF)
@@ -213,7 +219,7 @@ def test_late_malformation_aborts_the_response(driver: EngineDriver, name: str) 
         (send_over_http2, PROTOCOL_ERROR),
         (send_over_http3, MESSAGE_ERROR),
     ):
-        assert send_request(driver, BROKEN_OFF[name]) == error
+        assert send_request(driver, replace(BROKEN_OFF[name], path="/cache/a")) == error
         driver.next_event(RequestEvent)
         while not isinstance(event := driver.next_any(), ClosedEvent):
             pass
@@ -252,7 +258,7 @@ def test_too_many_items_are_rejected_by_every_protocol(driver: EngineDriver, nam
     request, status = TOO_MANY_ITEMS[name]
     for send_request in (send_over_http1, send_over_http2, send_over_http3):
         assert send_request(driver, request) == status
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 @pytest.mark.parametrize("value", ["a," * 129, "a" * 9_000], ids=["members", "bytes"])

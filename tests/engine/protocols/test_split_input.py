@@ -52,11 +52,9 @@ def driver() -> Iterator[EngineDriver]:
 
 
 def accept_upload(driver: EngineDriver) -> None:
-    request = driver.next_request()
-    assert (request.target, dict(request.headers)[b"foo"]) == (b"/up", b"bar")
-    assert driver.read_body(request.request) == UPLOAD
-    driver.respond_in_full(request.request, b"hello")
-    driver.next_any()
+    request = driver.next_origin_request()
+    assert (request.target, request.get(b"foo"), request.body) == (b"/held", b"bar", UPLOAD)
+    request.respond(b"hello")
 
 
 # -- HTTP/3
@@ -65,7 +63,7 @@ REQUEST, LAST_REQUEST, CONTROL, ENCODER, DECODER, RESERVED = 0, 4, 2, 6, 10, 14
 """Stream IDs."""
 PATH, FOO = b"\x51\2/a", b"\x23foo\3bar"
 GET = encode_frame(HEADERS, BEGIN + PATH)
-POST = BEGIN.replace(b"\xd1", b"\xd4") + b"\x51\3/up"
+POST = BEGIN.replace(b"\xd1", b"\xd4") + b"\x51\5/held"
 BODY = encode_frame(DATA, UPLOAD[:3]) + encode_frame(DATA, b"") + encode_frame(DATA, UPLOAD[3:])
 GREASE = encode_frame(UNKNOWN + 31 * 1000, b"abc")
 PREFACE = b"\0" + encode_frame(SETTINGS, b"\1\x60\0\7\x10\x40\x40\0")
@@ -199,7 +197,7 @@ def test_http3_reset_that_overtakes_its_request_ends_the_stream(
 # -- HTTP/2
 
 H2_GET = h2.block(*h2.request_headers())
-H2_POST = h2.block(*h2.request_headers("/up", "POST"), ("foo", "bar"))
+H2_POST = h2.block(*h2.request_headers("/held", "POST"), ("foo", "bar"))
 COMPLETE, PADDED, H2_PRIORITY_UPDATE = h2.END_HEADERS | h2.END_STREAM, 8, 0x10
 H2_BODY = h2.frame(h2.DATA, PADDED, 1, b"\2" + UPLOAD + bytes(2))
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from neuro._core.engine import BodyEvent
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import (
     DATA,
@@ -41,13 +40,12 @@ def test_a_get_that_ends_in_a_frame_of_its_own_has_no_body(driver: EngineDriver)
         stream = client.send_request("/a", method=method, is_end=False)
         client.send(frame(DATA, END_STREAM, stream))
         assert client.read_stream(stream).body == body
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
     stream = client.send_request("/miss", is_end=False)
     client.send(frame(DATA, END_STREAM, stream))
-    request = driver.next_request()
-    assert request.content_length == 0
-    driver.respond_in_full(request.request, b"new")
-    assert client.read_stream(stream).body == b"new"
+    assert client.read_stream(stream).body == b"origin: /miss"
+    request = driver.next_origin_request()
+    assert (request.get(b"Transfer-Encoding"), request.body) == (None, b"")
 
 
 def test_http3_get_with_a_separate_end_has_no_body(driver: EngineDriver) -> None:
@@ -58,7 +56,7 @@ def test_http3_get_with_a_separate_end_has_no_body(driver: EngineDriver) -> None
     stream = client.begin("/a", is_end=False)
     client.send_body(stream, b"", is_end=True)
     assert client.read(stream).body == b"hello"
-    driver.assert_no_event()
+    driver.assert_not_forwarded()
 
 
 def test_a_get_with_a_body_is_passed_on_with_it(driver: EngineDriver) -> None:
@@ -66,14 +64,8 @@ def test_a_get_with_a_body_is_passed_on_with_it(driver: EngineDriver) -> None:
     client = connect(driver)
     stream = client.send_request("/a", is_end=False)
     client.send(frame(DATA, 0, stream, b"que") + frame(DATA, END_STREAM, stream, b"ry"))
-    request = driver.next_request()
-    driver.engine.read(request.request, 100)
-    received = b""
-    while not (piece := driver.next_event(BodyEvent)).is_last:
-        received += piece.data
-    assert received + piece.data == b"query"
-    driver.respond_in_full(request.request, b"found")
-    assert client.read_stream(stream).body == b"found"
+    assert client.read_stream(stream).body == b"origin: /a"
+    assert driver.next_origin_request().body == b"query"
 
 
 def test_a_get_whose_end_never_comes_is_rejected_or_cancelled() -> None:
@@ -83,7 +75,7 @@ def test_a_get_whose_end_never_comes_is_rejected_or_cancelled() -> None:
         client.send(frame(RST_STREAM, 0, cancelled, (8).to_bytes(4, "big")))
         response = client.read_stream(client.send_request("/a", is_end=False))
         assert response.body == b"Request Timeout\n"
-        driver.assert_no_event()
+        driver.assert_not_forwarded()
 
 
 def test_end_of_stream_after_rejection_gets_no_second_response() -> None:

@@ -13,9 +13,8 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from neuro._core.engine import ClosedEvent
 from neuro.errors import InvalidArgument
-from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver, trust
+from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.tls_client import OWN, SecureClient
 from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, run_proxy
 from tests.support.certificate_files import issue
@@ -62,27 +61,12 @@ def test_hits_are_those_of_https_and_any_size(
 
 
 def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver) -> None:
+    driver.origin.responses[b"/up"] = lambda request: request.respond(request.body)
     client = connect(driver)
     client.get("/up", f"Content-Length: {len(LARGE)}", method="PUT")
-    request = driver.next_request()
-    assert (request.scheme, request.key) == (b"https", f"https://{HOST}/up".encode())
-    client.socket.setblocking(False)
-    sent = 0
-    received = b""
-    driver.engine.read(request.request, len(LARGE))
-    while len(received) < len(LARGE):
-        try:
-            sent += client.socket.send(LARGE[sent : sent + 100_000]) if sent < len(LARGE) else 0
-        except ssl.SSLWantWriteError:
-            pass
-        for event in driver.engine.poll():
-            received += event.data  # type: ignore[union-attr]
-    assert received == LARGE
-    client.socket.settimeout(WAIT_S)
-    driver.respond_in_full(request.request, LARGE)
+    client.send(LARGE)
     assert client.read_response().body == LARGE
-    while not isinstance(driver.next_any(), ClosedEvent):
-        pass
+    assert driver.next_origin_request().get(b"X-Forwarded-Proto") == b"https"
 
 
 def test_a_slow_reader_gets_every_byte(driver: EngineDriver) -> None:
@@ -319,21 +303,21 @@ def test_of_rsa_and_ecdsa_a_client_gets_what_it_can_check(driver: EngineDriver, 
 
 
 def test_proxy_protocol_header_precedes_the_handshake() -> None:
-    with EngineDriver(proxy_protocol=1) as driver:
-        trust(driver, "127.0.0.0/8")
+    with EngineDriver(proxy_protocol=1, trusted=["127.0.0.0/8"]) as driver:
         driver.engine.set_certificates([OWN])
         client = connect(driver, first=b"PROXY TCP4 192.0.2.7 127.0.0.1 4660 443\r\n")
         client.get("/a")
-        request = driver.next_request()
-        assert (request.peer_address, request.scheme) == ("192.0.2.7", b"https")
+        request = driver.next_origin_request()
+        assert request.get(b"X-Forwarded-For") == b"192.0.2.7"
+        assert request.get(b"X-Forwarded-Proto") == b"https"
 
 
 def test_closing_response_ends_with_close_notify(driver: EngineDriver) -> None:
     client = connect(driver)
-    client.get("/a", version="1.0")
-    request = driver.next_request()
-    driver.engine.respond(request.request, 200, b"", length=None, outcome=1)
-    driver.engine.write(request.request, b"until the end")
-    driver.engine.finish(request.request)
+    client.get("/held", version="1.0")
+    fill = driver.begin_fill(None)
+    fill.send(b"d\r\nuntil the end\r\n")
+    assert client.read_head().get(b"Content-Length") is None
+    fill.send(b"0\r\n\r\n")
     # This raises without a close_notify, because the truncation could be an attack.
-    assert client.read_response().body == b"until the end"
+    assert client.read_rest() == b"until the end"

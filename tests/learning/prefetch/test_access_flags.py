@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import struct
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -13,6 +12,7 @@ from hypothesis import strategies as st
 
 from neuro._core.engine import (
     OUTCOME_BYPASS,
+    OUTCOME_COLLAPSED,
     OUTCOME_ERROR,
     OUTCOME_HIT,
     OUTCOME_MISS,
@@ -21,7 +21,7 @@ from neuro._core.engine import (
     pick_visits,
 )
 from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
-from tests.engine.engine_driver import FIELDS, HOST, WAIT_S, EngineDriver, listen_settings
+from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
 from tests.support.ports import needs_ipv6
 
 OPEN, COOKIE = 8, 16  # NC_ACCESS_* of neurocache.h
@@ -42,9 +42,8 @@ def flags_of(driver: EngineDriver, *lines: str, path: str = "/a", method: str = 
     seen = int(str(driver.engine.stats()["access_recorded"]))
     client = driver.client()
     client.get(path, *lines, method=method)
-    if path != "/a":
-        event = driver.next_request()
-        driver.respond_in_full(event.request)
+    if path.startswith("/cache/"):
+        driver.respond_in_full(driver.next_request().request)
     client.read_response(is_head=method == "HEAD")
     driver.wait_for_stat("access_recorded", seen + 1)
     return driver.engine.poll_access()[55]
@@ -107,30 +106,18 @@ def test_client_without_a_name_is_a_program(driver: EngineDriver) -> None:
 
 
 def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
-    now_s = int(time.time())
-    fill = driver.slab.begin_fill(
-        f"http://{HOST}/clip".encode(),
-        status=200,
-        headers=FIELDS,
-        headers_304=b"",
-        meta=b"",
-        body_length=5,
-        born=now_s,
-        expires=now_s + 1_000,
-        flags=ANY_COOKIE,
-    )
-    handle = fill.handle
-    driver.set_joinable(handle, True)
-    client = driver.client()
-    client.get("/clip", BROWSER, "Cookie: a=b")
-    client.read_head()
-    fill.write(b"hello")
-    driver.set_joinable(handle, False)
-    fill.publish().release()
-    driver.notify_fill(handle)
-    assert client.read_exactly(5) == b"hello"
-    driver.wait_for_stat("access_recorded", 1)
-    assert driver.engine.poll_access()[55] == OPEN | COOKIE
+    first, joining = driver.client(), driver.client()
+    first.get("/held")
+    fill = driver.begin_fill(5, b"Cache-Control: public")
+    fill.send(b"h")
+    first.read_head()
+    joining.get("/held", BROWSER, "Cookie: a=b")
+    joining.read_head()
+    fill.send(b"ello")
+    assert joining.read_exactly(5) == b"hello"
+    driver.wait_for_stat("access_recorded", 2)
+    flags = {record[8]: record[9] for record in RECORD.iter_unpack(driver.engine.poll_access())}
+    assert flags[OUTCOME_COLLAPSED] == OPEN | COOKIE
 
 
 @pytest.mark.parametrize(

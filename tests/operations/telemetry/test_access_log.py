@@ -15,20 +15,16 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from ipaddress import ip_network
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from neuro.config.sections.log import LogConfig
-from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.abi_constants import Control
 from neuro.engine.access_log import AccessLogWriter
 from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
 from neuro.server.access_log_controller import AccessLogController
-from neuro.sites.host_routing import encode_sites
-from neuro.sites.site_rules import SiteRules
 from neuro.telemetry.access_log_tail import AccessTap, LineFilter, TapInvalid, parse_filter
 from neuro.telemetry.access_records import anonymize_client
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
@@ -39,14 +35,11 @@ from tests.support.scripted_origin import ScriptedOrigin
 
 
 @contextmanager
-def run_logging(every: int = 1, **options: int) -> Iterator[tuple[EngineDriver, AccessLogWriter]]:
-    with EngineDriver(slab=None, access_text_bytes=1 << 18, **options) as driver:
+def run_logging(every: int = 1, **options: Any) -> Iterator[tuple[EngineDriver, AccessLogWriter]]:
+    with EngineDriver(
+        access_text_bytes=1 << 18, text_every=every, trusted=["127.0.0.1"], **options
+    ) as driver:
         driver.put("/a")
-        sites = [SiteRules(SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),)))]
-        proxies = [ip_network("127.0.0.1")]
-        driver.engine.set_sites(encode_sites(sites, text_every=every, trusted=proxies))
-        while not driver.engine.are_sites_settled():
-            time.sleep(0.001)
         yield driver, AccessLogWriter(driver.engine)
 
 
@@ -60,7 +53,9 @@ def get_hits(driver: EngineDriver, count: int, *headers: str) -> None:
 def test_combined_line_ends_with_cache_status_reason_duration_and_host() -> None:
     with run_logging() as (driver, writer), capture_log(writer) as log:
         client = driver.client()
-        client.get("/b?nc_signature=secret&k", "Referer: http://r/?u=%3Fnc_signature%3Dsecret")
+        client.get(
+            "/cache/b?nc_signature=secret&k", "Referer: http://r/?u=%3Fnc_signature%3Dsecret"
+        )
         request = driver.next_request().request
         get_hits(driver, 1, 'User-Agent: x" 200\t1 \xff\\')
         driver.engine.control(Control.SET_LOG_REASON, b"because", request)
@@ -72,7 +67,7 @@ def test_combined_line_ends_with_cache_status_reason_duration_and_host() -> None
         r'127.0.0.1 - - T "GET /a HTTP/1.1" 200 5 "-" "x\x22 200\x091 \xff\x5c" HIT fresh T '
         + HOST,
         (
-            '127.0.0.1 - - T "GET /b?nc_signature=...&k HTTP/1.1" 200 7 '
+            '127.0.0.1 - - T "GET /cache/b?nc_signature=...&k HTTP/1.1" 200 7 '
             f'"http://r/?u=%3Fnc_signature=..." "-" MISS because T {HOST}'
         ),
         '127.0.0.1 - - T "-" 400 - "-" "-" ERROR bad-request T -',

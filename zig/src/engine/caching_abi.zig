@@ -8,15 +8,12 @@ const std = @import("std");
 const abi_values = @import("abi_values.zig");
 const cache_control = @import("../http/caching/cache_control.zig");
 const causes = @import("../access_log/causes.zig");
-const content_type = @import("../http/caching/content_type.zig");
 const date = @import("../http/date.zig");
 const date_rebase = @import("../http/proxying/date_rebase.zig");
 const entity_tag = @import("../http/caching/entity_tag.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const header_classes = @import("../http/proxying/header_classes.zig");
-const implicit_vary = @import("../rules/implicit_vary.zig");
-const request_semantics = @import("../http/request_semantics.zig");
 const freshness = @import("../http/caching/freshness.zig");
 const http_headers = @import("../http/headers.zig");
 const invalidation = @import("../http/caching/invalidation.zig");
@@ -62,7 +59,6 @@ const rules = struct {
     pub const find_url_secret = sensitive_urls.find;
     pub const find_parameter_secret = sensitive_urls.findInParameter;
     pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
-    pub const is_deceptive = content_type.isDeceptive;
     pub const list_causes = causes.list;
     pub const suggest_for_causes = causes.suggest;
 
@@ -169,18 +165,10 @@ const rules = struct {
     // -- Vary.
     pub const place_variant = variant_placement.place;
     pub const variant_suffix = variant_placement.suffixOf;
-    pub const marker_body = @import("../proxy/variant.zig").markerBody;
     pub const parse_vary = vary.parse;
     pub const selecting_values = vary.selectingValues;
     pub const matches_variant = vary.matches;
     pub const preferred_language = vary.preferredLanguage;
-
-    pub fn has_implicit_vary(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
-        return implicit_vary.hasImplicitVary(
-            &try toRequest(scratch, request),
-            exemptions.toSiteFlags(),
-        );
-    }
 
     // -- Forwarding.
     pub const forward_request = forwarding.requestHeaders;
@@ -246,51 +234,6 @@ const rules = struct {
         return std.enums.values(types.Reason);
     }
 };
-
-/// The kinds of request headers that a site's responses do not depend on.
-const Exemptions = struct {
-    accept: bool,
-    content_type: bool,
-    requested_with: bool,
-    purpose: bool,
-
-    fn toSiteFlags(self: Exemptions) u32 {
-        const flag = implicit_vary.SiteFlag;
-        return flag.any_accept * @intFromBool(self.accept) |
-            flag.any_type * @intFromBool(self.content_type) |
-            flag.any_script * @intFromBool(self.requested_with) |
-            flag.any_purpose * @intFromBool(self.purpose);
-    }
-};
-
-/// Return a request that has only these headers, indexed as by the request parser.
-fn toRequest(scratch: *Scratch, headers: Headers) !request_semantics.Request {
-    var request = request_semantics.Request{};
-    // The index has 16 bits per position.
-    const table = try scratch.alloc(
-        request_semantics.Header,
-        @min(headers.lines.len, std.math.maxInt(u16)),
-    );
-    const parts = try scratch.alloc([]const u8, 2 * table.len);
-    var offset: u32 = 0;
-    for (headers.lines[0..table.len], table, 0..) |line, *header, index| {
-        const name_length: u32 = @intCast(line.name.len);
-        header.* = .{
-            .name_offset = offset,
-            .name_length = name_length,
-            .value_offset = offset + name_length,
-            .value_length = @intCast(line.value.len),
-        };
-        offset = header.value_offset + header.value_length;
-        parts[2 * index ..][0..2].* = .{ line.name, line.value };
-        const slot = @backingInt(request_semantics.classify(line.name) orelse continue);
-        if (request.occurrences[slot] == 0) request.first[slot] = @intCast(index);
-        request.occurrences[slot] += 1;
-    }
-    request.head.bytes = try scratch.concat(parts);
-    request.head.headers = table;
-    return request;
-}
 
 /// `Directives` in neuro/engine/http/caching/cache_control.py.
 const DirectiveList = struct {

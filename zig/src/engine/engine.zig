@@ -552,7 +552,7 @@ pub const Engine = struct {
         self.threadOf(request).?.commands.push(&command.node);
     }
 
-    pub fn notifyFill(self: *Engine, handle: u64) void {
+    fn notifyFill(self: *Engine, handle: u64) void {
         for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
     }
 

@@ -83,10 +83,6 @@ pub fn miss_causes(
     return try scratch.concat(&.{causes.text()});
 }
 
-pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers {
-    return request_rules.select(scratch, siteAt(site), request);
-}
-
 pub fn route_index(rules: Evaluated) !usize {
     return request_rules.routeIndex(&try rules.decision());
 }

@@ -202,12 +202,6 @@ pub export fn nc_engine_control(
         .should_copy => return @intFromBool(shouldCopy(engine, text) catch return -1),
         .find_fill => return findFill(engine, text),
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
-        .open_fill, .close_fill => |which| shared.active_fills.set(
-            engine.slab,
-            number,
-            which == .open_fill,
-        ),
-        .notify_fill => engine.notifyFill(number),
         .prepare_dry_run => return @intCast(dry_run.prepare(engine) catch return -1),
         .set_acme_target => learned.acme_targets.set(
             engine.slab.hashKey(text),

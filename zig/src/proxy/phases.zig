@@ -156,7 +156,7 @@ pub fn route(
             // A request that has overridden a rule must never become a miss.
             .stale, .miss => if (decision.response != null)
                 if (overridesRule(loop, request, decision, &limiter)) .control_plane else .rule
-            else if (isForControlPlane(loop, site, fetch_settings, request))
+            else if (isForControlPlane(loop, site, request))
                 .control_plane
             else
                 .miss,
@@ -206,7 +206,6 @@ fn applyRules(
 
 /// Keep a request from the control plane if the engine has the response to it.
 fn routeToNode(loop: *LoopContext, request: *const Request, routed: *Route) error{UrlTooLong}!void {
-    if (!loop.shared.routing.load(.monotonic).opens_sites) return;
     const decision, const site = .{ &loop.evaluation.decision, routed.site };
     if (!request.head.is_encoded) {
         const line = synthetic.writeEncodedLocation(request, &loop.variant_key);
@@ -403,18 +402,9 @@ fn createEvent(
 
 /// Whether the request is for the node itself or for no site. neuro/endpoints/router.py serves it,
 /// unless `routeToNode` finds a response.
-fn isForControlPlane(
-    loop: *const LoopContext,
-    site: *const Site,
-    settings: ?*FetchSettings,
-    request: *const Request,
-) bool {
-    if (request.is_object_api or
+fn isForControlPlane(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+    return request.is_object_api or
         !request.head.is_encoded or
         hit.isExcluded(loop, site, request) or
-        isForNode(loop, request))
-    {
-        return true;
-    }
-    return settings == null and !loop.shared.routing.load(.monotonic).opens_sites;
+        isForNode(loop, request);
 }

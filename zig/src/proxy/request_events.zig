@@ -290,7 +290,6 @@ fn flagsOf(exchange: *const Exchange, request: *const Request) u16 {
     var flags: u16 = 0;
     if (request.is_object_api) flags |= Flag.object_api;
     if (request.hasBody()) flags |= Flag.has_body;
-    if (request.is_upgrade) flags |= Flag.upgrade;
     if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) {
         flags |= Flag.peer_loopback;
     }

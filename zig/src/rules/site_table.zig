@@ -111,7 +111,7 @@ pub const Table = struct {
     /// Sorted by name. A wildcard is stored without its "*", so it starts with a dot, unlike any
     /// host.
     hosts: []Host = &.{},
-    default: ?*const Site = &plain,
+    default: ?*const Site = null,
     default_row: u16 = 0,
     default_fetch_settings: Atomic(?*FetchSettings) = .init(null),
     /// One in this many requests is sampled for the access log; 0 disables it.
@@ -125,7 +125,6 @@ pub const Table = struct {
     generation: u64 = 0,
     next: ?*Table = null,
 
-    const plain = Site{};
     /// The site of unconfigured hosts. proxy/synthetic.zig has the response.
     const unknown = Site{ .flags = Flag.unknown_host };
 
@@ -182,7 +181,7 @@ pub const Table = struct {
     /// has no site.
     pub fn isObjectApi(self: *const Table, site: *const Site, request: *const Request) bool {
         if (!std.mem.startsWith(u8, request.target, object_api_prefix)) return false;
-        if (site == &unknown or site == &plain) return true;
+        if (site == &unknown) return true;
         const host = hostOf(request.authority.slice());
         return wildcard.matchesAny(self.object_hosts, .exact, host);
     }
@@ -232,7 +231,6 @@ pub const Table = struct {
         inline for (.{ "text_every", "trusted", "trusts_forwarded_host", "object_hosts" }) |name| {
             @field(self, name) = @field(encoded, name);
         }
-        self.default = null;
         var hosts: std.ArrayList(Host) = .empty;
         for (encoded.sites) |*entry| {
             if (entry.cookie_list >= encoded.cookie_lists.len) return error.Invalid;

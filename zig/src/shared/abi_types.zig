@@ -94,9 +94,6 @@ pub const ControlOperation = enum(u32) {
     should_copy,
     find_fill,
     count_fills,
-    open_fill,
-    close_fill,
-    notify_fill,
     prepare_dry_run,
     set_acme_target,
     set_challenge_keys,
@@ -120,14 +117,11 @@ pub const ControlOperation = enum(u32) {
     uncacheable_for,
 };
 
-/// What the control plane handles; the argument of `set_routing`.
+/// The purge methods that the control plane handles; the argument of `set_routing`.
 pub const Routing = packed struct(u8) {
-    /// Whether it opens sites on demand. If not, it gets the requests for a site without fetch
-    /// settings.
-    opens_sites: bool = false,
     handles_purge: bool = false,
     handles_ban: bool = false,
-    reserved: u5 = 0,
+    reserved: u6 = 0,
 };
 
 pub const EventFlag = struct {
@@ -135,7 +129,6 @@ pub const EventFlag = struct {
     pub const object_api: u16 = 1 << 1;
     pub const has_body: u16 = 1 << 2;
     pub const peer_loopback: u16 = 1 << 5;
-    pub const upgrade: u16 = 1 << 6;
     pub const relayed: u16 = 1 << 7;
     pub const from_node: u16 = 1 << 11;
 };

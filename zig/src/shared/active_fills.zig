@@ -57,20 +57,6 @@ pub const ActiveFills = struct {
         }
     }
 
-    /// Open or close a fill that is written through the C ABI. When it is closed, its object may be
-    /// gone.
-    pub fn set(self: *ActiveFills, slab: *Slab, handle: u64, is_open: bool) void {
-        if (is_open) {
-            if (self.add(slab, slab.objectOf(handle) orelse return)) |slot| {
-                slot.readable.store(handle, .release);
-            }
-        } else if (handle != 0) {
-            for (&self.slots) |*slot| {
-                if (slot.handle.load(.monotonic) == handle) self.remove(slot, handle);
-            }
-        }
-    }
-
     /// Return the number of fills of a primary key and of its variants.
     pub fn countFor(self: *ActiveFills, slab: *Slab, primary_key: []const u8) u32 {
         var count: u32 = 0;
