@@ -7,14 +7,13 @@ started them was interrupted.
 
 from __future__ import annotations
 
-import contextlib
 import secrets
 import shlex
 import signal
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cluster.pki import ca
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
@@ -34,7 +33,7 @@ from neuro.testbed.http_client import fetch_json, has_discovered_all
 from neuro.testbed.port_reservation import reserve_port, share_reservations
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable
     from pathlib import Path
 
     from neuro.telemetry.schemas.status import Status
@@ -76,8 +75,6 @@ class LocalCluster:
         transport: str = "tcp",
         origin_url: str = "",
         memory: str = "64MiB",
-        extra: Sequence[str] = (),
-        count_max: int = NODES_MAX,
     ) -> LocalCluster:
         """Assign ports and command lines for a new cluster, without starting any process.
 
@@ -87,14 +84,13 @@ class LocalCluster:
             count: Number of nodes.
             has_auto_ports: Whether to pick free ports instead of the default ones.
             origin_url: Origin to proxy; empty to run the demo origin.
-            extra: Additional arguments for `neurocache serve`.
 
         Raises:
             PortsTaken: The default ports are in use.
             LocalClusterError: `count` is out of range.
         """
-        if not 1 <= count <= count_max:
-            raise LocalClusterError(f"invalid node count {count}: expected 1 to {count_max}")
+        if not 1 <= count <= NODES_MAX:
+            raise LocalClusterError(f"invalid node count {count}: expected 1 to {NODES_MAX}")
         nodes = (
             cluster_port_assignment.plan_free(count)
             if has_auto_ports
@@ -119,7 +115,7 @@ class LocalCluster:
         if transport == "quic":
             cluster._make_certificates()
         for node in nodes:
-            node.command = [*cluster._make_command(node), *extra]
+            node.command = cluster._make_command(node)
         return cluster
 
     def start(self, report: Callable[[str], None] = lambda _: None) -> None:
@@ -327,27 +323,3 @@ class LocalCluster:
 def format_command(node: NodeState) -> str:
     """Return a node's command line, quoted for a shell."""
     return shlex.join(["neurocache", *node.command])
-
-
-# -- Temporary clusters for benchmarks and tests.
-
-
-@contextlib.contextmanager
-def running_cluster(
-    directory: Path, name: str = "temporary", **options: Any
-) -> Iterator[LocalCluster]:
-    """Run a temporary cluster on free ports for the duration of a `with` block.
-
-    Its files are kept under `directory`. `options` are passed to `LocalCluster.plan`.
-
-    Raises:
-        LocalClusterError: The cluster failed to start.
-    """
-    location = ClusterLocation(name, directory)
-    with location.locked():
-        cluster = LocalCluster.plan(location, has_auto_ports=True, **options)
-        try:
-            cluster.start()
-            yield cluster
-        finally:
-            cluster.stop()

@@ -7,7 +7,6 @@ origin. Query parameters control the response:
     ttl=N       Cache-Control max-age in seconds (default: 1 hour); 0 sends `no-store`.
     tag=T       Surrogate-Key, in addition to the first path segment.
     delay=MS    Delay before the response.
-    gzip=1      Use gzip if the client accepts it. The length stays almost the same.
 
 A request with a matching If-None-Match gets a 304. `/_stats` returns the number of requests
 received and body bytes sent, excluding its own.
@@ -17,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gzip
 import hashlib
 import json
 import re
@@ -33,7 +31,6 @@ _DELAY_MS_MAX: Final = 60_000
 _HEAD_BYTES_MAX: Final = 64 << 10
 _SIZE_STEP: Final = 256
 _IF_NONE_MATCH: Final = re.compile(rb"\r\nif-none-match: *([^\r]+)", re.IGNORECASE)
-_ACCEPTS_GZIP: Final = re.compile(rb"\r\naccept-encoding:[^\r]*gzip", re.IGNORECASE)
 _CACHED_RESPONSES: Final = 4_096
 
 
@@ -50,7 +47,7 @@ def default_body_size(path: str) -> int:
 
 
 @lru_cache(maxsize=_CACHED_RESPONSES)
-def make_response(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes, int]:
+def make_response(target: str) -> tuple[bytes, bytes, int]:
     """Build the response for a request target, as (message head, body, delay in milliseconds)."""
     parts = urlsplit(target)
     query = {name: values[-1] for name, values in parse_qs(parts.query).items()}
@@ -60,10 +57,6 @@ def make_response(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes
     if "tag" in query:
         tags.append(query["tag"])
     body = make_body(parts.path, size)
-    codings = ["Vary: Accept-Encoding"] if "gzip" in query else []
-    if codings and accepts_gzip:
-        body = gzip.compress(body, compresslevel=0, mtime=0)
-        codings.append("Content-Encoding: gzip")
     lines = [
         "HTTP/1.1 200 OK",
         "Content-Type: application/octet-stream",
@@ -71,7 +64,6 @@ def make_response(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes
         f"Cache-Control: {f'public, max-age={ttl_s}' if ttl_s else 'no-store'}",
         f'ETag: "{zlib.crc32(body):08x}"',
         f"Surrogate-Key: {' '.join(tags)}",
-        *codings,
     ]
     head = ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1", errors="replace")
     return head, body, min(_read_number(query.get("delay"), 0), _DELAY_MS_MAX)
@@ -127,17 +119,16 @@ class _Connection(asyncio.Protocol):
                 tokens[1].decode("latin-1"),
                 is_head=tokens[0] == b"HEAD",
                 etag=b"" if etag is None else etag[1],
-                accepts_gzip=_ACCEPTS_GZIP.search(head) is not None,
             )
 
-    def _respond(self, target: str, *, is_head: bool, etag: bytes, accepts_gzip: bool) -> None:
+    def _respond(self, target: str, *, is_head: bool, etag: bytes) -> None:
         if target == STATS_PATH:
             text = json.dumps(self._origin.stats()).encode()
             head = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: %d\r\n\r\n"
             self._send(head % len(text) + text)
             return
         self._origin.request_count += 1
-        head, body, delay_ms = make_response(target, accepts_gzip)
+        head, body, delay_ms = make_response(target)
         if etag and b"\r\nETag: " + etag + b"\r\n" in head:
             head, is_head = _make_not_modified(head), True
         self._origin.body_bytes += 0 if is_head else len(body)
