@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import struct
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from bench.compiler import find_c_compiler
+from tests.support.preload import build_library
 
 DAY_S = 86_400
 
@@ -16,11 +15,7 @@ DAY_S = 86_400
 @pytest.fixture
 def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The file that sets the clocks of nodes that are started from here on."""
-    library = tmp_path / "clock.so"
-    source = Path(__file__).with_name("stepped_clock.c")
-    subprocess.run(
-        [*find_c_compiler(), "-shared", "-fPIC", "-o", str(library), str(source)], check=True
-    )
+    library = build_library(Path(__file__).with_name("stepped_clock.c"), tmp_path)
     control = tmp_path / "clock"
     control.write_bytes(bytes(16))
     monkeypatch.setenv("STEPPED_CLOCK", str(control))

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.support.certificates import Certificate, make_certificate
+from tests.support.preload import make_browser_environment
 
 BODY = os.urandom(50_000)
 PART_COUNT = 50
@@ -139,7 +140,11 @@ def test_chromium_loads_a_page_over_http3(tmp_path: Path) -> None:
             *("--virtual-time-budget=5000", "--dump-dom", f"https://{HOST}:{port}/"),
         ]
         with subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+            command,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            text=True,
+            env=make_browser_environment(tmp_path),
         ) as browser:
             try:
                 page, _ = browser.communicate(timeout=2 * WAIT_S)

@@ -15,6 +15,7 @@ import shutil
 import socket
 import ssl
 import sys
+import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -25,6 +26,7 @@ from playwright.async_api import async_playwright, expect
 from neuro.cli.main import main
 from neuro.util.units import Address
 from tests.support.node_process import DEADLINE_S
+from tests.support.preload import make_browser_environment
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
@@ -55,12 +57,15 @@ _TIMEOUT_MS: Final = 60_000
 @contextlib.asynccontextmanager
 async def open_browser(*flags: str, program: str = "chromium") -> AsyncIterator[Browser]:
     """Launch headless Chromium."""
-    async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(
-            executable_path=shutil.which(program), args=["--no-sandbox", "--disable-gpu", *flags]
-        )
-        yield browser
-        await browser.close()
+    with tempfile.TemporaryDirectory() as directory:
+        async with async_playwright() as playwright:
+            browser = await playwright.chromium.launch(
+                executable_path=shutil.which(program),
+                args=["--no-sandbox", "--disable-gpu", *flags],
+                env={**make_browser_environment(Path(directory))},
+            )
+            yield browser
+            await browser.close()
 
 
 def make_login_link(node: ServedNode) -> str:
