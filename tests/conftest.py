@@ -36,6 +36,7 @@ pytest_plugins = (
     "tests.support.attack_target",
     "tests.support.child_processes",
     "tests.support.cpu_time",
+    "tests.support.file_order",
     "tests.support.teardown",
 )
 STARTS_NODES = (

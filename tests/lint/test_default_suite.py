@@ -7,7 +7,9 @@ import importlib
 import pytest
 
 from tests.support.features import FEATURES
+from tests.support.file_order import LONGEST_FILES
 from tests.support.programs import is_extended
+from tests.support.repository import ROOT
 
 
 @pytest.mark.parametrize("feature", FEATURES)
@@ -20,3 +22,7 @@ def test_feature_has_a_test_in_the_default_suite(feature: str) -> None:
     for owner in (module, test):
         markers = getattr(owner, "pytestmark", [])
         assert not any(map(is_extended, markers if isinstance(markers, list) else [markers]))
+
+
+def test_files_that_start_first_exist() -> None:
+    assert [file for file in LONGEST_FILES if not (ROOT / file).exists()] == []

@@ -1,0 +1,32 @@
+"""A pytest plugin that starts the longest test files first, so that all workers finish together."""
+
+from __future__ import annotations
+
+import pytest
+
+LONGEST_FILES = (
+    "tests/applications/differential/test_differential.py",
+    "tests/operations/testbed/test_local_cluster.py",
+    "tests/learning/train/test_model_end_to_end.py",
+    "tests/learning/train/test_training.py",
+    "tests/operations/server/test_handover.py",
+    "tests/operations/tls/test_dns_challenge.py",
+    "tests/cluster/test_faults.py",
+    "tests/operations/server/test_supervisor.py",
+    "tests/applications/browser/test_browser_differential.py",
+    "tests/cluster/backends/test_control_plane.py",
+    "tests/learning/train/test_refresh_end_to_end.py",
+    "tests/operations/server/test_changes_during_restart.py",
+    "tests/cluster/peers/test_object_histories.py",
+    "tests/cluster/test_three_nodes.py",
+    "tests/operations/health/test_member_faults.py",
+    "tests/operations/cli/test_backup.py",
+)
+"""By elapsed time, with files that mostly wait between those that need the CPU."""
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Move the longest files to the front, and keep the order of everything else."""
+    ranks = {file: rank for rank, file in enumerate(LONGEST_FILES)}
+    items.sort(key=lambda item: ranks.get(item.nodeid.partition("::")[0], len(ranks)))
