@@ -140,7 +140,7 @@ test-extended: ## run only the tests that test-all adds: the remaining tests wit
 test-all: ## run test and test-extended with one summary
 	@$(RUN_TESTS) all
 
-test-changed: tools ## run all tests, extended ones included, of the areas that differ from SINCE (default: the upstream branch)
+test-changed: program test-programs test-etcd ## run all tests, extended ones included, of the areas that differ from SINCE (default: the upstream branch)
 	@$(PYTHON) build/changed_tests.py $(SINCE) >build/out/changed-tests
 	@if grep -qx zig build/out/changed-tests; then $(MAKE) --no-print-directory test-zig; fi
 	@$(PYTEST) -m "not release" $$(grep -vx zig build/out/changed-tests) $(PYTEST_ARGS)

@@ -23,6 +23,7 @@ AREAS = {
     "_core": "engine kvstore/framing kvstore/log",
     "bench": "bench",
     "build": "distribution",
+    "constraints.txt": "distribution",
     "neuro": "operations/server",
     "neuro/admin": "operations/admin operations/web",
     "neuro/cli": "operations/cli operations/testbed",
@@ -48,12 +49,14 @@ AREAS = {
     "neuro/tls": "operations/tls",
     "neuro/util": "operations/util operations/server",
     "packaging": "distribution",
+    "pyproject.toml": "distribution",
+    "setup.py": "distribution",
     "web": "operations/web",
     "zig": "engine cluster/peers",
     "zig/launcher": "distribution",
     "zig/src/tls": "engine/protocols engine/origins operations/tls",
 }
-"""The directories below tests/ that cover each source directory. The longest match applies."""
+"""The directories below tests/ that cover each source path. The longest match applies."""
 
 
 def list_changes(revision: str | None) -> list[str]:
@@ -78,7 +81,7 @@ def select_tests(changes: Iterable[str]) -> list[str]:
     files = [Path(name) for name in changes]
     selected = {Path(ALWAYS)}
     for file in files:
-        area = next((each for each in map(str, file.parents) if each in AREAS), "")
+        area = next((each for each in map(str, (file, *file.parents)) if each in AREAS), "")
         selected.update(Path("tests", name) for name in AREAS.get(area, "").split())
         if file.parts[0] == "zig":
             selected.add(Path(ZIG_TESTS))

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 from setuptools import Extension
 from setuptools.command.build_ext import build_ext
 
+import build_cache
 import protocol_libraries
 import zig_archive
 
@@ -107,7 +108,7 @@ class BuildExtensions(build_ext):
 
     def run(self) -> None:
         """Build the archive and the extensions that are out of date."""
-        with ThreadPoolExecutor(2) as beside:
+        with build_cache.using_zig_caches(), ThreadPoolExecutor(2) as beside:
             if self.extensions:
                 protocol_libraries.library_folder()  # Both jobs would otherwise fetch it.
                 self.archive = beside.submit(zig_archive.build_archive)

@@ -10,7 +10,6 @@ Usage: `python build/zig_archive.py archive|bindings`. Any other arguments, such
 from __future__ import annotations
 
 import fcntl
-import functools
 import importlib.util
 import os
 import platform
@@ -98,14 +97,21 @@ def build_archive(mode: str | None = None) -> Path:
 
     Raises:
         subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
+        SystemExit: A source file changed during the compilation.
     """
     mode = mode or optimize_mode()
     archive = archive_path(mode)
     archive.parent.mkdir(parents=True, exist_ok=True)
     with archive.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # A concurrent build waits here, then finds it up to date.
-        fill = functools.partial(_compile, mode)
-        cached = build_cache.get_entry(f"engine-{mode}", _list_inputs(), fill) / ARCHIVE_NAME
+        inputs = list(_list_inputs())
+
+        def fill(entry: Path) -> None:
+            _compile(mode, entry)
+            if list(_list_inputs()) != inputs:  # Other checkouts would get the wrong engine.
+                raise SystemExit("the engine's sources changed during the build\nBuild again")
+
+        cached = build_cache.get_entry(f"engine-{mode}", inputs, fill) / ARCHIVE_NAME
         if not (archive.exists() and archive.read_bytes() == cached.read_bytes()):
             shutil.copyfile(cached, archive)
     return archive

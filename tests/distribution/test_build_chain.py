@@ -70,6 +70,23 @@ def test_archive_is_rebuilt_when_a_source_changes_and_only_then(source_copy: Pat
     assert b"nc_second" in archive.read_bytes()
 
 
+def test_source_that_changes_during_the_build_is_not_cached(source_copy: Path) -> None:
+    root = source_copy / "zig" / "src" / "root.zig"
+    root.write_text("export fn nc_first() void {}\n")
+    script = (
+        "import pathlib, zig_archive; compile = zig_archive._compile\n"
+        "def edit_and_compile(*arguments):\n"
+        f"    pathlib.Path('{root}').write_text('export fn nc_second() void {{}}')\n"
+        "    compile(*arguments)\n"
+        "zig_archive._compile = edit_and_compile; zig_archive.build_archive()"
+    )
+    assert subprocess.run(
+        [sys.executable, "-c", script], cwd=source_copy / "build", check=False
+    ).returncode
+    root.write_text("export fn nc_first() void {}\n")
+    assert b"nc_first" in build(source_copy).read_bytes()
+
+
 def test_extension_links_the_archive_of_the_current_mode(source_copy: Path) -> None:
     for name in ("setup.py", "build/dashboard.py", "build/extensions.py", "build/exports.map"):
         shutil.copy(ROOT / name, source_copy / name)

@@ -12,7 +12,7 @@ def test_every_package_has_an_area_whose_tests_exist() -> None:
     packages = {f"neuro/{file.parent.name}" for file in ROOT.glob("neuro/*/__init__.py")}
     assert packages - AREAS.keys() == set()
     tests = (f"tests/{name}" for names in AREAS.values() for name in names.split())
-    assert [name for name in (*AREAS, *tests) if not (ROOT / name).is_dir()] == []
+    assert [name for name in (*AREAS, *tests) if not (ROOT / name).exists()] == []
 
 
 @pytest.mark.parametrize(
