@@ -12,7 +12,7 @@ from neuro.explain.query_parser import parse_explain_query
 from neuro.overload.client_history import JS_CHECK_COOKIE, compute_js_check
 from neuro.overload.concurrency_limit import RECOVERY_S
 from neuro.rollout.state_machine import Counts
-from neuro.server.reports.stats_sampler import read_counters
+from neuro.server.reports.recent_rates import read_counters
 from neuro.telemetry.request_history_store import RATE_COLUMNS
 from tests.engine.overload.overloaded_edge import (
     BROWSER,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from neuro.server.reports.stats_sampler import (
+from neuro.server.reports.recent_rates import (
     RateCounters,
     RateHistory,
     estimate_quantile,
