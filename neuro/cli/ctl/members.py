@@ -48,7 +48,7 @@ ClientAddress = Annotated[
 ]
 
 app = App()
-members = app.group("members", "List, add, remove and replace cluster members.")
+members = app.group("members", "List, add, remove, promote and replace cluster members.")
 
 
 @members.command("list", examples=["ctl members list -o table"])
@@ -97,7 +97,7 @@ def add(
     raft_address: Annotated[str, typer.Argument(metavar="RAFT-ADDRESS", help=_RAFT_HELP)],
     client_address: ClientAddress = "",
     learner: Annotated[
-        bool, typer.Option("--learner", help="Keep the member a learner, which does not vote.")
+        bool, typer.Option("--learner", help="Do not promote the member automatically.")
     ] = False,
     witness: join_tokens.Witness = False,
     cluster: Cluster,
@@ -141,6 +141,12 @@ def forget(*, member: NodeId, node: Node, output: Output) -> None:
     The node counts as a member again if it returns. For a Raft voter, use `remove`.
     """
     print_one(output, ("nodes",), node.post(admin_endpoints.FORGET_MEMBER, {"node": member}))
+
+
+@members.command("promote", examples=["ctl members promote 4"])
+def promote(*, node: NodeId, cluster: Cluster, output: Output) -> None:
+    """Make a learner a voter. Only a member that was added with `--learner` needs this."""
+    _change(cluster, output, kind="add_voter", node=node)
 
 
 @members.command(

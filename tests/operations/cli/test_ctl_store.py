@@ -149,7 +149,7 @@ def test_watch_prints_each_change_and_continues_at_another_member(
     moving.result(DEADLINE_S)
 
 
-def test_members_are_listed_added_and_given_the_leadership(
+def test_members_are_listed_added_promoted_and_given_the_leadership(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     running.cluster.group.leader = 2
@@ -158,6 +158,8 @@ def test_members_are_listed_added_and_given_the_leadership(
     assert "\tfollower\t" in ctl.out.splitlines()[0], "the member that responds needs no address"
     assert ctl.run("members", "add", "4", "h:7004", "h:3004") == exit_codes.OK
     assert ctl.out.splitlines()[-1] == "4\tlearner\tno\th:7004\th:3004\t0"
+    assert ctl.run("members", "promote", "4") == exit_codes.OK
+    assert ctl.out.splitlines()[-1].startswith("4\tvoter")
     ctl.run("members", "transfer", "1", "-o", "json")
     assert ctl.document == {"leader": 1}
     assert running.cluster.group.leader == 1

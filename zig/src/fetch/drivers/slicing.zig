@@ -98,7 +98,7 @@ pub fn respond(miss: *Miss, head: *Command) void {
     const manifest = head.object.?;
     defer miss.loop().slab.unpin(manifest);
     head.object, head.response.object = .{ null, 0 };
-    // A peer also gets what is stored with the manifest, which the transfer pins.
+    // Attach the manifest, so that a peer receives its metadata. The transfer keeps it pinned.
     if (miss.multipart.len == 0) head.manifest = manifest;
     const single = [_]Part{.{
         .framing = "",
