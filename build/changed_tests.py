@@ -9,6 +9,7 @@ The selection is an estimate that saves time during development. Only the gate r
 
 from __future__ import annotations
 
+import argparse
 import re
 import subprocess
 import sys
@@ -120,7 +121,9 @@ def _read_imports(file: Path) -> set[str]:
 
 
 if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("revision", nargs="?")
     try:
-        print(*select_tests(list_changes(next(iter(sys.argv[1:]), None))), sep="\n")
+        print(*select_tests(list_changes(parser.parse_args().revision)), sep="\n")
     except subprocess.CalledProcessError as error:
         sys.exit(error.returncode)

@@ -38,6 +38,7 @@ _SUGGESTIONS: Final = {
     "server": "serve",
     "reverse-proxy": "serve --origin URL",
     "reload": "ctl config reload",
+    "info": "doctor",
     "validate": "config validate FILE",
     "stop": "ctl --help; to stop a node, press Ctrl-C or run `kill PID`",
 }

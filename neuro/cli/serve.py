@@ -156,6 +156,8 @@ class _ServeCommand(Command):
         """Return the closest flag, or `--set` with the closest key."""
         if name == "-t":  # As in nginx.
             return "neurocache config validate"
+        if name.startswith("--check"):
+            return "neurocache config validate FILE"
         others = [option for option in OPTIONS if not option.flag]
         hints = {
             "--" + re.sub("[._]", "-", spelling): f"{SET_FLAG} {option.path}=VALUE"

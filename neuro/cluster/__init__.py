@@ -5,7 +5,7 @@ applies that log to its own copy of the metadata: live nodes, the object directo
 objects, purges, access patterns and secrets. Lookups therefore read local memory. The log is either
 that of the built-in KV store (`neuro.kvstore`) or a range of keys in an external etcd.
 
-A package imports only from the rows below it:
+A package imports only from packages below it; pyproject.toml has the exact layers.
 
     lifecycle             Starts and stops all of this on one node; status, backups and draining
     coordination          What the cache calls: node leases, announcements, purges and uploads

@@ -34,7 +34,7 @@ with its peers. A member stops serving if that hash differs from the majority's 
 
 Packages
 --------
-A package imports only from the rows below it.
+A package imports only from packages below it; pyproject.toml has the exact layers.
 
     server, client        The two ends of the KV API, over TCP
     driver                A running member: connects the Raft core to the three packages below

@@ -61,7 +61,7 @@ async def follow_peer_log(
         None if control is None or control.plane is None else control.plane.list_leases().get(node)
     )
     if control is None or lease is None or not lease.address:
-        raise TapInvalid(f"node {node} is down, is not a member, or has cache sharing disabled")
+        raise TapInvalid(f"node {node} is down or is not a member")
     tls, writer = control.content_tls, None
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):

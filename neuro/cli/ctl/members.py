@@ -19,7 +19,7 @@ from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
-from neuro.kvstore.client_protocol.errors import ClientError
+from neuro.kvstore.client_protocol.errors import ClientError, ClusterUnreachable
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -73,7 +73,8 @@ def _describe_member(client: "BlockingClient", member: dict[str, Any]) -> dict[s
     try:
         status = (client.at(parse_address(address)) if address else client).read_status()
     except ClientError as error:
-        return member | {"state": error.remote_code or error.code}
+        is_down = isinstance(error, ClusterUnreachable)
+        return member | {"state": "unreachable" if is_down else error.remote_code or error.code}
     if status["node"] != member["node"]:
         return member | {"state": "unknown"}
     alarms = (alarm["kind"] for alarm in status["alarms"] if alarm["node"] == member["node"])

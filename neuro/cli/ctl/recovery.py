@@ -212,9 +212,11 @@ def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
     from neuro.engine.storage.data_format import check_data_format
     from neuro.kvstore.log.filesystem_interface import RealDisk
 
-    check_data_format(directory.resolve().parent)
+    if (directory / "raft").is_dir():
+        fail(f"`{directory}` is a node's data directory", f"pass `{directory / 'raft'}`")
     if must_exist and not directory.is_dir():
-        raise ClientError(f"`{directory}` is not a directory")
+        raise ClientError(f"`{directory}` is not a directory: expected a member's `DATA/raft`")
+    check_data_format(directory.resolve().parent)
     try:
         return RealDisk(directory)
     except OSError as error:

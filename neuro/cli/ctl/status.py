@@ -9,7 +9,7 @@ from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOption, connect_node
 from neuro.cli.output_formats import print_json, print_rows
-from neuro.cli.typer_extensions import App
+from neuro.cli.typer_extensions import App, fail
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.util.units import Address, format_age, format_size_rounded, parse_address
 
@@ -79,6 +79,8 @@ def check_health(
 
     With `--endpoints` or `--cluster`, check that each member can serve a linearizable read instead.
     """
+    if all_members and _names_node(ctx):
+        fail("`--cluster` cannot be combined with `--admin` or `--node`", "use `--endpoints`")
     if all_members or _selects_members(ctx):
         _check_members(_connect_each(cluster, all_members=all_members), output)
         return
@@ -101,13 +103,17 @@ def check_health(
 
 def _selects_members(ctx: typer.Context) -> bool:
     """Whether endpoints are set. Those from the environment yield to `--admin` and `--node`."""
+    is_inherited = ctx.params["endpoints"] and not _names_node(ctx)
+    return _is_on_command_line(ctx, "endpoints") or bool(is_inherited)
 
-    def is_on_command_line(name: str) -> bool:
-        source = ctx.get_parameter_source(name)
-        return source is not None and source.name == "COMMANDLINE"
 
-    names_node = is_on_command_line("admin") or is_on_command_line("node_id")
-    return is_on_command_line("endpoints") or bool(ctx.params["endpoints"] and not names_node)
+def _names_node(ctx: typer.Context) -> bool:
+    return _is_on_command_line(ctx, "admin") or _is_on_command_line(ctx, "node_id")
+
+
+def _is_on_command_line(ctx: typer.Context, name: str) -> bool:
+    source = ctx.get_parameter_source(name)
+    return source is not None and source.name == "COMMANDLINE"
 
 
 def _find_token_file(ctx: typer.Context, token_file: str | None) -> str | None:

@@ -152,7 +152,7 @@ def start_or_remove(cluster: LocalCluster) -> None:
 
 @app.command("status", examples=["test status", "test status -o json"])
 def status(*, name: NameOption = None, output: Output) -> None:
-    """Show the role and health of each node, and where the logs are.
+    """Show the role and health of each node, its addresses, and where the logs are.
 
     Exits with 5 if a node is unhealthy.
     """
@@ -177,6 +177,9 @@ def print_status(cluster: LocalCluster, output: str) -> list[dict[str, Any]]:
         shown.append(cells)
     print_rows(output, COLUMNS, shown)
     sys.stdout.flush()
+    for node in cluster.state.nodes:
+        options = f"--admin 127.0.0.1:{node.admin} or --endpoints {node.endpoint}"
+        print_progress(f"node {node.id}: http://127.0.0.1:{node.edge}/, and for ctl {options}")
     print_progress(f"logs: {cluster.location.log_path('*')}")
     return rows
 
@@ -234,6 +237,9 @@ def _stop_node(location: ClusterLocation, text: str) -> None:
     with location.locked():
         cluster = LocalCluster.open(location)
         node_id = find_node(cluster, text)
+        if not cluster.state.find_node(node_id).process.is_running():
+            print_progress(f"node {node_id} is already stopped")
+            return
         if not cluster.stop_node(node_id):
             print_progress(f"had to kill node {node_id}")
     print_progress(f"node {node_id} stopped")

@@ -193,7 +193,7 @@ class RealDisk:
             self.close()
             raise StartError(
                 f"the data directory `{directory}` is in use by another process",
-                hint="stop that process, or choose another directory with `--data DIR`",
+                hint="stop that process, or choose another directory",
             ) from error
 
     def names(self) -> list[str]:

@@ -23,7 +23,7 @@ async def one_leader(run: Run) -> str:
     """Check that all members respond and agree on the leader."""
     documents = {node: run.cluster.status(node) for node in run.node_ids}
     unresponsive = [node for node, document in documents.items() if document is None]
-    require(not unresponsive, f"no response from {unresponsive}")
+    require(not unresponsive, f"no response from {unresponsive}; the checks need all nodes")
     stores = [
         document["store"] for document in documents.values() if document and document["store"]
     ]

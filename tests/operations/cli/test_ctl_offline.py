@@ -56,6 +56,14 @@ def test_a_complete_directory_is_verified_and_a_corrupt_one_rejected(
     assert captured.err.startswith("error: ")
 
 
+def test_data_directory_is_not_mistaken_for_its_raft_directory(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    raft = directory.rename(directory.with_name("raft"))
+    assert main(["ctl", "cluster", "verify", str(raft.parent)]) == exit_codes.USAGE
+    assert f"pass `{raft}`" in capsys.readouterr().err
+
+
 def test_rescue_requires_confirmation(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     args = ["ctl", "cluster", "force-new", str(directory), "--cluster-id", "new"]
     assert main(args) == exit_codes.USAGE

@@ -201,6 +201,10 @@ def test_status_and_health_report_each_endpoint(ctl: Terminal, running: RunningC
     assert [line.split("\t")[1] for line in ctl.out.splitlines()] == ["yes", "yes", "no"]
 
 
+def test_health_of_the_cluster_does_not_ignore_the_admin_option(ctl: Terminal) -> None:
+    assert ctl.run("health", "--cluster", "--admin", "127.0.0.1:1") == exit_codes.USAGE
+
+
 def test_member_list_has_the_state_and_alarms_of_each_member(
     ctl: Terminal, running: RunningCluster
 ) -> None:
@@ -217,7 +221,7 @@ def test_member_list_has_the_state_and_alarms_of_each_member(
     assert [(row["role"], row["state"], row.get("alarms")) for row in ctl.document] == [
         ("voter", "leader", ""),
         ("voter", "follower", "nospace"),
-        ("voter", "cluster_unreachable", None),
+        ("voter", "unreachable", None),
     ]
 
 
