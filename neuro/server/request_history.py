@@ -101,7 +101,7 @@ class RequestHistory:
         """
         try:
             selection = Selection(*json.loads(parameters["selection"]))
-        except (KeyError, TypeError, ValueError) as error:
+        except (KeyError, TypeError, ValueError, RecursionError) as error:
             raise TapInvalid(f"invalid selection: {error}") from error
         if not (self._is_enabled or selection.kind == "totals"):
             raise TapInvalid("the request history is disabled by `log.history`")
@@ -166,7 +166,7 @@ class RequestHistory:
             if selection.kind == "totals":
                 return json.dumps(self._store.query_totals(selection))
             return json.dumps([self._store.query(selection), self.error])
-        except (OSError, sqlite3.Error, TypeError) as error:
+        except (OSError, sqlite3.Error, TypeError, ValueError, OverflowError) as error:
             return json.dumps([{}, f"cannot read the request history: {error}"])
 
     def _write(

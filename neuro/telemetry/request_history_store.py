@@ -20,6 +20,8 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
+import logging
 import shutil
 import sqlite3
 from datetime import UTC, datetime
@@ -89,6 +91,8 @@ _RANKED: Final = {
     "statuses": "status || CASE outcome WHEN 'error' THEN ' ' || reason ELSE '' END",
 }
 _IN_SCOPE: Final = "time_s >= :since_s AND time_s < :until_s AND :site IN ('', site)"
+_DAMAGED: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB")
+_log = logging.getLogger("neuro.server")
 
 Kind = Literal["5xx", "4xx", "misses", "all"]
 Tables = dict[str, list[Any]]
@@ -274,14 +278,33 @@ class HistoryStore:
                 if not self.file.stat().st_size:
                     database.execute("PRAGMA auto_vacuum = FULL")
                 database.executescript(_SCHEMA)
+                if _read_schema(database) != _read_expected_schema():
+                    raise _SchemaMismatch("the tables differ from those of this version")
                 yield database
-        except sqlite3.DatabaseError as error:
-            if getattr(error, "sqlite_errorname", "").startswith(
-                ("SQLITE_CORRUPT", "SQLITE_NOTADB")
-            ):
-                self.file.with_name(f"{FILE_NAME}-journal").unlink(missing_ok=True)
-                self.file.unlink(missing_ok=True)
-            raise
+        # SQLite quotes a damaged schema in its error message, which Python then fails to decode.
+        except (sqlite3.DatabaseError, UnicodeDecodeError) as error:
+            is_damaged = isinstance(error, _SchemaMismatch | UnicodeDecodeError)
+            if not (is_damaged or getattr(error, "sqlite_errorname", "").startswith(_DAMAGED)):
+                raise
+            self.file.with_name(f"{FILE_NAME}-journal").unlink(missing_ok=True)
+            self.file.unlink(missing_ok=True)
+            _log.warning("damaged traffic statistics deleted", extra={"reason": str(error)})
+            raise sqlite3.DatabaseError(f"the file was damaged, and is deleted: {error}") from error
+
+
+class _SchemaMismatch(sqlite3.DatabaseError):
+    pass
+
+
+def _read_schema(database: sqlite3.Connection) -> list[Any]:
+    return database.execute("SELECT CAST(sql AS BLOB) FROM sqlite_master ORDER BY 1").fetchall()
+
+
+@functools.cache
+def _read_expected_schema() -> list[Any]:
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        database.executescript(_SCHEMA)
+        return _read_schema(database)
 
 
 def _add_rows(database: sqlite3.Connection, table: str, rows: Iterable[Sequence[Any]]) -> None:

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
     Replies = Mapping[int, tuple[Tables, str | None]]
     """Tables and error by node ID."""
 
+TOTALS_TIMEOUT_S: Final = 4
+"""Shorter than the default timeout of `ctl`, so that it can name a stalled member."""
 QUERY_TIMEOUT_S: Final = 15
 SITES_SHOWN_MAX: Final = 1_000
 _ROWS_SHOWN: Final = 10
@@ -201,9 +203,9 @@ async def _query_member(
 
         control = services.cluster.control
         blocks = follow_peer_log(control, own, node, parameters, REQUEST_HISTORY_PATH)
-    reply = ""
+    reply, timeout_s = "", TOTALS_TIMEOUT_S if selection.kind == "totals" else QUERY_TIMEOUT_S
     try:
-        async with asyncio.timeout(QUERY_TIMEOUT_S), aclosing(blocks):
+        async with asyncio.timeout(timeout_s), aclosing(blocks):
             async for block in blocks:
                 if len(reply := reply + block) > _REPLY_BYTES_MAX:
                     return {}, "its reply is too large"
@@ -211,5 +213,5 @@ async def _query_member(
     except TapInvalid as failure:
         return {}, failure.message
     except (TimeoutError, ValueError):
-        return {}, f"no complete reply within {QUERY_TIMEOUT_S} s"
+        return {}, f"no complete reply within {timeout_s} s"
     return tables, error

@@ -91,6 +91,17 @@ def test_corrupt_file_is_replaced(tmp_path: Path) -> None:
         assert count(store, "5xx") == 1
 
 
+@pytest.mark.parametrize(("old", "new"), [(b"TABLE totals", b"T\xc1BLE totals"), (b"_3 ", b"_9 ")])
+def test_file_with_a_damaged_schema_is_replaced(tmp_path: Path, old: bytes, new: bytes) -> None:
+    with contextlib.closing(HistoryStore(tmp_path, 1 << 20, 3_600)) as store:
+        store.add(1_000, [ERROR], {})
+        store.file.write_bytes(store.file.read_bytes().replace(old, new))
+        with pytest.raises(sqlite3.DatabaseError, match="damaged"):
+            store.add(1_000, [ERROR], {})
+        store.add(1_000, [ERROR], {})
+        assert count(store, "5xx") == 1
+
+
 @pytest.mark.root
 @pytest.mark.slow
 def test_full_disk_pauses_the_history_and_fails_no_request(tmp_path: Path) -> None:

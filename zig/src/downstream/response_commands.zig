@@ -234,8 +234,8 @@ fn write(worker: *Worker, exchange: *Exchange, command: *Command) void {
     proceed(worker, exchange);
 }
 
-/// Abort a response whose body has broken off. A multiplexed stream first sends what is queued,
-/// because an immediate reset would discard it together with the status.
+/// Abort a response whose body has broken off. An HTTP/2 stream first sends what is queued, because
+/// an immediate reset would discard it together with the status. In QUIC, a reset can overtake it.
 pub fn truncate(worker: *Worker, exchange: *Exchange) void {
     if (!exchange.isOpen()) return;
     if (Socket.of(exchange.link) != null or exchange.source.kind != .stream) {
