@@ -68,8 +68,8 @@ def test_each_node_is_changed_under_load_and_no_request_fails(cluster: Cluster) 
             kept = [is_hit(cluster.nodes[node], page) for page in HOT if page != HOT[node]]
             assert all(kept[node:]), "it has what it had, but for what was purged"
             wait_for_responses(seen, 5, node)
+        wait_until(lambda: min(seen.served.values()) > 50, "over 50 responses from each node")
     assert seen.failures == []
-    assert min(seen.served.values()) > 50
     assert asyncio.run(read(cluster)) == acknowledged == [1, 2, 3]
     threads = [
         node.get_json("/api/v1/config")[1]["edge.threads"] for node in cluster.nodes.values()

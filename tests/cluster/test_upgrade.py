@@ -24,7 +24,7 @@ from neuro.peers.settings import SharingRules
 from neuro.testbed.http_client import fetch
 from tests.support.balancer import HOST, Balancer, Page, is_hit, purge, run_balanced_cluster
 from tests.support.cluster import Cluster
-from tests.support.node_process import ServedNode, wait_until
+from tests.support.node_process import SLOW_POLL_S, ServedNode, wait_until
 from tests.support.program import SOURCES
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
@@ -76,6 +76,7 @@ class Writer:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._stop = threading.Event()
+        self._wanted_count = 0
         self.count = 0
 
     @contextlib.contextmanager
@@ -92,16 +93,17 @@ class Writer:
     async def _write(self) -> None:
         async with self._cluster.client(timeout_ms=30_000) as client:
             while not self._stop.is_set():
+                size = 50 if self.count < self._wanted_count else 1
                 await asyncio.gather(
-                    *(client.put(f"upgrade/{self.count + more}", b"v") for more in range(20))
+                    *(client.put(f"upgrade/{self.count + more}", b"v") for more in range(size))
                 )
-                self.count += 20
+                self.count += size
                 await asyncio.sleep(PAUSE_S)
 
     def wait_until_compared(self) -> None:
-        """Returns when members have compared their states once more."""
-        wanted = self.count + WRITES_COMPARED
-        wait_until(lambda: self.count >= wanted, "writes")
+        """Write in large batches until members have compared their states once more."""
+        self._wanted_count = self.count + WRITES_COMPARED
+        wait_until(lambda: self.count >= self._wanted_count, "writes")
 
 
 @pytest.mark.slow
@@ -147,7 +149,11 @@ def upgrade(cluster: Cluster, node: int) -> list[str]:
     own = (page for page in pages if rank_nodes(f"http://{HOST}{page}".encode(), nodes)[0] == node)
     rare = list(itertools.islice(own, RARE_COUNT + 4))
     cluster.stop(node)
-    wait_until(lambda: all(count_live(cluster, each) == len(others) for each in others), "it left")
+    wait_until(
+        lambda: all(count_live(cluster, each) == len(others) for each in others),
+        "it left",
+        poll_s=SLOW_POLL_S,
+    )
     for page, other in zip(rare, itertools.cycle(others)):
         assert fetch(cluster.nodes[other].edge.port, page, headers={"Host": HOST}).status == 200
     cluster.spawn(node, program=SOURCES).wait_until_ready()

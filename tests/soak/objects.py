@@ -34,14 +34,16 @@ from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.linearizability import UNKNOWN_END, Operation, find_violation
 from tests.support.networks import NamespaceNetwork
-from tests.support.node_process import wait_until
+from tests.support.node_process import SLOW_POLL_S, wait_until
 from tests.support.program import SOURCES
 
 NODES = (1, 2, 3)
 EDGE_PORT = 8080
 TOKEN = "soak-token-of-this-run"
 KEY_COUNT, WRITERS_PER_NODE = 4, 2
-TIMEOUT_S, CALM_S, PAUSE_S = 20.0, 1.0, 0.02
+TIMEOUT_S = 20.0
+CALM_READ_COUNT = 100
+"""The number of reads that complete before a fault, and after the recovery from it."""
 
 Reply = tuple[int, dict[str, str], bytes]
 
@@ -158,8 +160,10 @@ class Run:
             hits = sum("; hit" in lines.get("cache-status", "") for _, lines, _ in replies)
             return hits >= 2 or all(status == 404 for status, _, _ in replies)
 
-        wait_until(is_confirmed, "all nodes confirm a write")
-        wait_until(lambda: all(map(has_copies, keys)), "two copies of each object")
+        wait_until(is_confirmed, "all nodes confirm a write", poll_s=SLOW_POLL_S)
+        wait_until(
+            lambda: all(map(has_copies, keys)), "two copies of each object", poll_s=SLOW_POLL_S
+        )
 
 
 def _make_body(value: str) -> bytes:
@@ -203,7 +207,7 @@ Fault = Callable[[Run, int], contextlib.AbstractContextManager[None]]
 FAULTS: tuple[Fault, ...] = (kill, pause, partition, lose_disk)
 
 
-def run_round(run: Run, fault: Fault, rng: random.Random, fault_s: float) -> None:
+def run_round(run: Run, fault: Fault, rng: random.Random, fault_s: float, pause_s: float) -> None:
     """Inject one fault under load, and check the history. Raises `AssertionError`."""
     run.history, done = History(), threading.Event()
     prefix = rng.getrandbits(32)
@@ -213,22 +217,29 @@ def run_round(run: Run, fault: Fault, rng: random.Random, fault_s: float) -> Non
         run.write(rng.choice(NODES), key, rng, "")
 
     def act(node: int, is_writer: bool, own_rng: random.Random) -> None:
-        while not done.wait(PAUSE_S):
+        while not done.wait(pause_s):
             key = own_rng.choice(keys)
             if (read := run.read(node, key)) is not None:
                 run.history.reads.append((node, read))
             if is_writer:
                 run.write(node, key, own_rng, read.result if read else "")
 
+    def wait_for_reads() -> None:
+        wanted = len(run.history.reads) + CALM_READ_COUNT
+        wait_until(
+            lambda: len(run.history.reads) >= wanted or any(each.done() for each in clients),
+            f"{CALM_READ_COUNT} more reads",
+        )
+
     roles = [(node, role) for node in NODES for role in [False] + [True] * WRITERS_PER_NODE]
     with ThreadPoolExecutor(len(roles)) as threads:
         clients = [threads.submit(act, *role, random.Random(rng.random())) for role in roles]
         try:
-            done.wait(CALM_S)
+            wait_for_reads()
             with fault(run, rng.choice(NODES)):
                 done.wait(fault_s)
             run.wait_until_recovered([])
-            done.wait(CALM_S)
+            wait_for_reads()
         finally:
             done.set()
     for client in clients:
@@ -250,9 +261,12 @@ def soak(
     seed: int,
     seconds: float,
     fault_s: float,
+    pause_s: float = 0.02,
     program: Sequence[str] = SOURCES,
 ) -> Counter[str]:
     """Run every fault at least once, and return the counts of the responses.
+
+    Each client waits `pause_s` before its next read and write.
 
     Raises:
         NotPermitted: Network namespaces are not available.
@@ -283,7 +297,7 @@ def soak(
         for count, fault in enumerate(itertools.cycle(FAULTS)):
             if count >= len(FAULTS) and time.monotonic() >= until_s:
                 break
-            run_round(run, fault, rng, fault_s * rng.uniform(0.2, 1))
+            run_round(run, fault, rng, fault_s * rng.uniform(0.2, 1), pause_s)
             errors = [
                 e for node in run.cluster.nodes.values() for e in node.log() if "exception" in e
             ]

@@ -23,8 +23,10 @@ from tests.support.node_process import ServedNode
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 from tests.support.sharing import make_sharing_cluster, purge_everywhere
 
-PROBE_S = 0.05
+PROBE_S = 0.1
 """Interval between `/readyz` checks. Nodes drain for several intervals."""
+PAUSE_S = 0.02
+"""Pause between two requests of a client, which leaves CPU time for starting nodes."""
 DRAIN_DELAY = "2s"
 """How long a node serves after it reports not ready. Checks are much rarer on a busy host."""
 TIMEOUT_S = 30.0
@@ -96,7 +98,7 @@ class Balancer:
     def _work(self) -> None:
         """Run one client, which reuses connections only to ready nodes."""
         connections: dict[int, http.client.HTTPConnection] = {}
-        while not self._stop.is_set():
+        while not self._stop.wait(PAUSE_S):
             ready = self.ready
             for node in [node for node in connections if node not in ready]:
                 connections.pop(node).close()

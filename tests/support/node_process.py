@@ -32,17 +32,19 @@ if TYPE_CHECKING:
 
 DEADLINE_S = 60.0
 """An interpreter starts within seconds, or within 30 s on a busy host."""
+SLOW_POLL_S = 0.2
+"""For a condition that takes seconds to hold and is expensive to check."""
 _POLL_S = 0.02
 _POPEN_PIPES = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
 _LAST_PATH = "/the-last-line-of-the-log"
 
 
-def wait_until(is_true: Callable[[], object], what: str) -> None:
+def wait_until(is_true: Callable[[], object], what: str, *, poll_s: float = _POLL_S) -> None:
     """Wait until the condition holds, or fail the test with the message `what`."""
     deadline = time.monotonic() + DEADLINE_S
     while not is_true():
         assert time.monotonic() < deadline, f"not within {DEADLINE_S:.0f} s: {what}"
-        time.sleep(_POLL_S)
+        time.sleep(poll_s)
 
 
 class NodeProcess(subprocess.Popen[bytes]):

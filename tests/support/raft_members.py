@@ -13,7 +13,7 @@ from typing import Any
 from neuro.kvstore.client_protocol.errors import ClientError
 from tests.support.cluster import Cluster
 from tests.support.failure_report import describe_cluster, find_ended
-from tests.support.node_process import DEADLINE_S
+from tests.support.node_process import DEADLINE_S, SLOW_POLL_S
 
 Status = dict[str, Any]
 
@@ -40,7 +40,7 @@ async def _poll_statuses(
     Raises:
         AssertionError: A node exited by itself, or the deadline for `what` passed.
     """
-    deadline_s = time.monotonic() + DEADLINE_S
+    deadline_s, pause_s = time.monotonic() + DEADLINE_S, 0.05
     while True:
         yield (statuses := await _read_statuses(cluster, nodes))
         processes = {node: each.process for node, each in cluster.nodes.items()}
@@ -48,7 +48,8 @@ async def _poll_statuses(
             logs = {node: each.log_file for node, each in cluster.nodes.items()}
             by_node = {status["node"]: status for status in statuses}
             raise AssertionError(f"expected {what}\n{describe_cluster(processes, logs, by_node)}")
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(pause_s)
+        pause_s = min(1.3 * pause_s, SLOW_POLL_S)  # Each poll connects to every member again.
 
 
 def _select_leader(statuses: list[Status]) -> int:

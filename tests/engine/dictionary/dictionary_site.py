@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -35,6 +36,7 @@ RULES = {
 }
 
 
+@functools.lru_cache(maxsize=32)
 def make_body(version: str, size_bytes: int = 20_000) -> bytes:
     """Return text that compresses poorly, and differs from its other versions in one place."""
     common = random.Random(0).randbytes(size_bytes // 2).hex()

@@ -25,6 +25,7 @@ class Deployment:
     def __init__(self, site: Site) -> None:
         self.site, self.version, self.unpurged_version = site, 0, 0
         self.has_ended = threading.Event()
+        self.pause_s = 0.0
         self.deltas: set[tuple[int, int]] = set()
         """The nodes and versions of the deltas so far."""
         site.origin.default = self._respond
@@ -36,7 +37,7 @@ class Deployment:
 
     def browse(self, number: int) -> None:
         rng = random.Random(number)
-        while not self.has_ended.is_set():
+        while not self.has_ended.wait(self.pause_s):
             (path, size), oldest = rng.choice(list(SIZES.items())), self.unpurged_version
             node, held = rng.choice(list(self.site.cluster.nodes)), oldest - rng.randrange(3)
             try:
@@ -65,8 +66,10 @@ def test_every_delta_decodes_to_an_unpurged_version(tmp_path: Path, node_count: 
             for restart in (None, None, signal.SIGUSR2, None, None, signal.SIGKILL, None, None):
                 deployment.version += 1
                 if restart:
+                    deployment.pause_s = 0.03  # Leaves CPU time for the new worker.
                     nodes[node_count].replace_worker(restart)
                     nodes[node_count].wait_until_ready()
+                    deployment.pause_s = 0.0
                 site.cluster.purge(is_soft=False)
                 deployment.unpurged_version = deployment.version
                 wait_until(is_deployed, "deltas from all nodes")

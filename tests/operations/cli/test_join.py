@@ -11,7 +11,7 @@ import re
 import socket
 import subprocess
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
@@ -60,7 +60,7 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         # A connection that waits for the new worker must not overtake its purge catch-up.
         with ThreadPoolExecutor() as threads:
             restart = threads.submit(second.run, "ctl", "restart")
-            while not restart.done():
+            while wait([restart], timeout=0.01).not_done:
                 assert "; hit" in second.get("/before")
             restart.result()
         said = second.run("ctl", "site", "top", "--cluster", "--once", "--interval", "1s")

@@ -21,7 +21,14 @@ from tests.operations.health.alert_rules import Observation, assert_fires, obser
 from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.member_snapshots import try_snapshot
-from tests.support.node_process import ServedNode, request, running_origin, start_ctl, wait_until
+from tests.support.node_process import (
+    SLOW_POLL_S,
+    ServedNode,
+    request,
+    running_origin,
+    start_ctl,
+    wait_until,
+)
 from tests.support.ports import reserve_ports
 
 if TYPE_CHECKING:
@@ -63,7 +70,7 @@ def wait_for_states(cluster: Cluster, states: str, *, on: tuple[int, ...]) -> No
         return " ".join(member["state"] for member in read_members(cluster, node).values())
 
     try:
-        wait_until(lambda: all(read(node) == states for node in on), states)
+        wait_until(lambda: all(read(node) == states for node in on), states, poll_s=SLOW_POLL_S)
     except AssertionError as error:
         error.add_note(json.dumps({node: read_members(cluster, node) for node in on}))
         raise

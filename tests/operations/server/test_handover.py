@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -153,6 +153,33 @@ def load_http2(node: ServedNode, is_done: Callable[[], bool]) -> None:
                 assert (response.status, response.body) == (200, PAGE)
 
 
+class Pace:
+    """Lets clients send often around a takeover, and rarely while the next version is imported."""
+
+    def __init__(self) -> None:
+        self.done = threading.Event()
+        self._full_rate = threading.Event()
+        self._full_rate.set()
+        self._request_count = 0
+
+    def wait_for_turn(self) -> bool:
+        """Wait until a client may send its next request, and return whether the load has ended."""
+        self._full_rate.wait(0.1)
+        self._request_count += 1
+        return self.done.wait(0.005)
+
+    def restart(self, node: ServedNode, loads: list[Future[None]]) -> None:
+        """Restart the node, and return after 50 more requests or the failure of a client."""
+        previous, ready_count = node.process.worker_pid, len(node.find_all("ready"))
+        self._full_rate.clear()
+        node.signal(signal.SIGUSR2)
+        wait_until(lambda: node.process.worker_pid != previous, "a new worker", poll_s=0.005)
+        self._full_rate.set()
+        wait_until(lambda: len(node.find_all("ready")) > ready_count, "the new worker is ready")
+        wanted = self._request_count + 50
+        wait_until(lambda: self._request_count >= wanted or any(map(Future.done, loads)), "load")
+
+
 def test_a_restart_finishes_requests_in_flight_and_keeps_the_cache(
     tmp_path: Path, origin: RecordingOrigin
 ) -> None:
@@ -185,22 +212,22 @@ def test_ten_restarts_and_an_upgrade_under_load_fail_no_request(
 ) -> None:
     program = tmp_path / "neurocache.py"
     program.write_text(PROGRAM.format(version="1.0.0"))
-    done = threading.Event()
+    pace = Pace()
     args = ("--origin", origin.url, "--threads", "2")
     with restartable(tmp_path, *args, program=(sys.executable, str(program))) as node:
         assert (get(node, "/page"), get(node, "/video")) == (PAGE, VIDEO)
         with ThreadPoolExecutor() as threads, download(node, "/video") as video:
             clients = (load_http1, load_new_connections, load_http2)
-            loads = [threads.submit(each, node, lambda: done.wait(0.005)) for each in clients]
+            loads = [threads.submit(each, node, pace.wait_for_turn) for each in clients]
             received = b""
             try:
                 for _ in range(10):
-                    node.replace_worker()
+                    pace.restart(node, loads)
                     received += video.read(400_000)
                 program.write_text(PROGRAM.format(version="2.0.0"))
                 upgrade = run_ctl_restart(node)
             finally:
-                done.set()
+                pace.done.set()
             for load in loads:
                 load.result()
             assert received + video.read() == VIDEO

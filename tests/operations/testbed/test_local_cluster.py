@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import http.client
+import io
 import json
 import os
 import re
@@ -29,7 +31,7 @@ from tests.operations.web.browser import (
 )
 from tests.operations.web.demo_traffic import visit
 from tests.support.child_processes import log_directories
-from tests.support.node_process import clean_environment, wait_until
+from tests.support.node_process import SLOW_POLL_S, clean_environment, wait_until
 
 DEADLINE_S = 120.0
 
@@ -52,9 +54,18 @@ class Shell:
             check=False,
         )
 
+    def poll_status(self) -> tuple[int, Any]:
+        """Return the exit code and the rows of `status`, without starting a process."""
+        with (
+            pytest.MonkeyPatch.context() as patch,
+            contextlib.redirect_stdout(io.StringIO()) as out,
+        ):
+            patch.setenv("XDG_STATE_HOME", self.environment["XDG_STATE_HOME"])
+            return main(["test", "status", "-o", "json"]), json.loads(out.getvalue())
+
     def wait_until_healthy(self) -> None:
-        """Returns when all nodes are: they are ready before they have agreed on a leader."""
-        wait_until(lambda: self.call("status").returncode == 0, "no fault is seen")
+        """Wait until no node reports a fault. Nodes are ready before they have a leader."""
+        wait_until(lambda: self.poll_status()[0] == 0, "no fault is seen", poll_s=SLOW_POLL_S)
 
     def run(self, *words: str, code: int = 0) -> str:
         """Its standard output; fails on another exit code."""
@@ -137,12 +148,12 @@ async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> N
 @pytest.mark.slow
 def test_nodes_can_be_stopped_and_started_one_at_a_time(shell: Shell) -> None:
     def list_roles() -> list[str | None]:
-        return [row["role"] for row in json.loads(shell.call("status", "-o", "json").stdout)]
+        return [row["role"] for row in shell.poll_status()[1]]
 
     assert "already running" in shell.run("start", "--node", "1", code=1)
     assert "only with `--name`" in shell.run("start", "--node", "1", "-n", "5", code=2)
     shell.run("stop", "--node", "leader")
-    wait_until(lambda: "leader" in list_roles(), "another leader")
+    wait_until(lambda: "leader" in list_roles(), "another leader", poll_s=SLOW_POLL_S)
     shell.run("stop", "--node", str(list_roles().index("follower") + 1))
     rows = json.loads(shell.run("status", "-o", "json", code=5))
     stopped = [row["id"] for row in rows if row["health"] == "stopped"]

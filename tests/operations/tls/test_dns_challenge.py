@@ -19,7 +19,7 @@ from neuro.tls.dns_challenge import publish_record
 from neuro.util.units import Address
 from tests.support.certificate_files import write
 from tests.support.https import get, read_requested, write_config
-from tests.support.node_process import served, wait_until
+from tests.support.node_process import SLOW_POLL_S, served, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.ports import reserve_port
 
@@ -70,7 +70,9 @@ def running_bind(directory: Path, port: int, zone: str, text: str) -> Iterator[N
     command = ["named", "-g", "-n", "1", "-c", str(directory / "named.conf")]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as bind:
         try:
-            wait_until(lambda: "SOA" in read_zone(port, zone), "BIND serves the zone")
+            wait_until(
+                lambda: "SOA" in read_zone(port, zone), "BIND serves the zone", poll_s=SLOW_POLL_S
+            )
             yield
         finally:
             bind.kill()
