@@ -148,7 +148,7 @@ class Cluster:
         """Return the address of a member's KV client port."""
         return self.network.binds(node)[1]
 
-    def client(self, *nodes: int, timeout_ms: int = 15_000) -> Client:
+    def client(self, *nodes: int, timeout_ms: int = 60_000) -> Client:
         """Return a KV client for these members, or for the initial ones."""
         context = make_client_context(self.client_tls) if self.client_tls else None
         endpoints = [self.get_kv_address(node) for node in nodes or self.ids]

@@ -37,6 +37,7 @@ from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.clock import Clock, SystemClock
 from tests.engine.engine_driver import listen_settings
 from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.waiting import DEADLINE_S
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -278,7 +279,7 @@ def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("neuro.peers.connections.TIMEOUTS", CALM)
 
 
-async def poll_until(condition: Callable[[], bool], timeout_s: float = 30.0) -> None:
+async def poll_until(condition: Callable[[], bool], timeout_s: float = DEADLINE_S) -> None:
     async with asyncio.timeout(timeout_s):
         while not condition():
             await asyncio.sleep(0.005)

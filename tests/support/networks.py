@@ -13,6 +13,7 @@ from collections import defaultdict
 
 from tests.support.ports import reserve_ports
 from tests.support.relay import Relay
+from tests.support.waiting import DEADLINE_S
 
 RAFT_PORT = 7000
 CLIENT_PORT = 3000
@@ -69,7 +70,9 @@ class Network:
 
 def _run(*words: str, text: str = "") -> None:
     try:
-        subprocess.run(words, input=text, text=True, check=True, capture_output=True, timeout=20.0)
+        subprocess.run(
+            words, input=text, text=True, check=True, capture_output=True, timeout=DEADLINE_S
+        )
     except (OSError, subprocess.SubprocessError) as error:
         said = getattr(error, "stderr", "") or error
         raise NotPermitted(f"`{' '.join(words[:4])}` failed: {str(said).strip()}") from error

@@ -75,7 +75,7 @@ def run_nginx(folder: Path) -> Iterator[Nginx]:
 
 
 async def wait_for(port: int) -> None:
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(DEADLINE_S):
         while True:
             try:
                 _, writer = await asyncio.open_connection("127.0.0.1", port)

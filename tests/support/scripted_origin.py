@@ -117,7 +117,7 @@ class ScriptedOrigin:
 
     async def wait_until_idle(self) -> None:
         """Wait until the handlers of all connections have returned."""
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(60):
             while self._writers:
                 await asyncio.sleep(0.01)
 

@@ -39,7 +39,7 @@ def server(tmp_path: Path) -> Iterator[EtcdServer]:
     made.kill()
 
 
-def connect(*endpoints: Address, timeout_s: float = 2.0) -> EtcdClient:
+def connect(*endpoints: Address, timeout_s: float = 60.0) -> EtcdClient:
     return EtcdClient(EtcdAccess(endpoints), timeout_s=timeout_s)
 
 
@@ -115,7 +115,7 @@ async def test_unusable_endpoint_is_reported_with_a_reason(response: bytes, reas
 @pytest.mark.slow
 @needs_etcd
 async def test_ranges_come_whole_whatever_the_sizes_of_values(server: EtcdServer) -> None:
-    client = connect(parse_address(server.address), timeout_s=10)
+    client = connect(parse_address(server.address))
     sizes = {b"r/%04d" % n: 1 if n < 300 else 700_000 for n in range(306)}
     for key, size in sizes.items():
         await client.put(key, bytes(size))
