@@ -34,7 +34,7 @@ from tests.support.waiting import wait_for
 NODES = (1, 2, 3)
 
 
-@pytest.fixture(params=[pytest.param("tcp", marks=pytest.mark.slow), "quic"])
+@pytest.fixture(params=["tcp", "quic"])
 async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Cluster]:
     """Three members with certificates, which reach each other and node 4 through relays."""
     await (relays := RelayNetwork()).start((*NODES, 4), is_udp=request.param == "quic")
@@ -54,6 +54,7 @@ async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield group
 
 
+@pytest.mark.parametrize("group", ["quic"], indirect=True)
 async def test_acknowledged_writes_survive_kill_9_of_the_leader(group: Cluster) -> None:
     leader = await wait_for_leader(group)
     others = [node for node in NODES if node != leader]

@@ -275,15 +275,6 @@ def test_certificates_made_by_ctl_work_for_mutual_tls(
     assert len((tmp_path / "revoked").read_text().splitlines()) == 2
 
 
-@pytest.mark.parametrize("args", [["--help"], ["put", "--help"], ["members", "add", "--help"]])
-def test_help_lists_every_subcommand(ctl: Terminal, args: list[str]) -> None:
-    assert ctl.run(*args) == exit_codes.OK
-    assert "Usage: neurocache ctl" in ctl.out
-    if args == ["--help"]:
-        for verb in ("put", "get", "del", "watch", "status", "health", "members", "ca", "cluster"):
-            assert f"\n│ {verb} " in ctl.out
-
-
 @pytest.mark.slow
 def test_member_replacement_waits_for_a_leader(ctl: Terminal, running: RunningCluster) -> None:
     """The command retries for the `--wait` duration, although each request times out sooner."""

@@ -21,9 +21,8 @@ from tests.support.node_process import (
 )
 from tests.support.programs import environment_program
 
-pytestmark = pytest.mark.executes_nodes
 
-
+@pytest.mark.executes_nodes
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_stopping_node_finishes_the_request_in_flight(
     tmp_path: Path, number: signal.Signals
@@ -112,24 +111,18 @@ def test_a_port_in_use_is_named_with_the_fix(tmp_path: Path, flag: str) -> None:
 
 
 @pytest.mark.slow
-def test_two_nodes_cannot_share_a_directory(tmp_path: Path) -> None:
+def test_a_second_node_cannot_use_the_directory_or_port_of_the_first(tmp_path: Path) -> None:
+    """The port counts as taken although the listeners of a node share it."""
+    (second := tmp_path / "second").mkdir()
     with served(tmp_path) as node:
-        second = tmp_path / "second"
-        second.mkdir()
-        other = ServedNode(second, "--data", str(tmp_path / "data"))
-        assert other.wait() == 1
-        assert "in use by another node" in other.log_file.read_text(encoding="utf-8")
+        for flag, value, error in (
+            ("--data", tmp_path / "data", "in use by another node"),
+            ("--edge", node.edge, f"port {node.edge.port}"),
+        ):
+            other = ServedNode(second, flag, str(value))
+            assert other.wait() == 1
+            assert error in other.log_file.read_text(encoding="utf-8")
         assert node.process.poll() is None
-
-
-@pytest.mark.slow
-def test_a_port_of_a_running_node_is_in_use_although_listeners_share_it(tmp_path: Path) -> None:
-    with served(tmp_path) as node:
-        second = tmp_path / "second"
-        second.mkdir()
-        other = ServedNode(second, "--edge", str(node.edge))
-        assert other.wait() == 1
-        assert f"port {node.edge.port}" in other.log_file.read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
@@ -186,8 +179,9 @@ def test_other_machines_are_let_in_only_on_demand(tmp_path: Path) -> None:
 # -- A node under systemd: what it says, by a socket like the supervisor's.
 
 
+@pytest.mark.executes_nodes
 @pytest.mark.slow
-def test_the_supervisor_hears_of_start_life_reload_and_end(
+def test_systemd_is_notified_of_start_liveness_reload_and_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = tmp_path / "neurocache.toml"
