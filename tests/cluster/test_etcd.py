@@ -129,7 +129,7 @@ def purge_and_look(group: Cluster, origin: RecordingOrigin) -> None:
 
 
 @pytest.mark.slow
-def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
+def test_status_and_metrics_report_etcd_and_no_store(
     group: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = group.nodes[1]

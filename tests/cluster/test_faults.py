@@ -187,7 +187,7 @@ def flip_a_byte(directory: Path) -> Path:
     return log
 
 
-async def test_a_corrupt_member_rejects_loudly_and_is_brought_back_as_documented(
+async def test_corrupt_member_fails_to_start_and_is_repaired_as_documented(
     tmp_path: Path,
 ) -> None:
     """docs/guides/cluster/cluster-operations.md, "Repair a damaged member"."""

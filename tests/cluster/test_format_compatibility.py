@@ -41,7 +41,7 @@ def test_the_last_release_would_read_what_this_build_writes(name: str) -> None:
     assert former.write_samples(SEALER)[name] == FORMER[name]
 
 
-def test_every_command_does_what_it_did() -> None:
+def test_recorded_commands_keep_their_behavior() -> None:
     state, codes = former.run_commands(msgpack.unpackb(FORMER["commands"]))
     assert set(codes) == {"ok"}, "each has its effect"
     restored = ReplicatedState()

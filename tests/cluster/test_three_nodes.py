@@ -208,7 +208,7 @@ async def test_a_fourth_member_joins_through_a_follower_and_catches_up(
 
 @pytest.mark.parametrize("group", ["tcp"], indirect=True)
 @pytest.mark.slow
-async def test_a_node_with_a_store_of_its_own_is_no_member_until_it_is_emptied(
+async def test_node_with_its_own_store_joins_only_after_it_is_emptied(
     group: Cluster,
 ) -> None:
     """A node started without `--join` has no peers, so its Raft port is closed."""

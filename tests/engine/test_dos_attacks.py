@@ -243,7 +243,7 @@ def test_clients_that_leave_a_stampede_do_not_affect_others(target: Target) -> N
     assert target.get(path).body == body
 
 
-def test_stampede_on_an_uncacheable_url_is_no_queue(target: Target) -> None:
+def test_stampede_on_an_uncacheable_url_is_not_serialized(target: Target) -> None:
     """Attack 45."""
     path = target.fresh_path("personal")
     arrivals = itertools.count()

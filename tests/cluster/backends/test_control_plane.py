@@ -132,7 +132,7 @@ async def test_accesses_are_added_up_over_the_nodes(group: PlaneCluster) -> None
 
 
 @pytest.mark.slow
-async def test_a_node_that_leaves_takes_what_it_held_with_it(group: PlaneCluster) -> None:
+async def test_announcements_of_a_leaving_node_are_withdrawn(group: PlaneCluster) -> None:
     group.planes[1].metadata.announce(holding())
     group.planes[2].metadata.announce(holding(OTHER_KEY))
     await wait_for_holders(group, (1,))
@@ -211,7 +211,7 @@ async def test_a_purge_names_those_that_are_behind_and_those_that_are_down(
 
 
 @pytest.mark.slow
-async def test_a_node_that_was_down_learns_what_it_missed(group: PlaneCluster) -> None:
+async def test_restarted_node_receives_missed_purges(group: PlaneCluster) -> None:
     await group.kill(3)
     sequence = await group.planes[1].purges.append(purge_of(b"missed"))
     back = await group.start(3)
@@ -264,7 +264,7 @@ def is_told(group: PlaneCluster, node: int, pattern: AccessPattern) -> bool:
 
 
 @pytest.mark.slow
-async def test_what_one_node_shares_every_node_learns_once_and_in_one_order(
+async def test_patterns_reach_every_node_once_and_in_the_same_order(
     group: PlaneCluster,
 ) -> None:
     patterns_of(group, 1).share([session(1), session(2)])
@@ -275,7 +275,7 @@ async def test_what_one_node_shares_every_node_learns_once_and_in_one_order(
 
 
 @pytest.mark.slow
-async def test_node_that_was_down_learns_what_it_missed(group: PlaneCluster) -> None:
+async def test_restarted_node_receives_missed_patterns(group: PlaneCluster) -> None:
     await group.kill(3)
     await wait_for(functools.partial(is_told, group, 1, session(1)))
     await group.start(3)
@@ -283,7 +283,7 @@ async def test_node_that_was_down_learns_what_it_missed(group: PlaneCluster) -> 
 
 
 @pytest.mark.slow
-async def test_more_than_a_batch_is_left_out_and_nothing_waits(group: PlaneCluster) -> None:
+async def test_patterns_beyond_one_batch_are_dropped(group: PlaneCluster) -> None:
     many = [session(number, url_bytes=1_000) for number in range(100)]
     patterns_of(group, 1).share(many)
     await wait_for(lambda: recent(group, 2))

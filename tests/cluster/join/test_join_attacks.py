@@ -97,7 +97,7 @@ async def test_a_machine_chooses_neither_its_id_nor_its_role(group: InProcessMem
             await machine.redeem(await group.create_token(), raft=f"{host}:1", client=f"{host}:2")
 
 
-async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(
+async def test_traffic_and_log_reveal_no_join_credentials(
     group: InProcessMembers,
 ) -> None:
     token, owner, thief = await group.create_token(), group.make_machine(), group.make_machine()

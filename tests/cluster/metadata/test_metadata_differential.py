@@ -149,7 +149,7 @@ def test_a_slot_that_does_not_count_hides_what_only_it_holds() -> None:
     assert entry[4] == [0]
 
 
-def test_a_full_table_leaves_new_keys_out_and_keeps_what_it_has() -> None:
+def test_full_table_ignores_new_keys_and_keeps_existing_ones() -> None:
     table = MetadataTable(2)
     table.set_live(1)
     records = b"".join(commands.DIRECTORY_ENTRY.pack(key, CONTENTS[0], 1, 1) for key in KEYS[:5])
@@ -159,7 +159,7 @@ def test_a_full_table_leaves_new_keys_out_and_keeps_what_it_has() -> None:
 
 
 @pytest.mark.parametrize("piece", [b"", b"\1\0\0\0", b"\1\0\0\0" + b"\xff" * 80])
-def test_a_piece_that_is_no_shard_is_rejected(piece: bytes) -> None:
+def test_malformed_shard_is_rejected(piece: bytes) -> None:
     with pytest.raises(ValueError, match="shard"):
         MetadataTable(10).load_shard(0, piece)
 

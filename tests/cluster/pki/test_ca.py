@@ -54,7 +54,7 @@ def test_a_node_certificate_names_the_node_and_its_hosts(authority: Path) -> Non
     assert addresses == ["127.0.0.1", "::1", "10.1.2.3"]
 
 
-def test_a_client_certificate_is_no_node(authority: Path) -> None:
+def test_client_certificate_does_not_identify_a_node(authority: Path) -> None:
     files = ca.issue_client(authority, "backup")
     identity = read_identity(der_of(files.certificate))
     assert identity == Identity(IdentityKind.CLIENT, "backup")
@@ -141,7 +141,7 @@ def test_certificate_without_exactly_one_identity_is_rejected(urns: list[str]) -
         read_identity(forge(urns))
 
 
-def test_rubbish_is_no_certificate() -> None:
+def test_malformed_certificate_is_rejected() -> None:
     with pytest.raises(CertificateError):
         read_identity(b"rubbish")
 

@@ -279,7 +279,9 @@ def test_curl_takes_both_from_one_port(driver: EngineDriver, tmp_path: Path) -> 
 
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("order", [1, -1])
-def test_of_rsa_and_ecdsa_a_client_gets_what_it_can_check(driver: EngineDriver, order: int) -> None:
+def test_client_gets_the_certificate_type_that_it_supports(
+    driver: EngineDriver, order: int
+) -> None:
     root = issue("root", is_authority=True)
     middle = issue("middle", root, is_authority=True)
     old = issue("rsa", middle, names=OWN.names, key=rsa.generate_private_key(65_537, 2_048))

@@ -43,7 +43,7 @@ async def ends(request: Any) -> None:
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_an_echo_comes_back_piece_by_piece(edge: Any, origin: Any, is_chunked: bool) -> None:
+async def test_echo_is_streamed_incrementally(edge: Any, origin: Any, is_chunked: bool) -> None:
     count = 30
 
     @origin.on(b"/echo")

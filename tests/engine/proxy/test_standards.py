@@ -189,7 +189,7 @@ async def test_9530_content_with_another_digest_is_delivered_and_never_stored(
     assert origin.counts[b"/bad"] == 2
 
 
-async def test_9530_what_is_no_digest_header_is_no_reason_not_to_store(
+async def test_9530_malformed_digest_header_does_not_prevent_storing(
     edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/odd", b"body", FRESH, b"Content-Digest: sha-256=nonsense, md5=:AAAA:")

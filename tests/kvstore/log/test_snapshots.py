@@ -271,7 +271,7 @@ class _BusyFile:
         return self._file.read(offset, size_bytes)
 
 
-def test_a_new_offer_while_one_is_verified_is_no_failure_of_the_disk(tmp_path: Path) -> None:
+def test_new_offer_during_verification_is_not_a_disk_failure(tmp_path: Path) -> None:
     source, disk = SnapshotStore(FaultDisk()), BusyDisk(tmp_path)
     target = SnapshotStore(disk)
     first = source.write(meta(5), {}, [b"first"])

@@ -54,7 +54,7 @@ def test_fresh_seeds_pass(seed_count: int) -> None:
 
 
 @pytest.mark.slow
-def test_every_fault_fires_and_does_what_it_should() -> None:
+def test_every_fault_is_injected_and_takes_effect() -> None:
     counters: Counter[str] = Counter()
     for seed in range(1, ALL_FAULTS_SEED_COUNT + 1):
         drawn = draw_swarm(World(seed).random("swarm"))

@@ -32,7 +32,7 @@ def test_each_mechanism_is_estimated_without_a_node(
     assert waits < 900 and outdated == 0 and origin_requests > 1_000
 
 
-def test_file_that_is_no_log_is_an_error(
+def test_file_that_is_not_a_log_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (log := tmp_path / "error.log").write_text("no request\n")

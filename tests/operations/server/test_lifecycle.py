@@ -70,7 +70,7 @@ def test_the_second_signal_ends_at_once(tmp_path: Path, number: signal.Signals, 
 
 
 @pytest.mark.slow
-def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
+def test_shutdown_timeout_aborts_unfinished_requests(tmp_path: Path) -> None:
     with (
         running_origin() as origin,
         served(tmp_path, "--origin", origin.url, "--set", "node.shutdown_timeout=200ms") as node,
@@ -170,7 +170,7 @@ def test_a_bad_configuration_never_starts_a_node(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["neurocache.toml"]
 
 
-def test_other_machines_are_let_in_only_on_demand(tmp_path: Path) -> None:
+def test_public_listener_requires_the_insecure_flag(tmp_path: Path) -> None:
     result = run_program(tmp_path, "serve", "--edge", "0.0.0.0:0")
     assert result.returncode == 2
     assert "`--insecure`" in result.stderr

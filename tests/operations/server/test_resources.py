@@ -53,7 +53,7 @@ def test_a_port_shared_by_its_owner_is_still_taken() -> None:
     probe_address(address, "--edge")
 
 
-def test_other_reasons_not_to_bind_are_told_apart() -> None:
+def test_other_bind_errors_are_distinguished() -> None:
     for number, text in ((errno.EACCES, "1024"), (errno.EADDRNOTAVAIL, "no network interface")):
         error = describe_bind_error(OSError(number, ""), Address("10.9.9.9", 80), "--edge")
         assert text in error.hint

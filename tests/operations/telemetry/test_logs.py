@@ -86,7 +86,7 @@ def test_libraries_speak_from_warning_on() -> None:
     assert json.loads(stream.getvalue())["event"] == "matter"
 
 
-def test_a_stream_that_is_no_terminal_gets_json_by_itself() -> None:
+def test_format_defaults_to_json_without_a_terminal() -> None:
     stream, pipe = write(log_format="auto")
     logging.getLogger("neuro.test").info("x")
     pipe.stop()

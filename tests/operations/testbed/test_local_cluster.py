@@ -227,7 +227,7 @@ def _count_scraped(port: int) -> int:
 
 
 @pytest.mark.slow
-def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
+def test_stopped_monitor_reports_its_samples(shell: Shell) -> None:
     shell.wait_until_healthy()
     said = shell.call("monitor", "start", "--interval", "0.2").stderr
     (port,) = re.findall(r"dashboard: http://localhost:(\d+)", said)

@@ -56,7 +56,7 @@ def test_a_file_of_another_version_is_rejected_by_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "../x", "A", "a/b", "x" * 33, "-x"])
-def test_a_name_is_no_path(name: str) -> None:
+def test_path_is_rejected_as_a_name(name: str) -> None:
     with pytest.raises(LocalClusterError):
         ClusterLocation(name)
 

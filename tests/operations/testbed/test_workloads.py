@@ -62,7 +62,7 @@ def test_zipf_has_a_popular_head_and_a_long_tail() -> None:
     assert len(counts) > TAIL_COUNT / 3
 
 
-def test_mixed_has_the_shares_it_tells() -> None:
+def test_mixed_workload_has_its_documented_shares() -> None:
     workload = make_workload("mixed", seed=1, has_demo_origin=True)
     hot = sum(index < HOT_COUNT for index in workload.order) / len(workload.order)
     passed = sum(index == len(workload.requests) - 1 for index in workload.order)
@@ -165,7 +165,7 @@ def test_trace_has_the_successful_gets_of_a_log(tmp_path: Path, compress: Any) -
 
 
 @pytest.mark.parametrize("data", [b"", b"\n\n", b"\x1f\x8bbroken", b"\xfd7zXZ\0broken"])
-def test_what_is_no_trace_says_so(tmp_path: Path, data: bytes) -> None:
+def test_invalid_trace_is_reported(tmp_path: Path, data: bytes) -> None:
     file = tmp_path / "log"
     file.write_bytes(data)
     with pytest.raises(LocalClusterError):
@@ -198,7 +198,7 @@ def test_a_target_is_met_or_missed(text: str, passes: bool) -> None:
 @pytest.mark.parametrize(
     "text", ["", "p99", "p98<5ms", "p99<5", "rate>5ms", "errors=0%", "p99!5ms", "p99<-1ms"]
 )
-def test_what_is_no_target_is_rejected(text: str) -> None:
+def test_invalid_target_is_rejected(text: str) -> None:
     with pytest.raises(UnitError):
         parse_target(text)
 

@@ -126,7 +126,7 @@ def test_retry_after_is_honored(status: int) -> None:
     assert queue.offer(other, 121) is None
 
 
-def test_a_pause_has_an_end_whatever_the_origin_says() -> None:
+def test_pause_requested_by_the_origin_is_bounded() -> None:
     queue = PrefetchQueue()
     for retry_after_s, until_s in ((0, PAUSE_S), (10**9, PAUSE_S_MAX)):
         queue.origins.clear()
