@@ -47,8 +47,12 @@ SETTINGS = ControlPlaneSettings(
     retry_s=0.05,
     propose_ms=1_500,
     purge_attempt_ms=500,
-    purge_timeout_s=3.0,
+    purge_timeout_s=DEADLINE_S,
 )
+SHORT_LEASES = replace(SETTINGS, lease_ttl_ms=4_000)
+"""For tests that wait for the expiry or renewal of a lease."""
+SHORT_PURGE_TIMEOUT = replace(SETTINGS, purge_timeout_s=3.0)
+"""For tests in which a purge is meant to fail."""
 
 
 class Plane(ControlPlane, Protocol):
@@ -98,7 +102,7 @@ class RaftCluster:
         self, directory: Path, settings: ControlPlaneSettings, *, has_learner: bool = False
     ) -> None:
         self._directory = directory
-        self._settings = settings
+        self.settings = settings
         self._network = Network()
         self._needs_fourth = has_learner
         voters = (2, 3, 4) if has_learner else (1, 2, 3)
@@ -118,7 +122,7 @@ class RaftCluster:
             await self._start_member(4)
         driver, state = await self._start_member(node)
         log = RaftLog(driver, state)
-        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
+        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self.settings)
         plane.start()
         self.planes[node] = plane
         return plane
@@ -174,7 +178,7 @@ class EtcdCluster:
 
     def __init__(self, directory: Path, settings: ControlPlaneSettings = SETTINGS) -> None:
         self.server = EtcdServer(directory)
-        self._settings = settings
+        self.settings = settings
         self.planes: dict[int, Plane] = {}
         self.logs: dict[int, EtcdLog] = {}
         self._maintenance: dict[int, EtcdMaintenance] = {}
@@ -191,7 +195,7 @@ class EtcdCluster:
         if self.starts_server and not self.server.is_running:
             self.server.start()
         client = EtcdClient(EtcdAccess((parse_address(self.server.address),)), timeout_s=1.0)
-        silence_s = self._settings.lease_ttl_ms / 1_000
+        silence_s = self.settings.lease_ttl_ms / 1_000
         log = self.logs[node] = EtcdLog(client, "test", node, silence_s=silence_s)
         log.start()
         maintenance = EtcdMaintenance(
@@ -199,7 +203,7 @@ class EtcdCluster:
         )
         maintenance.start()
         self._maintenance[node] = maintenance
-        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
+        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self.settings)
         plane.start()
         self.planes[node] = plane
         return plane
@@ -231,10 +235,9 @@ KINDS = ("raft", "raft learner", pytest.param("etcd", marks=pytest.mark.needs("e
 
 @contextlib.asynccontextmanager
 async def running_cluster(
-    kind: str, directory: Path, *, lease_ttl_ms: int = SETTINGS.lease_ttl_ms
+    kind: str, directory: Path, settings: ControlPlaneSettings = SETTINGS
 ) -> AsyncIterator[PlaneCluster]:
     """Three nodes that know each other."""
-    settings = replace(SETTINGS, lease_ttl_ms=lease_ttl_ms)
     made: PlaneCluster = EtcdCluster(directory, settings)
     if kind != "etcd":
         made = RaftCluster(directory, settings, has_learner=kind == "raft learner")

@@ -32,6 +32,8 @@ from tests.cluster.backends.cluster_fixtures import (
     KEY,
     KINDS,
     OTHER_KEY,
+    SHORT_LEASES,
+    SHORT_PURGE_TIMEOUT,
     PlaneCluster,
     holders,
     holding,
@@ -59,7 +61,7 @@ async def brief_group(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> AsyncIterator[PlaneCluster]:
     """A cluster with short leases, for tests that wait for expiry or a keepalive."""
-    async with running_cluster(request.param, tmp_path, lease_ttl_ms=4_000) as made:
+    async with running_cluster(request.param, tmp_path, SHORT_LEASES) as made:
         yield made
 
 
@@ -224,21 +226,21 @@ async def test_restarted_node_receives_missed_purges(group: PlaneCluster) -> Non
 
 
 @pytest.mark.slow
-async def test_without_a_quorum_lookups_work_and_purges_fail(
-    group: PlaneCluster,
-) -> None:
-    group.planes[1].metadata.announce(holding())
-    await wait_for_holders(group, (1,))
-    await group.cut()
-    with pytest.raises((PurgeRejected, PurgeUncertain)):
-        await group.planes[2].purges.append(purge_of(b"a"))
-    with pytest.raises(PurgeRejected):  # By now every node knows that there is no leader.
-        await group.planes[2].purges.append(purge_of(b"a"))
-    assert holders(group, 3) == (1,)
-    group.planes[2].metadata.announce(holding(OTHER_KEY))
-    await group.heal()
-    await wait_for_holders(group, (2,), OTHER_KEY)
-    assert await group.planes[2].purges.append(purge_of(b"a")) >= 1
+@pytest.mark.parametrize("kind", KINDS)
+async def test_without_a_quorum_lookups_work_and_purges_fail(kind: str, tmp_path: Path) -> None:
+    async with running_cluster(kind, tmp_path, SHORT_PURGE_TIMEOUT) as group:
+        group.planes[1].metadata.announce(holding())
+        await wait_for_holders(group, (1,))
+        await group.cut()
+        with pytest.raises((PurgeRejected, PurgeUncertain)):
+            await group.planes[2].purges.append(purge_of(b"a"))
+        with pytest.raises(PurgeRejected):  # By now every node knows that there is no leader.
+            await group.planes[2].purges.append(purge_of(b"a"))
+        assert holders(group, 3) == (1,)
+        group.planes[2].metadata.announce(holding(OTHER_KEY))
+        await group.heal()
+        await wait_for_holders(group, (2,), OTHER_KEY)
+        assert await group.planes[2].purges.append(purge_of(b"a")) >= 1
 
 
 # -- Contract of `neuro.cluster.metadata.access_patterns.Patterns`.
@@ -374,7 +376,7 @@ async def test_only_one_node_holds_the_lock(group: PlaneCluster) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_lock_expires_by_timeout_or_with_its_nodes_lease(kind: str, tmp_path: Path) -> None:
-    async with running_cluster(kind, tmp_path, lease_ttl_ms=4_000) as group:
+    async with running_cluster(kind, tmp_path, SHORT_LEASES) as group:
         first, second = secrets_of(group, 1), secrets_of(group, 2)
         assert await first.try_lock(600)
         await wait_for(lambda: second.items("lock"))

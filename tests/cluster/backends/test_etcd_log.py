@@ -25,6 +25,7 @@ from neuro.util.units import parse_address
 from tests.cluster.backends.cluster_fixtures import (
     KEY,
     OTHER_KEY,
+    SHORT_PURGE_TIMEOUT,
     EtcdCluster,
     holding,
     purge_of,
@@ -79,7 +80,7 @@ async def test_a_command_that_some_node_may_not_know_is_rejected(
 
 @pytest.mark.slow
 async def test_a_node_may_begin_before_etcd(group: EtcdCluster) -> None:
-    group.starts_server = False
+    group.starts_server, group.settings = False, SHORT_PURGE_TIMEOUT
     plane = await group.start(1)
     await wait_for(lambda: "cannot connect to etcd" in group.logs[1].last_error)
     assert plane.purges.identity == bytes(16)
