@@ -19,7 +19,7 @@ from tests.support.networks import NotPermitted
 @pytest.mark.slow
 @pytest.mark.needs("ip", "nft")
 def test_network_failures_cause_no_client_errors(tmp_path: Path) -> None:
-    workload = Sharing(rounds=3, faults="partition,one-way,node-loss", fault_s=3, pause_s=0.06)
+    workload = Sharing(rounds=3, faults="partition,one-way,node-loss", fault_s=3)
     run = run_workload(workload, 1, tmp_path)
     is_required = os.environ.get("NEUROCACHE_REQUIRE_ALL") == "1"
     if run.failures and NotPermitted.__name__ in run.failures[0] and not is_required:

@@ -91,12 +91,12 @@ class Traffic:
         self._nodes = dict(cluster.nodes)  # A restarted node keeps its addresses.
         self._cold = itertools.count()
 
-    async def browse(self, pause_s: float) -> None:
+    async def browse(self) -> None:
         while not self.is_over:
             path = _PAGES[min(int(self.run.expovariate(0.1)), len(_PAGES) - 1)]
             path = f"/cold/{next(self._cold)}" if self.run.chance(0.15) else path
             await self.fetch(self.run.choice(sorted(self.serving)), path)
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(0.02)
 
     async def fetch(self, node: int, path: str) -> None:
         """Check one response, unless the node was taken down in the meantime."""
@@ -253,13 +253,12 @@ class Sharing(Workload):
     Each round injects the next of `faults` for `fault_s` under requests and purges, ends it, and
     fetches every page from every node. No client may see a wrong byte, a version older than a purge
     that its node has applied, or a failed request: the node, a peer or the origin can always
-    respond. Each client waits `pause_s` between its requests.
+    respond.
     """
 
     rounds: int = 15
     faults: str = ",".join(_FAULTS)
     fault_s: float = 12.0
-    pause_s: float = 0.02
 
     async def drive(self, run: Run, setup: Setup) -> None:
         names = self.faults.split(",")
@@ -267,7 +266,7 @@ class Sharing(Workload):
         traffic = await _start(run, setup)
         async with asyncio.TaskGroup() as tasks:
             for _ in range(_CLIENT_COUNT):
-                tasks.create_task(traffic.browse(self.pause_s))
+                tasks.create_task(traffic.browse())
             for name in itertools.islice(itertools.cycle(names), self.rounds):
                 await self._run_round(traffic, name)
                 run.counts["rounds"] += 1
