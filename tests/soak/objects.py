@@ -41,7 +41,7 @@ NODES = (1, 2, 3)
 EDGE_PORT = 8080
 TOKEN = "soak-token-of-this-run"
 KEY_COUNT, WRITERS_PER_NODE = 4, 2
-TIMEOUT_S = 20.0
+TIMEOUT_S, PAUSE_S = 20.0, 0.02
 CALM_READ_COUNT = 100
 """The number of reads that complete before a fault, and after the recovery from it."""
 
@@ -207,7 +207,7 @@ Fault = Callable[[Run, int], contextlib.AbstractContextManager[None]]
 FAULTS: tuple[Fault, ...] = (kill, pause, partition, lose_disk)
 
 
-def run_round(run: Run, fault: Fault, rng: random.Random, fault_s: float, pause_s: float) -> None:
+def run_round(run: Run, fault: Fault, rng: random.Random, fault_s: float) -> None:
     """Inject one fault under load, and check the history. Raises `AssertionError`."""
     run.history, done = History(), threading.Event()
     prefix = rng.getrandbits(32)
@@ -217,7 +217,7 @@ def run_round(run: Run, fault: Fault, rng: random.Random, fault_s: float, pause_
         run.write(rng.choice(NODES), key, rng, "")
 
     def act(node: int, is_writer: bool, own_rng: random.Random) -> None:
-        while not done.wait(pause_s):
+        while not done.wait(PAUSE_S):
             key = own_rng.choice(keys)
             if (read := run.read(node, key)) is not None:
                 run.history.reads.append((node, read))
@@ -261,12 +261,9 @@ def soak(
     seed: int,
     seconds: float,
     fault_s: float,
-    pause_s: float = 0.02,
     program: Sequence[str] = SOURCES,
 ) -> Counter[str]:
     """Run every fault at least once, and return the counts of the responses.
-
-    Each client waits `pause_s` before its next read and write.
 
     Raises:
         NotPermitted: Network namespaces are not available.
@@ -297,7 +294,7 @@ def soak(
         for count, fault in enumerate(itertools.cycle(FAULTS)):
             if count >= len(FAULTS) and time.monotonic() >= until_s:
                 break
-            run_round(run, fault, rng, fault_s * rng.uniform(0.2, 1), pause_s)
+            run_round(run, fault, rng, fault_s * rng.uniform(0.2, 1))
             errors = [
                 e for node in run.cluster.nodes.values() for e in node.log() if "exception" in e
             ]

@@ -15,7 +15,7 @@ from tests.support.linearizability import Operation
 @pytest.mark.needs("ip", "nft", "etcd")
 @pytest.mark.parametrize("control_plane", ["raft", "etcd"])
 def test_histories_under_faults_keep_the_guarantee(tmp_path: Path, control_plane: str) -> None:
-    counts = soak(tmp_path, control_plane, seed=1, seconds=0, fault_s=4, pause_s=0.1)
+    counts = soak(tmp_path, control_plane, seed=1, seconds=0, fault_s=4)
     assert all(counts[name] for name in ("GET 200", "PUT 204", "PUT 412", "DELETE 204")), counts
 
 
