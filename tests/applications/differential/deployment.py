@@ -22,7 +22,7 @@ class Deployment:
     """One or more nodes that read the same configuration file."""
 
     def __init__(self, file: Path, sites: list[Table], **edge_settings: object) -> None:
-        self._file = file
+        self.file = file
         self._document: Table = {
             "node": {"geo_file": "geo.mmdb", "asn_file": "geo.mmdb"},
             "edge": {"threads": 2, **edge_settings},
@@ -39,8 +39,8 @@ class Deployment:
     ) -> None:
         """Start a node on each port. `stack` stops them."""
         cluster = Cluster(
-            self._file.with_suffix(""),
-            *("--config", str(self._file)),
+            self.file.with_suffix(""),
+            *("--config", str(self.file)),
             count=len(ports),
             node_args=lambda node: ("--edge", f"127.0.0.1:{ports[node - 1]}"),
             threads=0,
@@ -72,7 +72,7 @@ class Deployment:
         """Change a timeout of every site, which replaces its origins and keeps its cache."""
         for site in self._document["site"]:
             site.setdefault("timeouts", {})["connect"] = "59s"
-        self._file.write_text(tomli_w.dumps(self._document))
+        self.file.write_text(tomli_w.dumps(self._document))
         for node in self.nodes.values():
             node.signal(signal.SIGHUP)
             wait_until(functools.partial(node.find, "configuration reloaded"), "the reload")

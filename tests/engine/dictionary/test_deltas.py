@@ -191,7 +191,7 @@ def test_private_response_is_neither_dictionary_nor_delta(
     site: Site, public: bytes, path: str, lines: list[bytes], headers: dict[str, str]
 ) -> None:
     if path.startswith("/password/"):
-        password = (site.node.log_file.parents[1] / "password").read_bytes().strip()
+        password = site.cluster.file.with_name("password").read_bytes().strip()
         headers = {"authorization": f"Basic {base64.b64encode(password).decode()}"}
     secret = site.publish(path, HTML, *lines)
     for dictionary in (b"", b"", public):
