@@ -5,6 +5,11 @@ from __future__ import annotations
 import pytest
 
 
+def pytest_ignore_collect(config: pytest.Config) -> bool | None:
+    """Do not import the benchmarks for the suites that leave them out."""
+    return config.option.markexpr in ("not extended", "extended and not release") or None
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark every item below this directory."""
     item.add_marker("extended")

@@ -22,7 +22,7 @@ from hypothesis import settings
 from neuro.util import config_paths
 from tests.support import seeds
 from tests.support.closable_loop import ClosableLoop
-from tests.support.features import FEATURE_FILES
+from tests.support.features import FEATURE_FILES, is_feature_test
 from tests.support.node_process import NodeProcess
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
@@ -42,8 +42,10 @@ pytest_plugins = (
 STARTS_NODES = (
     r"tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
     r"|cluster|nginx|node_process|pebble|program|peer_cluster|revisions|sharing)\b"
+    r"|tests\.engine\.engine_driver"
 )
 IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster)|engine\.\w+\.(invariants|overloaded_edge))"
+SLOW_MODULE = r"(?m)^pytestmark = .*mark\.(slow|release)"
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""
 
@@ -133,9 +135,27 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     has_nodes = has_edge(item) or source_matches(item.path, STARTS_NODES)
     if has_nodes or source_matches(item.path, "import subprocess"):
         item.add_marker("integration")
-    is_core = item.nodeid.partition("::")[0] in FEATURE_FILES or item.get_closest_marker("rfc")
-    if any(map(is_extended, item.iter_markers())) or (has_nodes and not is_core):
+    is_core = is_feature_test(item.nodeid) or item.get_closest_marker("rfc")
+    is_slow = any(map(is_extended, item.iter_markers()))
+    if is_slow or is_extended_file(item.path) or (has_nodes and not is_core):
         item.add_marker("extended")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare each worker of `make test` the import of files from which it would run nothing."""
+    is_default_suite = config.option.markexpr == "not extended"
+    if is_default_suite and collection_path.match("test_*.py"):
+        return is_extended_file(collection_path) or None
+    return None
+
+
+@functools.cache
+def is_extended_file(file: Path) -> bool:
+    """Whether the source of a test file shows that all of its tests are extended."""
+    if file in FEATURE_FILES or "_rfc" in file.stem:
+        return False
+    patterns = (STARTS_NODES, IMPORTS_EDGE, SLOW_MODULE)
+    return any(source_matches(file, pattern) for pattern in patterns)
 
 
 def pytest_asyncio_loop_factories(

@@ -1,7 +1,9 @@
-"""The end-to-end test of each feature. Their files are the tests with nodes that `make test` runs.
+"""The end-to-end test of each feature. `make test` runs no other test with nodes, except RFC tests.
 
 ACME has no entry, because its tests need a certificate authority from a system package.
 """
+
+from tests.support.repository import ROOT
 
 # Feature: file below tests/, and the start of the test's name after `test_`.
 FEATURES = {
@@ -91,4 +93,10 @@ FEATURES = {
     ),
     "WebSocket": ("engine/proxy/test_websocket_node", "rules_hold_and_a_reload_keeps"),
 }
-FEATURE_FILES = frozenset(f"tests/{file}.py" for file, _ in FEATURES.values())
+FEATURE_FILES = frozenset(ROOT / f"tests/{file}.py" for file, _ in FEATURES.values())
+_PREFIXES = tuple(f"tests/{file}.py::test_{start}" for file, start in FEATURES.values())
+
+
+def is_feature_test(node_id: str) -> bool:
+    """Whether a pytest node ID belongs to a test in `FEATURES`."""
+    return node_id.startswith(_PREFIXES)
