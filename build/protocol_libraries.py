@@ -25,6 +25,7 @@ import tempfile
 from pathlib import Path
 
 import boringssl
+import build_cache
 import debian_packages
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -109,17 +110,33 @@ def _describe_own_folder() -> str:
     )
 
 
-def include_directories() -> list[Path]:
+def include_directories(folder: Path | None = None) -> list[Path]:
     """Return the directories with the libraries' headers, in search order."""
-    folder = library_folder().resolve()
-    return [boringssl.fetch() / "include", folder / "include"]
+    return [boringssl.fetch() / "include", (folder or library_folder()).resolve() / "include"]
 
 
-def link_inputs(zig: str) -> list[str]:
+def link_inputs(zig: str, *, folder: Path | None = None) -> list[str]:
     """Return the paths of the libraries to link. The program `zig` compiles BoringSSL if needed."""
-    folder = library_folder()
+    folder = folder or library_folder()
     archives = [*(folder / "lib" / name for name in ARCHIVES), boringssl.build(zig)]
     return [*map(str, archives), *map(_shared_library, SHARED)]
+
+
+def _copy_to_build_cache(folder: Path) -> Path:
+    """Return a copy of the libraries that outlives this checkout.
+
+    Zig compiles a program again if the path or the modification time of a library differs.
+    """
+    names = [Path("lib", name) for name in ARCHIVES]
+    names += sorted(file.relative_to(folder) for file in folder.glob("include/**/*.h"))
+
+    def fill(entry: Path) -> None:
+        for name in names:
+            (entry / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(folder / name, entry / name)
+
+    inputs = (part for name in names for part in (bytes(name), (folder / name).read_bytes()))
+    return build_cache.get_entry("libraries", inputs, fill)
 
 
 def _shared_library(name: str) -> str:
@@ -162,6 +179,7 @@ def _fetch(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    print(*include_directories(), sep="\n")
+    shared = _copy_to_build_cache(library_folder())
+    print(*include_directories(shared), sep="\n")
     if sys.argv[1:]:
-        print("", *link_inputs(sys.argv[1]), sep="\n")
+        print("", *link_inputs(sys.argv[1], folder=shared), sep="\n")
