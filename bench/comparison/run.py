@@ -85,9 +85,9 @@ def main(arguments: list[str] | None = None) -> int:
             print_progress(f"{report.CPU.read(run):.0f} µs per request, p99 {run.p99_ms:.1f} ms")
     runs = [Run(**json.loads(line)) for line in options.results.read_text().splitlines()]
     errors, missed = list(report.list_errors(runs)), list(report.list_missed_targets(runs))
-    verdict = "\n".join(f"- {text}" for text in errors + missed)
-    verdict = verdict or "All responses were valid, and all targets are met."
-    text = f"{report.render_tables(runs)}\n\n## Checks\n\n{verdict}"
+    conclusion = "\n".join(f"- {text}" for text in errors + missed)
+    conclusion = conclusion or "All responses were valid, and all targets are met."
+    text = f"{report.render_tables(runs)}\n\n## Checks\n\n{conclusion}"
     print(text)
     if options.write:
         write_section("comparison.md", "results", f"Measured on {runs[-1].date}.\n\n{text}")

@@ -58,14 +58,14 @@ os.execv(sys.argv[2], sys.argv[2:])
 
 @pytest.fixture
 def origin() -> Iterator[RecordingOrigin]:
-    def send_video(asked: RecordedRequest) -> None:
-        if (wanted := asked.get(b"range")) is None:
-            asked.send(build_response(VIDEO, *CACHEABLE))
+    def send_video(origin_request: RecordedRequest) -> None:
+        if (wanted := origin_request.get(b"range")) is None:
+            origin_request.send(build_response(VIDEO, *CACHEABLE))
             return
         first, _, last = wanted.removeprefix(b"bytes=").partition(b"-")
         part = VIDEO[int(first) : int(last or len(VIDEO)) + 1]
         line = b"Content-Range: bytes %s-%d/%d" % (first, int(first) + len(part) - 1, len(VIDEO))
-        asked.send(build_response(part, *CACHEABLE, line, status=b"206 Partial Content"))
+        origin_request.send(build_response(part, *CACHEABLE, line, status=b"206 Partial Content"))
 
     with RecordingOrigin() as origin:
         origin.responses[b"/page"] = build_response(PAGE, *CACHEABLE)
@@ -185,11 +185,11 @@ def test_a_restart_finishes_requests_in_flight_and_keeps_the_cache(
 ) -> None:
     may_finish = threading.Event()
 
-    def send_slowly(asked: RecordedRequest) -> None:
+    def send_slowly(origin_request: RecordedRequest) -> None:
         response = build_response(VIDEO[:500_000], *CACHEABLE)
-        asked.send(response[:100_000])
+        origin_request.send(response[:100_000])
         may_finish.wait(DEADLINE_S)
-        asked.send(response[100_000:])
+        origin_request.send(response[100_000:])
 
     origin.responses[b"/slow"] = send_slowly
     with restartable(tmp_path, "--origin", origin.url) as node:
@@ -245,11 +245,11 @@ def test_downloads_that_need_more_cache_space_continue_from_the_origin(
     """The old process can neither find the next slice nor grow a body of unknown length."""
     may_finish = threading.Event()
 
-    def send_chunks(asked: RecordedRequest) -> None:
+    def send_chunks(origin_request: RecordedRequest) -> None:
         head = b"\r\n".join((b"HTTP/1.1 200 OK", *CACHEABLE, b"Transfer-Encoding: chunked"))
-        asked.send(head + b"\r\n\r\n%x\r\n%s\r\n" % (1_000, VIDEO[:1_000]))
+        origin_request.send(head + b"\r\n\r\n%x\r\n%s\r\n" % (1_000, VIDEO[:1_000]))
         may_finish.wait(DEADLINE_S)
-        asked.send(b"%x\r\n%s\r\n0\r\n\r\n" % (499_000, VIDEO[1_000:500_000]))
+        origin_request.send(b"%x\r\n%s\r\n0\r\n\r\n" % (499_000, VIDEO[1_000:500_000]))
 
     origin.responses[b"/chunks"] = send_chunks
     with restartable(tmp_path, "--origin", origin.url) as node:
