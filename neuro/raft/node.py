@@ -266,6 +266,16 @@ class Node:
             self._core.election_deadline_ms = self._core.now
             election.on_tick(self._core)
 
+    def allow_first_election(self) -> None:
+        """Grant votes at once, instead of protecting the lease of a leader from before the start.
+
+        Call this only if all initial members are known to be at the bootstrap position, so that
+        there has been no such leader. It does nothing once this member has seen an election.
+        """
+        core = self._core
+        if core.leader == NO_NODE and core.term <= 1:
+            core.leader_heard_ms = core.now - core.options.election_timeout_ms_min
+
     def block_campaigns(self, *, is_blocked: bool) -> None:
         """Prevent this member from starting elections, even as sole voter, or allow it again."""
         self._core.is_campaign_blocked = is_blocked

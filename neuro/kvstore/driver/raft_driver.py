@@ -69,6 +69,7 @@ from neuro.raft import (
     Ready,
     Role,
     SnapshotMeta,
+    Term,
 )
 from neuro.util.clock import Clock, SystemClock
 
@@ -522,12 +523,29 @@ class Driver(Generic[ResultT]):
             return
         self.vote_gate.open()
         self.node.block_campaigns(is_blocked=False)
-        # One member starts the first election at once. A member that already has a leader must
-        # not campaign, because that fails the writes that it has forwarded.
-        is_first = self.node.id == min(self.node.configuration.voters, default=0)
-        if is_first and not self.is_over and self.node.leader == NO_NODE:
-            self.node.campaign(self.now_ms)
+        if not floor:  # The cluster is new.
+            self.node.allow_first_election()
+        if self.node.id == min(self.node.configuration.voters, default=0):
+            self._start_first_election(self.node.term, self.options.election_timeout_ms_min)
         self.wake()
+
+    def _start_first_election(self, term: Term, left_ms: int) -> None:
+        """Campaign at once, and repeat the pre-vote, which others drop until they may vote.
+
+        A member that already has a leader must not campaign, because that fails the writes that it
+        has forwarded.
+        """
+        if (
+            left_ms > 0
+            and not self.is_over
+            and (self.node.term, self.node.leader) == (term, NO_NODE)
+        ):
+            self.node.campaign(self.now_ms)
+            self.wake()
+            pause_ms = self.options.heartbeat_ms
+            self.loop.call_later(
+                pause_ms / 1_000, self._start_first_election, term, left_ms - pause_ms
+            )
 
     def _find_deadline_ms(self) -> int:
         due_ms = self.node.next_deadline_ms()

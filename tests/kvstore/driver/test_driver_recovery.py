@@ -362,6 +362,16 @@ async def test_two_of_three_initial_members_wait_and_name_the_third(
 
 
 @pytest.mark.slow
+async def test_new_cluster_elects_a_leader_without_waiting_for_a_timeout() -> None:
+    hour_ms = 3_600_000
+    options = replace(FAST, election_timeout_ms_min=hour_ms, election_timeout_ms_max=2 * hour_ms)
+    group = InMemoryCluster(3, lambda _: FaultDisk(), options=options)
+    members = [await group.start(node) for node in (1, 2, 3)]
+    await wait_for(lambda: all(member.node.leader == 1 for member in members))
+    for node in (1, 2, 3):
+        await group.stop(node)
+
+
 async def test_wiped_and_absent_members_do_not_bootstrap_again() -> None:
     """Bootstrapping by quorum would lose data: 1 and 3 are empty, 2 holds committed entries.
 
