@@ -299,6 +299,7 @@ class Node:
             self._clock,
             is_enabled=config.prediction.training,
             missing=explain_missing("torch"),
+            time_scale=config.prediction.time_scale,
         )
         if services.models is not None and config.prediction.next_pages:
             plane = self.control.plane if self.control and config.patterns.enabled else None

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.work_budget import SHARE_ALL, WorkBudget
-from neuro.learning.prefetch.sessionizer import REASONS, Access, Sessionizer, SessionLimits
+from neuro.learning.prefetch.sessionizer import GAP_MS, REASONS, Access, Sessionizer, SessionLimits
 from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class PatternCollector:
 
     async def _run(self) -> None:
         settings = self._settings
-        publish_interval_s = min(PUBLISH_INTERVAL_S, settings.limits.gap_ms / 1_000)
+        publish_interval_s = max(TICK_S, PUBLISH_INTERVAL_S * settings.limits.gap_ms / GAP_MS)
         loop = asyncio.get_running_loop()
         day_ends_s = publish_due_s = loop.time()
         subscription = self._feed.subscribe(RECORDS_MAX, self._sampler.pick, with_page_views=True)

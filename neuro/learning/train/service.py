@@ -104,19 +104,31 @@ class _LastJob:
     setbacks: int = 0
     """Consecutive jobs that have failed or lost."""
 
-    def compute_wait_s(self, now_s: int) -> int:
+    def compute_wait_s(self, now_s: int, time_scale: int) -> int:
         """Return the time until the next job may start. A clock step cannot prolong it much."""
         delay_s = BACKOFF_S[min(self.setbacks, len(BACKOFF_S)) - 1] if self.setbacks else RETRAIN_S
-        return max(0, delay_s - abs(now_s - self.ended_s))
+        return max(0, delay_s // time_scale - abs(now_s - self.ended_s))
 
 
 class TrainingService:
     """Scheduler of a node's training jobs."""
 
     def __init__(
-        self, data_dir: Path, clock: Clock, *, is_enabled: bool = True, missing: str | None = None
+        self,
+        data_dir: Path,
+        clock: Clock,
+        *,
+        is_enabled: bool = True,
+        missing: str | None = None,
+        time_scale: int = 1,
     ) -> None:
-        """Create the service. `missing` explains why this installation cannot train, if so."""
+        """Create the service.
+
+        Args:
+            missing: Why this installation cannot train, if so.
+            time_scale: Speedup factor of replayed traffic, which shortens the delays between jobs.
+        """
+        self._time_scale = time_scale
         self.may_train = is_enabled and not missing
         self._missing = missing
         self._file = data_dir / FILE_NAME
@@ -162,7 +174,7 @@ class TrainingService:
             status, last = task.status(), self._last.get(task.name, _LastJob())
             self._shortages.pop(task.name, None)
             is_ready = status.collected >= status.required and not status.standby_reason
-            if not is_ready or last.compute_wait_s(self._clock.wall_s()):
+            if not is_ready or self._compute_wait_s(last):
                 continue
             if (available_bytes := read_available_memory_bytes()) < task.memory_bytes:
                 self._shortages[task.name] = (
@@ -181,10 +193,13 @@ class TrainingService:
 
     async def _run(self) -> None:
         await self._remove_directory()  # A crash may have left it behind.
-        await asyncio.sleep(START_DELAY_S)
+        await asyncio.sleep(START_DELAY_S / self._time_scale)
         while True:
             await self.run_due_jobs()
             await sleep_until_tick(POLL_S)
+
+    def _compute_wait_s(self, last: _LastJob) -> int:
+        return last.compute_wait_s(self._clock.wall_s(), self._time_scale)
 
     async def _remove_directory(self) -> None:
         if self._directory.exists():
@@ -297,5 +312,5 @@ class TrainingService:
             "is_active": status.is_active,
             "collected": status.collected,
             "required": status.required,
-            "next_job_in_s": last.compute_wait_s(self._clock.wall_s()) if is_waiting else 0,
+            "next_job_in_s": self._compute_wait_s(last) if is_waiting else 0,
         }

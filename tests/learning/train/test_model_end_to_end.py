@@ -1,7 +1,7 @@
 """GPT-2 without an operator: default nodes record sessions, train, activate and prefetch.
 
-Set TEST_PROGRAM=dist/neurocache to test the single binary. The nodes run with their real timers, so
-the test takes about 4 minutes, in which it is mostly idle.
+Set TEST_PROGRAM=dist/neurocache to test the single binary. Only the delays before a job are
+shortened.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ if not BINARY:
 NAMES = "abcdef"
 TTL_S = 2
 DEADLINE_S = 400
+FAST = ("--set", "prediction.time_scale=6")
 HEADERS = {"Host": "site.test", "User-Agent": "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0"}
 
 
@@ -91,7 +92,7 @@ def test_cluster_trains_activates_and_prefetches_despite_a_killed_job(tmp_path: 
     with (
         running_origin(ttl_s=TTL_S) as origin,
         Cluster(
-            tmp_path, "--origin", origin.url, count=2, memory="64MiB", program=PROGRAM
+            tmp_path, "--origin", origin.url, *FAST, count=2, memory="64MiB", program=PROGRAM
         ) as cluster,
     ):
         cluster.start()
@@ -106,7 +107,7 @@ def test_cluster_trains_activates_and_prefetches_despite_a_killed_job(tmp_path: 
 
         assert all_show("collecting", "0 of 2,000 page views")
         for _ in range(600):
-            visitors.visit(0.02)
+            visitors.visit(0)
         visitors.visit_until(lambda: find_jobs(tmp_path), 0.2)
         (job,) = find_jobs(tmp_path)
         os.kill(job, signal.SIGSTOP)
