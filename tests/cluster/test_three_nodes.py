@@ -141,6 +141,7 @@ async def test_certificates_can_be_rotated_while_the_cluster_runs(
         await client.put("k", b"old")
         for node in NODES:
             renew(group.directory / "ca", [group.directory / "ca" / f"node-{node}.pem"])
+        for node in NODES:  # Each node polls its files on its own timer, so these waits overlap.
             async with asyncio.timeout(DEADLINE_S):
                 while "cluster certificates reloaded" not in group.nodes[node].log_file.read_text():
                     await client.put("k", b"meanwhile")
@@ -164,11 +165,14 @@ async def test_minority_and_untrusted_client_are_not_served(group: Cluster) -> N
     for node in NODES:
         if node != leader:
             group.kill(node)
-    async with group.client(leader, timeout_ms=3_000) as client:
-        with pytest.raises(ClientError):
-            await client.put("k", b"lost")
-        with pytest.raises(ClientError):
-            await client.get("k")
+    async with (
+        group.client(leader, timeout_ms=3_000) as writer,
+        group.client(leader, timeout_ms=3_000) as reader,
+    ):
+        results = await asyncio.gather(
+            writer.put("k", b"lost"), reader.get("k"), return_exceptions=True
+        )
+    assert all(isinstance(result, ClientError) for result in results), results
     for node in NODES:
         if node != leader:
             group.spawn(node)

@@ -14,6 +14,10 @@ from tests.support.ports import reserve_port
 from tests.support.programs import find_program
 
 DEADLINE_S = 30.0
+FAST_ELECTION = ("--heartbeat-interval", "20", "--election-timeout", "100")
+"""etcd serves only after an election, which takes up to 1 s by default. A sole member cannot lose
+its leadership, so a short timeout is safe on a busy host.
+"""
 
 
 class EtcdServer:
@@ -56,6 +60,7 @@ class EtcdServer:
                     *("--listen-client-urls", client, "--advertise-client-urls", client),
                     *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
                     *("--initial-cluster", f"one={peer}", "--unsafe-no-fsync", "--logger", "zap"),
+                    *FAST_ELECTION,
                     *self._words,
                 ],
                 stdout=log,

@@ -241,10 +241,14 @@ async def running_cluster(
     made: PlaneCluster = EtcdCluster(directory, settings)
     if kind != "etcd":
         made = RaftCluster(directory, settings, has_learner=kind == "raft learner")
-    await asyncio.gather(*(made.start(node) for node in (1, 2, 3)))
-    await wait_for(lambda: all(len(plane.metadata.nodes()) == 3 for plane in made.planes.values()))
-    yield made
-    await made.close()
+    try:
+        await asyncio.gather(*(made.start(node) for node in (1, 2, 3)))
+        await wait_for(
+            lambda: all(len(plane.metadata.nodes()) == 3 for plane in made.planes.values())
+        )
+        yield made
+    finally:
+        await made.close()
 
 
 KEY = hash_key(b"http://example.org/a")

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from neuro.cluster.backends.raft import RaftLog
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.metadata import Op, commands, limits, make_command
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
@@ -45,9 +47,11 @@ from tests.cluster.backends.cluster_fixtures import (
 from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.support.https import NoEngine
 from tests.support.in_memory_cluster import FAST
+from tests.support.programs import find_program
 from tests.support.waiting import wait_for
 
 LEASE_MS = 5_000
+Scenario = Callable[[PlaneCluster], Awaitable[None]]
 
 
 @pytest.fixture(params=KINDS)
@@ -56,13 +60,46 @@ async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield made
 
 
-@pytest.fixture(params=KINDS)
-async def brief_group(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> AsyncIterator[PlaneCluster]:
-    """A cluster with short leases, for tests that wait for expiry or a keepalive."""
-    async with running_cluster(request.param, tmp_path, SHORT_LEASES) as made:
-        yield made
+def on_all_kinds_at_once(
+    settings: ControlPlaneSettings,
+) -> Callable[[Scenario], Callable[..., Awaitable[None]]]:
+    """Turn a scenario that mostly waits into a test that runs it on all kinds concurrently.
+
+    Each kind has its own cluster. If etcd is missing, it is a separate case, so the others run.
+    """
+    raft = ("raft", "raft learner")
+    needs_etcd = pytest.mark.needs("etcd")
+    cases = [pytest.param((*raft, "etcd"), id="all", marks=needs_etcd)]
+    if find_program("etcd") is None:
+        cases = [
+            pytest.param(raft, id="raft"),
+            pytest.param(("etcd",), id="etcd", marks=needs_etcd),
+        ]
+
+    def decorate(scenario: Scenario) -> Callable[..., Awaitable[None]]:
+        async def run(kind: str, group: PlaneCluster) -> None:
+            try:
+                await scenario(group)
+            except (Exception, pytest.fail.Exception) as error:
+                error.add_note(f"control plane: {kind}")
+                raise
+
+        @pytest.mark.parametrize("kinds", cases)
+        async def test(kinds: tuple[str, ...], tmp_path: Path) -> None:
+            async with contextlib.AsyncExitStack() as stack:
+                groups = {}
+                # A start blocks the loop. etcd is last because its leases expire in real time.
+                for kind in kinds:
+                    (directory := tmp_path / kind).mkdir()
+                    cluster = running_cluster(kind, directory, settings)
+                    groups[kind] = await stack.enter_async_context(cluster)
+                async with asyncio.TaskGroup() as tasks:
+                    for kind, group in groups.items():
+                        tasks.create_task(run(kind, group))
+
+        return test
+
+    return decorate
 
 
 @pytest.mark.slow
@@ -145,10 +182,10 @@ async def test_announcements_of_a_leaving_node_are_withdrawn(group: PlaneCluster
 
 
 @pytest.mark.slow
+@on_all_kinds_at_once(SHORT_LEASES)
 async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
-    brief_group: PlaneCluster,
+    group: PlaneCluster,
 ) -> None:
-    group = brief_group
     group.planes[3].metadata.announce(holding())
     await wait_for_holders(group, (3,))
     before = group.planes[3].membership.own
@@ -171,8 +208,8 @@ async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
 
 
 @pytest.mark.slow
-async def test_content_addresses_and_loads_are_published(brief_group: PlaneCluster) -> None:
-    group = brief_group
+@on_all_kinds_at_once(SHORT_LEASES)
+async def test_content_addresses_and_loads_are_published(group: PlaneCluster) -> None:
     group.planes[1].metadata.report_load(700)
     await wait_for(lambda: group.planes[2].metadata.nodes()[0].load == 700)
     assert group.planes[2].metadata.nodes()[0].content_address == "127.0.0.1:9001"
@@ -200,10 +237,10 @@ async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneCl
 
 
 @pytest.mark.slow
+@on_all_kinds_at_once(SHORT_LEASES)
 async def test_a_purge_names_those_that_are_behind_and_those_that_are_down(
-    brief_group: PlaneCluster,
+    group: PlaneCluster,
 ) -> None:
-    group = brief_group
     await group.kill(3)
     await wait_for(lambda: len(group.planes[1].metadata.nodes()) == 2)
     sequence = await group.planes[1].purges.append(purge_of(b"a"))
@@ -226,21 +263,20 @@ async def test_restarted_node_receives_missed_purges(group: PlaneCluster) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
-async def test_without_a_quorum_lookups_work_and_purges_fail(kind: str, tmp_path: Path) -> None:
-    async with running_cluster(kind, tmp_path, SHORT_PURGE_TIMEOUT) as group:
-        group.planes[1].metadata.announce(holding())
-        await wait_for_holders(group, (1,))
-        await group.cut()
-        with pytest.raises((PurgeRejected, PurgeUncertain)):
-            await group.planes[2].purges.append(purge_of(b"a"))
-        with pytest.raises(PurgeRejected):  # By now every node knows that there is no leader.
-            await group.planes[2].purges.append(purge_of(b"a"))
-        assert holders(group, 3) == (1,)
-        group.planes[2].metadata.announce(holding(OTHER_KEY))
-        await group.heal()
-        await wait_for_holders(group, (2,), OTHER_KEY)
-        assert await group.planes[2].purges.append(purge_of(b"a")) >= 1
+@on_all_kinds_at_once(SHORT_PURGE_TIMEOUT)
+async def test_without_a_quorum_lookups_work_and_purges_fail(group: PlaneCluster) -> None:
+    group.planes[1].metadata.announce(holding())
+    await wait_for_holders(group, (1,))
+    await group.cut()
+    with pytest.raises((PurgeRejected, PurgeUncertain)):
+        await group.planes[2].purges.append(purge_of(b"a"))
+    with pytest.raises(PurgeRejected):  # By now every node knows that there is no leader.
+        await group.planes[2].purges.append(purge_of(b"a"))
+    assert holders(group, 3) == (1,)
+    group.planes[2].metadata.announce(holding(OTHER_KEY))
+    await group.heal()
+    await wait_for_holders(group, (2,), OTHER_KEY)
+    assert await group.planes[2].purges.append(purge_of(b"a")) >= 1
 
 
 # -- Contract of `neuro.cluster.metadata.access_patterns.Patterns`.
@@ -374,23 +410,22 @@ async def test_only_one_node_holds_the_lock(group: PlaneCluster) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
-async def test_lock_expires_by_timeout_or_with_its_nodes_lease(kind: str, tmp_path: Path) -> None:
-    async with running_cluster(kind, tmp_path, SHORT_LEASES) as group:
-        first, second = secrets_of(group, 1), secrets_of(group, 2)
-        assert await first.try_lock(600)
-        await wait_for(lambda: second.items("lock"))
-        await second.unlock()  # This node does not hold the lock.
-        assert not await second.try_lock(600)
-        await first.unlock()
-        await wait_for(lambda: not second.items("lock"))
-        assert await second.try_lock(600)
-        await wait_for(lambda: secrets_of(group, 3).items("lock"))
-        assert not await secrets_of(group, 3).try_lock(600)
-        await group.kill(2)
-        async with asyncio.timeout(60):
-            while not await secrets_of(group, 3).try_lock(600):
-                await asyncio.sleep(0.05)
+@on_all_kinds_at_once(SHORT_LEASES)
+async def test_lock_expires_by_timeout_or_with_its_nodes_lease(group: PlaneCluster) -> None:
+    first, second = secrets_of(group, 1), secrets_of(group, 2)
+    assert await first.try_lock(600)
+    await wait_for(lambda: second.items("lock"))
+    await second.unlock()  # This node does not hold the lock.
+    assert not await second.try_lock(600)
+    await first.unlock()
+    await wait_for(lambda: not second.items("lock"))
+    assert await second.try_lock(600)
+    await wait_for(lambda: secrets_of(group, 3).items("lock"))
+    assert not await secrets_of(group, 3).try_lock(600)
+    await group.kill(2)
+    async with asyncio.timeout(60):
+        while not await secrets_of(group, 3).try_lock(600):
+            await asyncio.sleep(0.05)
 
 
 def test_secrets_have_bounds_and_a_rejected_one_changes_nothing(

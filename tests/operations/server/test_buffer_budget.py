@@ -168,6 +168,16 @@ def send_and_stall(data: bytes, *, is_tls: bool = False, half_closes: bool = Fal
     return attack
 
 
+def stall_upload(port: int, address: str) -> socket.socket:
+    """Close with a reset. A FIN would wait behind the unsent body until the origin times out."""
+    client = connect(port, address)
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    client.setblocking(False)
+    with contextlib.suppress(OSError):
+        client.send(UPLOAD)
+    return client
+
+
 def stall_http2(path: str, count: int, *headers: tuple[str, str], method: str = "GET") -> Attack:
     def attack(port: int, address: str) -> socket.socket:
         client = Http2Client(port, settings={SETTINGS_INITIAL_WINDOW_SIZE: 0}, address=address)
@@ -271,7 +281,7 @@ ATTACKS: dict[str, tuple[int, Attack]] = {
         send_and_stall(head("/socket", *WEBSOCKET, "Sec-WebSocket-Key: " + "A" * 22 + "==")),
     ),
     "partial-head": (800, send_and_stall(head("/small", PADDING)[:-2])),
-    "upload": (200, send_and_stall(UPLOAD)),
+    "upload": (200, stall_upload),
     "waiting": (600, send_and_stall(head("/silent", PADDING, method="DELETE"))),
     "header-expansion": (12, expand_headers),
     "http2-upload": (12, upload_over_http2),

@@ -61,6 +61,21 @@ def _no_core_dumps() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def paused_node(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[ServedNode, float] | None]:
+    """A paused node and the start of its pause, which overlaps the other tests."""
+    if not any("a_paused_node" in item.name for item in request.session.items):
+        yield None
+        return
+    directory = tmp_path_factory.mktemp("paused")
+    program = install(directory, SHORT_LIMITS)
+    with served(directory, program=program, launcher=("prlimit", "--core=0")) as node:
+        node.signal(signal.SIGSTOP)
+        yield node, time.monotonic()
+
+
 def install(directory: Path, patch: str = "") -> tuple[str, str]:
     """Write a version of the program, and return its command."""
     file = directory / "program.py"
@@ -263,16 +278,19 @@ def test_an_old_worker_that_never_releases_the_node_is_killed(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(tmp_path: Path) -> None:
-    with served(tmp_path, program=install(tmp_path, SHORT_LIMITS)) as node:
-        node.signal(signal.SIGSTOP)
-        time.sleep(6)  # Longer than both limits.
-        node.signal(signal.SIGCONT)
-        assert node.get("/healthz", admin=True)[0] == 200
-        assert node.read_metric("crashes_total") == 0
-        node.replace_worker(signal.SIGSTOP)
-        assert node.read_metric("crashes_total") == 1
-        assert not node.find("engine thread stalled")
+def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(
+    paused_node: tuple[ServedNode, float],
+) -> None:
+    node, paused_at_s = paused_node
+    time.sleep(max(0, paused_at_s + 6 - time.monotonic()))  # Longer than both limits.
+    node.signal(signal.SIGCONT)
+    assert node.get("/healthz", admin=True)[0] == 200
+    assert node.read_metric("crashes_total") == 0
+    node.replace_worker(signal.SIGSTOP)
+    assert node.read_metric("crashes_total") == 1
+    assert not node.find("engine thread stalled")
+    node.process.kill()
+    node.wait()
 
 
 @pytest.mark.slow

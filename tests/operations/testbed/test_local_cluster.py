@@ -54,22 +54,29 @@ class Shell:
             check=False,
         )
 
-    def poll_status(self) -> tuple[int, Any]:
-        """Return the exit code and the rows of `status`, without starting a process."""
+    def call_in_process(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Like `call`, but without starting an interpreter. For commands that start no process."""
         with (
             pytest.MonkeyPatch.context() as patch,
             contextlib.redirect_stdout(io.StringIO()) as out,
+            contextlib.redirect_stderr(io.StringIO()) as errors,
         ):
             patch.setenv("XDG_STATE_HOME", self.environment["XDG_STATE_HOME"])
-            return main(["test", "status", "-o", "json"]), json.loads(out.getvalue())
+            code = main(["test", *words])
+        return subprocess.CompletedProcess(words, code, out.getvalue(), errors.getvalue())
+
+    def poll_status(self) -> tuple[int, Any]:
+        """Return the exit code and the rows of `status`, without starting a process."""
+        done = self.call_in_process("status", "-o", "json")
+        return done.returncode, json.loads(done.stdout)
 
     def wait_until_healthy(self) -> None:
         """Wait until no node reports a fault. Nodes are ready before they have a leader."""
         wait_until(lambda: self.poll_status()[0] == 0, "no fault is seen", poll_s=SLOW_POLL_S)
 
-    def run(self, *words: str, code: int = 0) -> str:
+    def run(self, *words: str, code: int = 0, in_process: bool = False) -> str:
         """Its standard output; fails on another exit code."""
-        done = self.call(*words)
+        done = self.call_in_process(*words) if in_process else self.call(*words)
         if done.returncode != code:
             pytest.fail(f"{words}: exit code {done.returncode}\n{done.stdout}\n{done.stderr}")
         return done.stdout + (done.stderr if code else "")
@@ -117,7 +124,10 @@ def test_status_follows_a_node_through_a_restart(shell: Shell) -> None:
     node = shell.state()["nodes"][0]
     assert main(["ctl", "restart", "--admin", f"127.0.0.1:{node['admin']}"]) == 0
     shell.wait_until_healthy()
-    assert json.loads(shell.run("status", "-o", "json"))[0]["pid"] == node["process"]["pid"]
+    assert (
+        json.loads(shell.run("status", "-o", "json", in_process=True))[0]["pid"]
+        == node["process"]["pid"]
+    )
 
 
 def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
@@ -150,12 +160,14 @@ def test_nodes_can_be_stopped_and_started_one_at_a_time(shell: Shell) -> None:
     def list_roles() -> list[str | None]:
         return [row["role"] for row in shell.poll_status()[1]]
 
-    assert "already running" in shell.run("start", "--node", "1", code=1)
-    assert "only with `--name`" in shell.run("start", "--node", "1", "-n", "5", code=2)
-    shell.run("stop", "--node", "leader")
+    assert "already running" in shell.run("start", "--node", "1", code=1, in_process=True)
+    assert "only with `--name`" in shell.run(
+        "start", "--node", "1", "-n", "5", code=2, in_process=True
+    )
+    shell.run("stop", "--node", "leader", in_process=True)
     wait_until(lambda: "leader" in list_roles(), "another leader", poll_s=SLOW_POLL_S)
     shell.run("stop", "--node", str(list_roles().index("follower") + 1))
-    rows = json.loads(shell.run("status", "-o", "json", code=5))
+    rows = json.loads(shell.run("status", "-o", "json", code=5, in_process=True))
     stopped = [row["id"] for row in rows if row["health"] == "stopped"]
     assert len(stopped) == 2
     out = shell.run("test", code=1)
@@ -190,11 +202,13 @@ def test_leftovers_of_a_crash_do_not_block_a_new_start(shell: Shell) -> None:
     (shell.place / "crashed" / "cluster.json").write_text(json.dumps(state))
     shell.run("start", "-n", "1", "--name", "crashed", "--auto-ports", "--memory", "16MiB")
     assert not Path(f"/proc/{origin_pid}/cwd").exists()
-    assert "is already running" in shell.run("start", "--name", "crashed", "--auto-ports", code=1)
-    (row,) = json.loads(shell.call("status", "--name", "crashed", "-o", "json").stdout)
+    assert "is already running" in shell.run(
+        "start", "--name", "crashed", "--auto-ports", code=1, in_process=True
+    )
+    (row,) = json.loads(shell.call_in_process("status", "--name", "crashed", "-o", "json").stdout)
     assert Path(row["log"]).read_text().count('"event":"ready"') == 1
     shell.run("stop", "--name", "crashed")
-    shell.run("stop", "--name", "crashed", code=3)
+    shell.run("stop", "--name", "crashed", code=3, in_process=True)
     shell.wait_until_healthy()
 
 
@@ -234,9 +248,9 @@ def test_stopped_monitor_reports_its_samples(shell: Shell) -> None:
     assert _find_status(int(port)) == 200, "the port accepts requests when the command returns"
     if (found := re.search(r"Prometheus: http://localhost:(\d+)", said)) is not None:
         wait_until(lambda: _count_scraped(int(found[1])) == 3, "Prometheus has scraped all nodes")
-    assert "is already being monitored" in shell.run("monitor", "start", code=1)
-    shell.run("stop", "--node", "2")
-    shell.run("status", code=5)
+    assert "is already being monitored" in shell.run("monitor", "start", code=1, in_process=True)
+    shell.run("stop", "--node", "2", in_process=True)
+    shell.run("status", code=5, in_process=True)
     file = shell.place / "default" / "monitor.jsonl"
     wait_until(lambda: '"stopped"' in file.read_text(), "the monitor has seen it")
     shell.run("start", "--node", "2")
@@ -251,4 +265,4 @@ def test_stopped_monitor_reports_its_samples(shell: Shell) -> None:
         assert told["unreachable"] == sum(row["role"] is None for row in rows)
     assert nodes[2]["unreachable"] > nodes[1]["unreachable"]
     assert nodes[1]["rss_max"] > 0
-    assert "is not being monitored" in shell.run("monitor", "stop", code=1)
+    assert "is not being monitored" in shell.run("monitor", "stop", code=1, in_process=True)
