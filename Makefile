@@ -191,10 +191,10 @@ test-zig: $(COMPILERS_STAMP) libraries
 
 # The same tests, optimized as in a release. They take several times as long to compile.
 test-zig-release: $(COMPILERS_STAMP) libraries
-	@$(PYTHON) build/zig_archive.py test --summary line
+	@$(NICE) $(PYTHON) build/zig_archive.py test --summary line
 
 test-race: $(COMPILERS_STAMP) libraries
-	@$(PYTHON) build/zig_archive.py race --summary line
+	@$(NICE) $(PYTHON) build/zig_archive.py race --summary line
 
 # Compiles what the tests import. Otherwise every pytest worker would do that at the same time.
 # The test run itself reports errors.
@@ -208,8 +208,10 @@ $(BYTECODE_STAMP): $(TOOLS_STAMP) | native test-torch
 test-python: tools
 	@$(PYTEST) -m "not extended" $(PYTEST_ARGS)
 
+# Few tests need the single binary, so it is built while the others run. They wait for this lock.
 test-python-extended: tools
-	@$(PYTEST) -m "extended and not release" $(PYTEST_ARGS)
+	@flock build/out/program.lock $(NICE) $(MAKE) --no-print-directory --assume-old=tools program & \
+		$(PYTEST) -m "extended and not release" $(PYTEST_ARGS) || failed=1; wait $$! && [[ ! -v failed ]]
 
 test-python-release: tools
 	@$(PYTEST) -m release $(PYTEST_ARGS)
@@ -223,7 +225,7 @@ check-python: $(TOOLS_STAMP) $(PROJECT_STAMP) test-torch
 	@$(BIN)/ruff format --check --quiet
 	@$(BIN)/lint-imports --no-cache
 	@cd build && ../$(PYTHON) -c 'import extensions; extensions.stage_declarations()'
-	@$(BIN)/mypy
+	@$(BIN)/mypy --cache-dir "$${XDG_CACHE_HOME:-$$HOME/.cache}/neurocache-build/mypy"
 
 check-zig: libraries
 	@$(PYTHON) build/zig_archive.py check

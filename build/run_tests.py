@@ -43,11 +43,9 @@ DEFAULT = (
     Step("Python tests", ("test-python",)),
 )
 EXTENDED = (
-    Step(
-        "Test programs, binary, optimized Zig",
-        ("test-programs", "test-zig-release", "program", "test-race"),
-    ),
-    Step("Extended Python tests", ("test-python-extended",)),
+    Step("Test programs", ("test-programs",)),
+    # The Python tests often wait, which leaves CPU time for the compilers.
+    Step("Extended tests", ("test-python-extended", "test-zig-release", "test-race")),
 )
 RELEASE = (
     Step("Test programs, binary", ("test-programs", "test-etcd", "program")),
