@@ -24,12 +24,13 @@ import notices  # noqa: E402
 import build_cache  # noqa: E402  (build/ is not a package)
 
 FOLDER = ROOT / "build" / "out" / "ml-bundle" / "learning"
-PACKAGES: Final = (
-    *("torch", "typing_extensions", "sympy", "mpmath"),
-    *("onnxruntime", "numpy", "protobuf", "flatbuffers"),
-)
+PARTS: Final = {
+    "inference": ("onnxruntime", "numpy", "protobuf", "flatbuffers"),
+    "training": ("torch", "typing_extensions", "sympy", "mpmath"),
+}
 """`torch.optim` imports `torch._dynamo`, which needs sympy and mpmath. torch loads its other
 dependencies (networkx, Jinja2) only to compile models."""
+PACKAGES: Final = tuple(name for names in PARTS.values() for name in names)
 UNUSED: Final = (
     *("torch/test", "torch/include", "torch/share", "torch/lib/*.a"),
     *("torch/bin/[!t]*", "torch/bin/test_*"),
@@ -68,26 +69,25 @@ def collect() -> Path:
 def _copy_packages(entry: Path) -> None:
     print("bundle: collecting torch, onnxruntime and numpy", flush=True)
     folder = entry / FOLDER.name
-    packages = folder / "packages"
-    for name in PACKAGES:
-        for file in distribution(name).files or ():
-            if ".." in file.parts or "__pycache__" in file.parts:
-                continue
-            target = packages / file
-            target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(str(file.locate()), target)
+    for part, names in PARTS.items():
+        for name in names:
+            for file in distribution(name).files or ():
+                if ".." not in file.parts and "__pycache__" not in file.parts:
+                    target = folder / part / "packages" / file
+                    target.parent.mkdir(parents=True, exist_ok=True)
+                    shutil.copy(str(file.locate()), target)
     shutil.copytree(
         sysconfig.get_path("stdlib"),
-        folder / "library",
+        folder / "inference" / "library",
         ignore=shutil.ignore_patterns("__pycache__", "site-packages", "test", "*.a"),
         symlinks=True,
     )
     for pattern in UNUSED:
-        base = folder if pattern.startswith("library") else packages
-        for path in list(base.glob(pattern)):
+        base = "*" if pattern.startswith("library") else "*/packages"
+        for path in list(folder.glob(f"{base}/{pattern}")):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
     for pattern in STRIPPED:
-        for path in packages.glob(pattern):
+        for path in folder.glob(f"*/packages/{pattern}"):
             subprocess.run(["strip", "--strip-unneeded", path], check=True)
     described = (notices.describe_package(distribution(name)) for name in PACKAGES)
     (folder / notices.FILE_NAME).write_text(notices.render(described), encoding="utf-8")

@@ -35,10 +35,11 @@ SOURCES = ROOT / "zig" / "launcher"
 FROZEN = zig_archive.OUT / "freeze" / "neurocache"
 FILE = ROOT / "dist" / "neurocache"
 SLIM_FILE = ROOT / "dist" / "neurocache-slim"
-PROGRAM, LEARNING = b"neurocache file1", b"neurocache learn"
-"""Archive kinds, mirrored in zig/launcher/main.zig."""
+PROGRAM = b"neurocache file1"
+LEARNING = {"training": b"neurocache train", "inference": b"neurocache infer"}
+"""Archive kinds in their order in the file, mirrored in zig/launcher/main.zig."""
 TRAILER = struct.Struct("<Q32s16s")  # Trailer in zig/launcher/main.zig
-LEVELS = {PROGRAM: 12, LEARNING: 6}
+LEVELS = {PROGRAM: 12} | dict.fromkeys(LEARNING.values(), 6)
 """zstd compression levels. Level 19 takes 10 times as long as 12 and saves only 6%. The ML bundle
 is so large that even level 12 would add a minute to the build."""
 
@@ -92,8 +93,8 @@ def pack(folder: Path, file: Path, launcher: Path, learning: Path | None = None)
     """Write the launcher and the archive of `folder` to `file`, reproducibly.
 
     Args:
-        learning: A directory named `learning`. Its archive is placed between the two. Its licenses
-            also go into the program's archive.
+        learning: A directory named `learning`. The archives of its parts are placed between the
+            two. Its licenses go into the program's archive.
     """
     file.parent.mkdir(parents=True, exist_ok=True)
     partial = file.with_name(f"{file.name}.part")
@@ -132,12 +133,13 @@ def write_part(folder: Path, out: BinaryIO, kind: bytes, extra: Sequence[Path] =
 
 
 def pack_ml_bundle(folder: Path) -> Path:
-    """Return the archive of `folder` from the build cache. The folder's content must not change."""
+    """Return the archives of `folder` from the build cache. Its content must not change."""
 
     def fill(entry: Path) -> None:
         print("single binary: compressing torch, onnxruntime and numpy", flush=True)
         with (entry / "archive").open("w+b") as out:
-            write_part(folder, out, LEARNING)
+            for part, kind in LEARNING.items():
+                write_part(folder / part, out, kind)
 
     inputs = [bytes(folder), Path(__file__).read_bytes(), version("zstandard").encode()]
     return build_cache.get_entry("ml-archive", inputs, fill) / "archive"

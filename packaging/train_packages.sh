@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Installs torch and onnxruntime. With --cpu-only, as for the binary, only the CPU build of torch will do.
-# Otherwise, as for the tests, NEUROCACHE_SKIP_TORCH=1 skips them, and ending without them is an error only with
+# Installs torch. With --cpu-only, as for the binary, only the CPU build of torch will do.
+# Otherwise, as for the tests, NEUROCACHE_SKIP_TORCH=1 skips it, and ending without it is an error only with
 # NEUROCACHE_REQUIRE_ALL=1.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 python=.venv/bin/python
 cpu_only=${1:-}
 
-if version=$("$python" -c 'from importlib.metadata import version as v; v("onnxruntime"); print(v("torch"))' 2>/dev/null); then
+if version=$("$python" -c 'from importlib.metadata import version as v; print(v("torch"))' 2>/dev/null); then
     [[ $cpu_only && $version != *+cpu ]] || exit 0
 fi
 
@@ -18,7 +18,7 @@ install_torch() {
 }
 
 if [[ $cpu_only || ${NEUROCACHE_SKIP_TORCH:-} != 1 ]]; then
-    echo 'setup: installing torch and onnxruntime'
+    echo 'setup: installing torch'
     # Only PyTorch's own package index has the CPU build. The build on PyPI depends on CUDA.
     install_torch 'torch==2.13.0+cpu' 2>/dev/null && exit
     echo "setup: pip's configured sources have no CPU build of torch, trying PyTorch's CPU index"

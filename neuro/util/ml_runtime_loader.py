@@ -1,8 +1,9 @@
 """Lazy loading of numpy, onnxruntime and torch in the single binary.
 
-The binary carries these packages in a separate archive, which is unpacked on first use and added to
-the import system. The Debian package and the image install them unpacked. An installation by pip
-imports them from its environment.
+The binary carries these packages in two separate archives, which are unpacked on first use and
+added to the import system. A node that only runs models never unpacks the one with torch. The
+Debian package and the image install them unpacked. An installation by pip imports them from its
+environment.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import subprocess
 import sys
 from importlib.machinery import PathFinder
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.errors import NeuroCacheError
 
@@ -22,17 +23,20 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from importlib.machinery import ModuleSpec
 
-UNPACK_COMMAND: Final = "unpack-learning"
-"""The launcher's subcommand that unpacks the archive; see zig/launcher/main.zig."""
+Part = Literal["inference", "training"]
+"""The subdirectory of each archive. The launcher unpacks it with `unpack-PART`; see
+zig/launcher/main.zig. Training also needs the packages for inference.
+"""
 DIRECTORY_NAME: Final = "learning"
 """Directory next to the executable. In the single binary, it has only the licenses of the packages.
 The slim binary lacks it."""
 SEARCH_PATHS: Final = ("packages", "library", "library/lib-dynload")
-"""Subdirectories that packaging/ml_bundle.py creates: packages, and the standard library they need.
-"""
+"""Subdirectories of a part: packages, and the standard library that they need."""
 _ENVIRONMENT: Final = {
     # Otherwise, onnxruntime stores a device ID and sends usage data to Microsoft.
     "ORT_DISABLE_TELEMETRY": "1",
+    # numpy would start a thread for each core, although it only holds the inputs of a model.
+    "OPENBLAS_NUM_THREADS": "1",
     # torch creates this directory on import, by default in /tmp, which a container may have
     # read-only. It writes there only to compile a model, which we never do.
     "TORCHINDUCTOR_CACHE_DIR": "/",
@@ -59,16 +63,17 @@ def explain_missing(*packages: str) -> str | None:
         )
     for package in packages:
         if sys.modules.get(package, PathFinder.find_spec(package)) is None:
-            return f"the package {package} is missing; run `make torch` in the source tree"
+            target = "torch" if package == "torch" else "setup"
+            return f"the package {package} is missing; run `make {target}` in the source tree"
     return None
 
 
 @functools.cache
-def enable_ml_packages() -> bool:
+def enable_ml_packages(part: Part) -> bool:
     """Make the bundled ML packages importable; return False if this build does not include them.
 
     Call this before importing them in any installation, because it also configures them.
-    The first call on a host takes seconds to unpack 550 MB, so never call this on an event loop.
+    The first call on a host takes seconds to unpack them, so never call this on an event loop.
 
     Raises:
         MlUnavailable: Unpacking failed, for example on a full disk. The next call tries again.
@@ -76,8 +81,9 @@ def enable_ml_packages() -> bool:
     os.environ.update(_ENVIRONMENT)
     if (directory := _find_bundle()) is None:
         return False
-    if not (directory / SEARCH_PATHS[0]).is_dir():
-        directory = _unpack()
+    if part == "training":
+        enable_ml_packages("inference")
+    directory = directory / part if (directory / part).is_dir() else _unpack(part)
     sys.dont_write_bytecode = False  # Speeds up later imports of torch's many modules.
     sys.meta_path.append(_BundleFinder(directory))
     return True
@@ -88,9 +94,9 @@ def _find_bundle() -> Path | None:
     return directory if getattr(sys, "frozen", False) and directory.is_dir() else None
 
 
-def _unpack() -> Path:
+def _unpack(part: Part) -> Path:
     """Have the launcher unpack the packages unless it has done so, and return their directory."""
-    command = [os.environ.get("NEUROCACHE_PROGRAM", ""), UNPACK_COMMAND]
+    command = [os.environ.get("NEUROCACHE_PROGRAM", ""), f"unpack-{part}"]
     try:
         result = subprocess.run(command, capture_output=True, check=True)  # noqa: S603
         directory = Path(os.fsdecode(result.stdout))
@@ -99,7 +105,7 @@ def _unpack() -> Path:
     except (OSError, subprocess.CalledProcessError) as error:
         output = getattr(error, "stderr", b"").decode(errors="replace")
         reason = output.partition("\n")[0].removeprefix("neurocache: ") or error
-        raise MlUnavailable(f"PyTorch and ONNX Runtime are unavailable: {reason}") from error
+        raise MlUnavailable(f"cannot unpack the packages for {part}: {reason}") from error
     return directory
 
 

@@ -64,7 +64,7 @@ serviceMonitor:
   labels: {}
 
 # The node sizes the in-memory part of its cache from the memory limit. It trains GPT-2 only while
-# 768 MiB are available, for which the limit must be higher than this default.
+# JOBMEMORY MiB are available.
 resources:
   requests:
     cpu: 250m

@@ -309,20 +309,24 @@ def test_training_packages_are_unpacked_on_demand(
     program: Path, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packages = tmp_path / "learning"
-    (packages / "packages").mkdir(parents=True)
-    (packages / "packages" / "torch.py").write_text("result = 42")
+    for part, name in (("training", "torch"), ("inference", "onnxruntime")):
+        (packages / part / "packages").mkdir(parents=True)
+        (packages / part / "packages" / f"{name}.py").write_text("result = 42")
     (packages / "THIRD_PARTY_NOTICES.txt").touch()
     full, launcher = tmp_path / "neurocache", single_binary.build_launcher()
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "build-cache"))
     single_binary.pack(folder, full, launcher, packages)
     cache = tmp_path / "cache"
     assert run(full, cache)[0] == 7
-    assert not (cache / "learning").exists()
+    assert not (cache / "inference").exists()
+    out = run(full, cache, "unpack-inference")[1]
+    assert [file.name for file in Path(out).rglob("*.py")] == ["onnxruntime.py"]
+    assert not list(cache.rglob("torch.py"))
     assert [file.name for file in cache.glob("*/learning/*")] == ["THIRD_PARTY_NOTICES.txt"]
-    (cache / "learning/new/packages").mkdir(parents=True)
-    (cache / "learning/new/packages/torch.py").write_text("left by a killed launcher")
+    (cache / "training/new/packages").mkdir(parents=True)
+    (cache / "training/new/packages/torch.py").write_text("left by a killed launcher")
     for _ in range(2):
-        status, out, _ = run(full, cache, "unpack-learning")
+        status, out, _ = run(full, cache, "unpack-training")
         assert status == 0
         assert (Path(out) / "packages" / "torch.py").read_text() == "result = 42"
-    assert run(program, cache, "unpack-learning")[:2] == (3, ""), "this one has no such part"
+    assert run(program, cache, "unpack-training")[:2] == (3, ""), "this one has no such part"

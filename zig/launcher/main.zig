@@ -1,8 +1,8 @@
 //! Launcher of the single binary: unpacks the program into a cache directory once, then execs it.
 //!
 //! The exec keeps the process id and signal handling. packaging/single_binary.py appends the
-//! payload in the order `launcher [learning] program`, where each part is an archive followed by a
-//! trailer.
+//! payload in the order `launcher [training inference] program`, where each part is an archive
+//! followed by a trailer.
 
 const std = @import("std");
 const c = @import("c");
@@ -10,10 +10,13 @@ const libc = @import("libc.zig");
 const unpack_dir = @import("unpack_dir.zig");
 
 const program_magic = "neurocache file1";
-const learning_magic = "neurocache learn";
 
-/// Argument with which the program asks the launcher to unpack the machine learning packages.
-const learning_command = "unpack-learning";
+/// The machine learning packages, from the end of the file to its start. The program asks the
+/// launcher to unpack one with the argument `unpack-NAME`.
+const optional_parts = [_]struct { name: []const u8, magic: []const u8 }{
+    .{ .name = "inference", .magic = "neurocache infer" },
+    .{ .name = "training", .magic = "neurocache train" },
+};
 const has_none_status = 3;
 
 /// The last bytes of a part. Integers are little-endian.
@@ -39,9 +42,10 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
     exportProgramPath();
     var buffer: [2]libc.Path = undefined;
     const root = unpack_dir.chooseRoot(&buffer[0]);
-    if (arguments[1]) |word| {
-        if (std.mem.eql(u8, std.mem.span(word), learning_command))
-            return unpackLearning(root, self_fd, part.offset);
+    const word = std.mem.span(arguments[1] orelse "");
+    inline for (optional_parts, 0..) |optional, index| {
+        if (std.mem.eql(u8, word, "unpack-" ++ optional.name))
+            return unpackOptional(root, self_fd, part, index);
     }
     var path_buffer: libc.Path = undefined;
     const path = libc.join(&path_buffer, "{s}/{s}", .{ root, part.id });
@@ -90,11 +94,14 @@ fn findPart(self_fd: c_int, end: u64, magic: []const u8) ?Part {
     };
 }
 
-/// Unpack the machine learning packages if needed, and print their directory.
-fn unpackLearning(above: [:0]const u8, self_fd: c_int, end: u64) c_int {
-    const part = findPart(self_fd, end, learning_magic) orelse return has_none_status;
+/// Unpack one of `optional_parts` if needed, and print its directory.
+fn unpackOptional(above: [:0]const u8, self_fd: c_int, program: Part, index: usize) c_int {
+    var part = program;
+    for (optional_parts[0 .. index + 1]) |optional| {
+        part = findPart(self_fd, part.offset, optional.magic) orelse return has_none_status;
+    }
     var buffer: [2]libc.Path = undefined;
-    const root = libc.join(&buffer[0], "{s}/learning", .{above});
+    const root = libc.join(&buffer[0], "{s}/{s}", .{ above, optional_parts[index].name });
     _ = c.mkdir(root, 0o700);
     const path = libc.join(&buffer[1], "{s}/{s}", .{ root, part.id });
     while (true) {

@@ -17,14 +17,18 @@ part = types.ModuleType("part")  # frozen with none of its modules
 part.__path__ = []
 sys.modules["part"] = part
 from neuro.util.ml_runtime_loader import enable_ml_packages
-print(enable_ml_packages())
+print(enable_ml_packages("training"))
 import part.rest, learned.nn
 print(part.rest.name, learned.nn.name)
 """
 
 
 def test_modules_beside_the_program_are_found(tmp_path: Path) -> None:
-    for file in ("packages/learned/__init__.py", "packages/learned/nn.py", "library/part/rest.py"):
+    for file in (
+        "training/packages/learned/__init__.py",
+        "training/packages/learned/nn.py",
+        "inference/library/part/rest.py",
+    ):
         path = tmp_path / "learning" / file
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("name = __name__")
@@ -35,7 +39,7 @@ def test_modules_beside_the_program_are_found(tmp_path: Path) -> None:
 
 def test_an_installation_by_pip_is_left_alone() -> None:
     before = list(sys.meta_path)
-    assert not enable_ml_packages()
+    assert not enable_ml_packages("inference")
     assert sys.meta_path == before
     assert explain_missing("json") is None
     assert "absent is missing" in str(explain_missing("json", "absent"))
@@ -63,9 +67,9 @@ def test_failed_unpacking_is_reported_and_retried(
     for script, reason in (("echo disk full >&2; exit 1", "disk full"), ("kill -9 $$", "SIGKILL")):
         launcher.write_text(f"#!/bin/sh\n{script}")
         with pytest.raises(MlUnavailable, match=reason):
-            enable_ml_packages()
+            enable_ml_packages("inference")
     launcher.write_text(f"#!/bin/sh\nprintf {tmp_path}")
-    assert enable_ml_packages()
+    assert enable_ml_packages("inference")
     enable_ml_packages.cache_clear()
 
 
@@ -74,7 +78,7 @@ def test_packages_start_no_telemetry_and_need_no_temporary_directory(tmp_path: P
     if reason := explain_missing("torch", "onnxruntime"):
         pytest.skip(reason)
     script = (
-        "from neuro.util.ml_runtime_loader import enable_ml_packages; enable_ml_packages();"
+        "from neuro.util.ml_runtime_loader import enable_ml_packages; enable_ml_packages('training');"
         "import onnxruntime, torch; torch.optim.AdamW([torch.ones(1)]).step()"
     )
     environment = dict.fromkeys(("HOME", "TMPDIR"), str(tmp_path))
