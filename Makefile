@@ -23,6 +23,7 @@ TOOLS_STAMP := $(VENV)/.neurocache-tools
 BYTECODE_STAMP := $(VENV)/.neurocache-bytecode
 APPLICATIONS_STAMP := build/out/applications/.fetched
 BOTOCORE := build/out/programs/botocore-1.45.8
+ONNX := build/out/programs/onnx-1.24.0
 
 # Test files to run in parallel. Tests often wait for elections, expiry and server startup, so it takes
 # three jobs to keep two cores busy.
@@ -40,7 +41,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch deb image release help setup build native extensions bindings archive libraries debian-libraries dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions bindings archive libraries debian-libraries dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -49,8 +50,11 @@ program: freeze ml-bundle ## build the single binary dist/neurocache (default ta
 slim: freeze ## build dist/neurocache-slim, which lacks torch and onnxruntime and so cannot train or run GPT-2
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py --slim
 
-torch: $(TOOLS_STAMP) ## install the CPU build of torch, and onnxruntime, into .venv
+torch: $(TOOLS_STAMP) ## install the CPU build of torch into .venv
 	@flock $(VENV) packaging/train_packages.sh --cpu-only
+
+models: native torch $(ONNX) ## pretrain the GPT-2 weights that ship with the program (5 minutes)
+	@PYTHONPATH=$(ONNX) $(PYTHON) -m neuro.learning.gpt.pretraining
 
 ml-bundle: torch
 	@$(PYTHON) packaging/ml_bundle.py
@@ -165,8 +169,8 @@ test-buckets: tools program $(BOTOCORE) ## test the single binary in front of Ga
 	@packaging/test_programs.sh buckets
 	@NEUROCACHE_REQUIRE_ALL=1 PYTHONPATH=$(BOTOCORE) $(PYTHON) -m pytest -n 0 tests/applications/buckets/test_servers.py $(PYTEST_ARGS)
 
-$(BOTOCORE): | $(TOOLS_STAMP)
-	@$(PYTHON) -m pip install --quiet --target $@ $(subst -,==,$(@F))
+$(BOTOCORE) $(ONNX): | $(TOOLS_STAMP)
+	@$(PYTHON) -m pip install --quiet --constraint constraints.txt --target $@ $(subst -,==,$(@F))
 
 test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node Kubernetes (15 minutes); needs root and micromamba
 	@NEUROCACHE_REQUIRE_ALL=1 packaging/test_programs.sh kubernetes

@@ -1,7 +1,7 @@
 """Type stubs for the edge engine binding. Call it only from the event loop's thread."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Protocol, final
+from typing import Any, Final, Protocol, Self, final
 
 from neuro._core.slab import Slab
 from neuro.telemetry.schemas.counters import EngineOriginStats, EngineStats
@@ -229,11 +229,12 @@ class ClientQuota:
 
 @final
 class RequestCountTable:
-    """Request counts for up to 65,536 stored objects, in a fixed 1 MiB table."""
+    """Request counts of stored objects, in a table of fixed size with 16 bytes per slot."""
 
     requests_min: int
     """Requests from which an object is new. Above 1, `forget` lets it become new again."""
 
+    def __new__(cls, slot_count: int = ...) -> Self: ...
     def count(self, records: bytes, quota: ClientQuota) -> None:
         """Count the requests in packed access records. `quota` limits only the new objects."""
     def add(self, handle: int, count: int) -> None:
@@ -251,12 +252,6 @@ class RequestCountTable:
         """Return and reset an object's request count."""
     def forget(self, handle: int) -> None:
         """Stop tracking an object. Once its counter is evicted, it can be reported as new again."""
-
-def count_visits(records: bytes, with_cookies: bool) -> dict[str, int]: ...
-def pick_visits(
-    records: bytes, seed: int, share: int, quota: ClientQuota, with_cookies: bool
-) -> bytes:
-    """Return the access records that the prefetcher may learn from, in their original order."""
 
 def pick_objects(records: bytes, share: int, quota: ClientQuota) -> dict[int, list[int]]:
     """Summarize the access records of `share` / 2**32 of the URLs, selected by their hash.

@@ -39,9 +39,7 @@ if TYPE_CHECKING:
         RequestCountTable,
         RequestEvent,
         WritableEvent,
-        count_visits,
         pick_objects,
-        pick_visits,
     )
     from neuro._core.frame import (
         DEPTH_MAX,
@@ -52,6 +50,22 @@ if TYPE_CHECKING:
         MSGPACK,
         FrameDecoder,
         FrameEncoder,
+    )
+    from neuro._core.navigation import (
+        CANDIDATES_MAX,
+        FEATURE_COUNT,
+        HISTORY_MAX,
+        INPUT_VERSION,
+        SESSION_GAP_S,
+        TOKEN_SIZE,
+        Candidate,
+        Navigation,
+        NextPages,
+        Session,
+        Url,
+        UrlTable,
+        pack_inputs,
+        set_probabilities,
     )
     from neuro._core.object_location_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
     from neuro._core.policy_network import PolicyNetwork
@@ -100,6 +114,7 @@ _UNLINKED_MODULES = (
     "neuro._core.wal_fsync_thread",
     "neuro._core.raft_entries",
     "neuro._core.frame",
+    "neuro._core.navigation",
     "neuro._core.object_location_table",
     "neuro._core.policy_network",
 )
@@ -118,13 +133,17 @@ _MODULE_OF_NAME = {
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
         "WritableEvent "
-        "FetchEvent Origin OriginSet ClientQuota count_visits pick_objects pick_visits"
+        "FetchEvent Origin OriginSet ClientQuota pick_objects"
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
     "neuro._core.frame": (
         "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK "
         "FrameDecoder FrameEncoder"
+    ),
+    "neuro._core.navigation": (
+        "CANDIDATES_MAX FEATURE_COUNT HISTORY_MAX INPUT_VERSION SESSION_GAP_S TOKEN_SIZE "
+        "Candidate Navigation NextPages Session Url UrlTable pack_inputs set_probabilities"
     ),
     "neuro._core.object_location_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
     "neuro._core.policy_network": "PolicyNetwork",

@@ -1,10 +1,9 @@
-# Filters access records for the prefetcher in C, because only a few of them are needed.
+# Counts access records for refresh-ahead in C, because Python needs only a few of them.
+
+from libc.stdlib cimport calloc, free
 
 cdef enum:
     CLIENT_SLOTS = 1024
-
-cdef enum Kind:
-    VISIT, FROM_BOT, NOT_OPEN, WITH_COOKIE, NOT_STORED, KIND_COUNT
 
 
 @cython.final
@@ -17,50 +16,12 @@ cdef class ClientQuota:
         self.count_max = count_max
 
     cdef inline bint take(self, uint64_t client_hash) noexcept:
-        cdef uint32_t *taken = &self.taken[client_hash % CLIENT_SLOTS]
+        # The lower half may name a connection; see NC_ACCESS_SPECULATIVE.
+        cdef uint32_t *taken = &self.taken[(client_hash >> 32) % CLIENT_SLOTS]
         if taken[0] == self.count_max:
             return False
         taken[0] += 1
         return True
-
-
-def count_visits(bytes records not None, bint with_cookies):
-    """Count the nc_access records that the prefetcher may use, and the others by reason."""
-    cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
-    cdef Py_ssize_t count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
-    cdef uint64_t counts[KIND_COUNT]
-    cdef Py_ssize_t i
-    memset(counts, 0, sizeof(counts))
-    for i in range(count):
-        counts[<int>classify_record(&record[i], with_cookies)] += 1
-    names = ("visit", "bot", "ineligible", "cookie", "not_stored")
-    return {name: counts[i] for i, name in enumerate(names)}
-
-
-def pick_visits(bytes records not None, uint64_t seed, uint64_t share, ClientQuota quota not None,
-                bint with_cookies):
-    """Return the nc_access records that the prefetcher may learn from, in their original order.
-
-    A record qualifies if it has NC_ACCESS_OPEN, and its response is a complete 200 or 304 that was
-    served from the cache or stored.
-
-    Args:
-        seed: Selects which clients are sampled.
-        share: Fraction of clients to sample, in units of 1/2**32.
-        with_cookies: Whether to include requests with a session cookie.
-    """
-    cdef Py_ssize_t count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
-    cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
-    cdef list picked = []
-    cdef Py_ssize_t i
-    for i in range(count):
-        if classify_record(&record[i], with_cookies) != VISIT:
-            continue
-        if (record[i].client_hash ^ seed) >> 32 >= share:
-            continue
-        if quota.take(record[i].client_hash):
-            picked.append(PyBytes_FromStringAndSize(<const char *>&record[i], sizeof(nc_access)))
-    return b"".join(picked)
 
 
 def pick_objects(bytes records not None, uint64_t share, ClientQuota quota not None):
@@ -81,29 +42,14 @@ def pick_objects(bytes records not None, uint64_t share, ClientQuota quota not N
     return picked
 
 
-cdef inline Kind classify_record(const nc_access *record, bint with_cookies) noexcept nogil:
-    if not record.flags & NC_ACCESS_OPEN:
-        return FROM_BOT if record.flags & NC_ACCESS_BOT else NOT_OPEN
-    if record.flags & NC_ACCESS_ABORTED:
-        return NOT_OPEN
-    if record.flags & NC_ACCESS_COOKIE and not with_cookies:
-        return WITH_COOKIE
-    if record.object == 0 or (record.status != 200 and record.status != 304):
-        return NOT_STORED
-    if record.outcome == NC_OUTCOME_BYPASS or record.outcome == NC_OUTCOME_ERROR:
-        return NOT_STORED
-    return VISIT
-
-
 # -- Per-object request counts, computed from access records in C.
 #
-# The table has a fixed size, so hits cost Python nothing. neuro/learning/prefetch reads an object's
+# The table has a fixed size, so hits cost Python nothing. neuro/learning/actions reads an object's
 # count when the object is about to expire.
 
 cdef enum:
-    COUNTER_SLOTS = 65536
     BUCKET_SLOTS = 8 # slots per bucket: two cache lines
-    NEW_HANDLES_MAX = 512 # new handles per batch; each costs the event loop a few microseconds
+    NEW_HANDLES_MAX = 4096 # new handles per batch; each costs the event loop about 10 microseconds
 
 cdef enum CounterState:
     COUNTER_FREE, COUNTER_NEW, COUNTER_SEEN, COUNTER_TRACKED
@@ -116,17 +62,24 @@ ctypedef struct CounterSlot:
 
 @cython.final
 cdef class RequestCountTable:
-    cdef CounterSlot slots[COUNTER_SLOTS]
+    cdef CounterSlot *slots
+    cdef size_t bucket_count
     cdef nc_object fresh[NEW_HANDLES_MAX]
     cdef uint32_t fresh_count
     cdef uint64_t requests, sent_bytes
     cdef public uint32_t requests_min
 
-    def __cinit__(self):
-        memset(self.slots, 0, sizeof(self.slots))
+    def __cinit__(self, Py_ssize_t slot_count=65536):
+        self.bucket_count = max(1, slot_count // BUCKET_SLOTS)
+        self.slots = <CounterSlot *>calloc(self.bucket_count * BUCKET_SLOTS, sizeof(CounterSlot))
+        if self.slots == NULL:
+            raise MemoryError()
         self.fresh_count = 0
         self.requests_min = 1
         self.requests = self.sent_bytes = 0
+
+    def __dealloc__(self):
+        free(self.slots)
 
     def count(self, bytes records not None, ClientQuota quota not None):
         cdef Py_ssize_t number = PyBytes_GET_SIZE(records) // sizeof(nc_access)
@@ -204,7 +157,7 @@ cdef class RequestCountTable:
     cdef inline CounterSlot *bucket(self, nc_object handle) noexcept:
         # A handle is a slot number and a generation, so adjacent handles differ in few bits.
         cdef uint64_t mixed = handle * <uint64_t>0x9e3779b97f4a7c15
-        return &self.slots[(mixed >> 32) % (COUNTER_SLOTS // BUCKET_SLOTS) * BUCKET_SLOTS]
+        return &self.slots[(mixed >> 32) % self.bucket_count * BUCKET_SLOTS]
 
     cdef CounterSlot *find(self, nc_object handle) noexcept:
         cdef CounterSlot *slot = self.bucket(handle)

@@ -9,8 +9,8 @@ from pydantic import Field
 
 from neuro.admin.routing import Access, ApiError, Json, RawBody, RequestModel, Router, Services
 from neuro.errors import NeuroCacheError
-from neuro.learning.prefetch.model_sync import ModelSync
-from neuro.learning.prefetch.predictors.model_card import MODEL_BYTES_MAX, ModelInvalid
+from neuro.learning.gpt.model_file import MODEL_BYTES_MAX, ModelInvalid
+from neuro.learning.train.model_sync import ModelSync
 from neuro.server.reports.services import NodeServices
 from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel, ModelList
 
@@ -23,7 +23,7 @@ router = Router("model_invalid")
 class ModelRequest(RequestModel):
     """The model to activate."""
 
-    model: str = Field(description="Prefix of the model ID. If empty, no model is active")
+    model: str = Field(description="Prefix of the model ID. Empty selects the pretrained one")
 
 
 @router.route("GET", "/api/v1/models", Access.PUBLIC, errors=_OFF)
@@ -48,7 +48,7 @@ async def upload_model(
 
 @router.route("POST", "/api/v1/models/activate", Access.OPERATE, errors=_ERRORS)
 async def activate_model(body: ModelRequest, services: Services) -> Json[ActiveModel]:
-    """Activate a model on all nodes, or deactivate the active one."""
+    """Activate a model on all nodes, or return to the pretrained one."""
     with _use_models(services) as models:
         return Json(await models.activate(body.model))
 

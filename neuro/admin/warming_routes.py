@@ -5,7 +5,7 @@ from pydantic import Field
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.explain.query_parser import ExplainInvalid, parse_explain_query
-from neuro.learning.prefetch.warming import warm_url
+from neuro.learning.actions.warming import warm_url
 from neuro.telemetry.schemas.cache import WarmResult
 
 router = Router("warm_invalid")

@@ -134,8 +134,8 @@ def run_train_job(
     A node and `ctl` start their training processes this way.
     """
     importlib.import_module("neuro.learning.train.job_reporting").make_expendable()
-    package = job if job in ("estimate", "gpt") else f"train.{job}"
-    module = importlib.import_module(f"neuro.learning.{package}.job")  # May load PyTorch.
+    modules = {"estimate": "estimate.job", "gpt": "train.gpt_job", "refresh": "train.refresh.job"}
+    module = importlib.import_module(f"neuro.learning.{modules[job]}")  # May load PyTorch.
     raise typer.Exit(int(module.main(args or [])))
 
 

@@ -99,6 +99,11 @@ def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
     return max(BUFFER_BYTES_MIN, (host_bytes - cache_bytes - PROCESS_BYTES) // 2)
 
 
+def choose_table_bytes(host_bytes: int) -> int:
+    """Return the limit on the sessions and counts of prediction: 1/128 of the host's memory."""
+    return min(1 << 30, max(32 << 20, host_bytes // 128))
+
+
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
     """Return a human-readable summary of the cache's size on disk and in memory."""
     part = "all" if memory_bytes >= size_bytes else f"up to {format_size_rounded(memory_bytes)}"

@@ -12,6 +12,7 @@ import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from neuro.engine.cpu_budget import CpuBudget
 from neuro.util.tasks import find_tick_delay_s
 
 if TYPE_CHECKING:
@@ -45,7 +46,6 @@ class AccessSubscription:
         self._blocks: deque[bytes] = deque()
         self._bytes_max = records_max * RECORD_BYTES
         self._bytes = 0
-        self.wants_page_views = False
         self.dropped = 0  # Records lost because they were not read in time.
 
     def push(self, block: bytes) -> None:
@@ -84,6 +84,8 @@ class AccessFeed:
     """
 
     def __init__(self, poll: Callable[[int], bytes]) -> None:
+        self.cpu = CpuBudget()
+        """The budget of all subscribers that learn."""
         self._poll = poll
         self._subscriptions: list[AccessSubscription] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -103,18 +105,14 @@ class AccessFeed:
         self,
         records_max: int = QUEUE_RECORDS_MAX,
         pick: Callable[[bytes], bytes] | None = None,
-        *,
-        with_page_views: bool = False,
     ) -> AccessSubscription:
         """Subscribe to future access records, and start polling if necessary.
 
         Args:
             records_max: Capacity of the subscriber's queue.
             pick: Optional filter that returns the wanted records of each block.
-            with_page_views: Whether to also receive the records of `publish_page_view`.
         """
         subscription = AccessSubscription(records_max, pick)
-        subscription.wants_page_views = with_page_views
         self._subscriptions.append(subscription)
         if self._timer is None:
             self._arm()
@@ -138,12 +136,6 @@ class AccessFeed:
         ):
             self._timer.cancel()
             self._arm(SAMPLING_INTERVAL_S)
-
-    def publish_page_view(self, record: bytes) -> None:
-        """Deliver a record for the view of a prefetched page, which has caused no request."""
-        for subscription in self._subscriptions:
-            if subscription.wants_page_views:
-                subscription.push(record)
 
     def stop(self) -> None:
         """Stop polling. Subscribers can still read the records that they have received."""

@@ -60,6 +60,15 @@ class Lookup(NamedTuple):
     validators: Headers
 
 
+class Peek(NamedTuple):
+    """The parts of a `Lookup` that prediction needs. `handle` is 0 if nothing is cached."""
+
+    handle: int
+    serves: bool
+    may_collapse: bool
+    may_use_budget: bool
+
+
 class DryRun(NamedTuple):
     """The result of a dry run.
 
@@ -87,19 +96,9 @@ def dry_run(engine: Engine, request: RequestInfo, headers: Headers) -> DryRun:
         request: Its scheme and client address are those of the connection. Its key is not used.
         headers: A Host header replaces the authority of `request`.
     """
-    if (address := engine.control(Control.PREPARE_DRY_RUN)) < 0:
+    if (result := _run(engine, request, headers)) is None:
         return DryRun("rejection", 503, "failure", False, request, None)
-    host = b"" if b"host" in headers else b"Host: %b\r\n" % request.authority
-    head = b"%b %b HTTP/1.1\r\n%b%b\r\n" % (
-        request.method,
-        request.target,
-        host,
-        headers.to_bytes(),
-    )
-    client = request.client_address.partition("%")[0].encode("ascii")  # Without an IPv6 zone.
-    handler, status, rule_reason, is_miss, identity, lookup = call_caching_rule(
-        "dry_run", address, (head, client, request.scheme == b"https")
-    )
+    handler, status, rule_reason, is_miss, identity, lookup = result
     if identity is None:
         return DryRun(handler, status, "bad-request", is_miss, request, None)
     scheme, authority, target, key, client, is_relayed, is_object_api, country, asn = identity
@@ -116,6 +115,24 @@ def dry_run(engine: Engine, request: RequestInfo, headers: Headers) -> DryRun:
     )
     reason = SYNTHETIC_REASONS[rule_reason] if handler == "rule" else ""
     return DryRun(handler, status, reason, is_miss, identified, lookup and _read_lookup(lookup))
+
+
+def peek(engine: Engine, request: RequestInfo, headers: Headers) -> Peek | None:
+    """Like `dry_run`, but return only the state of the cache, or None unless the site is open."""
+    if (result := _run(engine, request, headers)) is None or result[-1] is None:
+        return None
+    _, _, handle, _, (action, _, _, may_collapse), _, _, may_use_budget, _ = result[-1]
+    return Peek(handle or 0, action.startswith("serve"), may_collapse, may_use_budget)
+
+
+def _run(engine: Engine, request: RequestInfo, headers: Headers) -> Any:
+    if (address := engine.control(Control.PREPARE_DRY_RUN)) < 0:
+        return None
+    host = b"" if b"host" in headers else b"Host: %b\r\n" % request.authority
+    lines = host + headers.to_bytes()
+    head = b"%b %b HTTP/1.1\r\n%b\r\n" % (request.method, request.target, lines)
+    client = request.client_address.partition("%")[0].encode("ascii")  # Without an IPv6 zone.
+    return call_caching_rule("dry_run", address, (head, client, request.scheme == b"https"))
 
 
 def _read_lookup(members: Any) -> Lookup:

@@ -301,6 +301,7 @@ class PredictionSettings:
     patterns: PatternsConfig = field(default_factory=PatternsConfig)
     horizon_s: float = 300.0  # A predicted request must arrive within this time.
     models: Path | None = None  # Directory of trained models.
+    table_bytes: int = 32 << 20  # Limit on the memory of the sessions and counts.
 
 
 @dataclass(frozen=True, slots=True)

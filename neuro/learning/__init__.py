@@ -1,9 +1,26 @@
-"""Prediction and learning: what a node prefetches, retains and serves stale.
+"""Prediction and learning: what a node prefetches, keeps and serves stale.
 
-`gpt` has the GPT-2 model that predicts the next request, with its training loop and ONNX export.
-`ppo` has the reinforcement learning of per-object decisions: refresh and duration. `prefetch`
-runs the predictors and fetches their candidates, `stale` enforces the staleness budget, and
-`tuning` adjusts both at run time. `train` simulates a cache for offline training and evaluation.
+Prediction is one pipeline of five stages, which `pipeline` connects:
 
-A node never imports torch. Only `gpt`, `train` and parts of `ppo` do, in separate processes.
+1. `sessions` groups the engine's access records by client. Only anonymous requests for public,
+   cached URLs count. The same sessions are published to the cluster as access patterns.
+2. `counts` records which URLs follow each other. A URL or a click is invisible until two clients
+   have requested it. The counts survive a restart.
+3. `candidates` proposes up to 24 next pages for each page view, from the counts, the page's own
+   links and similar URLs. A hand rule scores them. It also proposes subresources, the next item of
+   a sequence, and popular pages after a purge.
+4. `gpt` gives each of those pages its probability. The model is a GPT-2 whose tokens describe page
+   views instead of naming URLs, so its pretrained weights work on any site from the first visitor.
+5. `actions` uses the result. It prefetches from the origin within budgets, refreshes popular
+   objects before they expire, and names the next pages in the browser's speculation rules.
+
+The per-request work of the first three stages is in Cython (_core/navigation.pyx). It runs in
+batches on the event loop, never on the engine's threads, so no request waits for it. All learning
+shares one CPU budget (`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
+
+`ppo` has the reinforcement learning of per-object decisions. `stale` enforces the staleness
+budget, and `tuning` adjusts the budgets at run time.
+
+`train` runs the jobs that adapt the shipped models to a site, and simulates a cache for `estimate`
+and the benchmarks. Jobs are separate processes, so a node never imports torch.
 """

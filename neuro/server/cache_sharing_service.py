@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.engine.storage import ObjectStore
-    from neuro.learning.prefetch.access_pattern_collector import PatternCollector
+    from neuro.learning.sessions.access_patterns import PatternPublisher
     from neuro.peers.warmup_scheduler import WarmupGate
     from neuro.purge.cluster_purge import ClusterPurges
     from neuro.telemetry.schemas.prediction import Pattern, Patterns, PatternStats
@@ -58,7 +58,7 @@ class SharedCache:
         purges: ClusterPurges,
         store: ObjectStore,
         control: Control,
-        pattern_recorder: PatternCollector | None = None,
+        pattern_recorder: PatternPublisher | None = None,
         warmer: WarmupGate | None = None,
         *,
         purge_lag_max_ms: int,

@@ -31,10 +31,10 @@ from neuro.engine.synthetic_responses import text_headers
 from neuro.explain.cache_inspector import CacheInspector
 from neuro.explain.request_dry_run import Explainer
 from neuro.images.image_queries import ImageQueries
+from neuro.learning.actions import early_hints, speculation_rules
+from neuro.learning.actions.fetcher import PrefetchFetcher
+from neuro.learning.pipeline import Pipeline
 from neuro.learning.ppo.agent import Agent
-from neuro.learning.prefetch import early_hints, speculation_rules
-from neuro.learning.prefetch.fetcher import PrefetchFetcher
-from neuro.learning.prefetch.scheduler import PrefetchScheduler
 from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.origins.health_store import HealthStore
 from neuro.origins.origin_set import OriginSet
@@ -228,7 +228,7 @@ class EdgeService:
         self.explainer.find_peers = self.peers.find_holders
         self.explainer.find_owner = self._find_owner
         if self.prediction is not None:
-            self.prediction.relay.connect(self.peers, self._find_owner)
+            self.prediction.scheduler.relay.connect(self.peers, self._find_owner)
 
     def replicate_objects(self, log: ObjectLog) -> None:
         """Store uploaded objects in the cluster. Call between `enable_peer_sharing` and `start`."""
@@ -485,13 +485,13 @@ class EdgeService:
         self.purge_history.on_purge = self.stale_budget.record_purge
         self.explainer.may_serve_stale = self.stale_budget.covers_now
         if self.prediction is not None:
-            self.purge_history.on_purge_ended = self.prediction.refetch.record_purge
+            self.purge_history.on_purge_ended = self.prediction.record_purge
 
-    def _make_prediction(self) -> PrefetchScheduler | None:
+    def _make_prediction(self) -> Pipeline | None:
         settings = self._settings.prediction
         if settings is None:
             return None
-        return PrefetchScheduler(
+        return Pipeline(
             settings,
             self.access,
             self._store,

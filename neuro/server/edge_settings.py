@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from neuro.config.cache_sizing import (
     FREE_BYTES_MIN,
     choose_buffer_bytes,
+    choose_table_bytes,
     is_memory_backed,
     read_memory_limit_bytes,
 )
@@ -29,7 +30,7 @@ from neuro.engine.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
-from neuro.learning.prefetch.predictors.model_store import DIRECTORY_NAME
+from neuro.learning.gpt.model_store import DIRECTORY_NAME
 from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
 from neuro.sites.site_policy_builder import PERMISSIVE
@@ -128,6 +129,7 @@ def make_edge_settings(
             config=config.prediction,
             patterns=config.patterns,
             models=config.node.data_dir / DIRECTORY_NAME,
+            table_bytes=choose_table_bytes(read_memory_limit_bytes()),
         )
         if config.prediction.enabled
         else None,

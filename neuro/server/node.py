@@ -18,11 +18,10 @@ from neuro.config.file_snapshot import config_files
 from neuro.dns.service import DnsService
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, RestartFailed, StartError
-from neuro.learning.gpt.task import GptTask
-from neuro.learning.prefetch.access_pattern_collector import PatternCollector, PatternSettings
-from neuro.learning.prefetch.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
-from neuro.learning.prefetch.model_sync import run_model_sync
-from neuro.learning.prefetch.sessionizer import GAP_MS, SessionLimits
+from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
+from neuro.learning.sessions.access_patterns import PatternPublisher
+from neuro.learning.train.gpt_task import GptTask
+from neuro.learning.train.model_sync import run_model_sync
 from neuro.learning.train.refresh.task import RefreshTask
 from neuro.learning.train.service import TrainingService
 from neuro.learning.tuning.service import TuningService
@@ -303,12 +302,14 @@ class Node:
         )
         if services.models is not None and config.prediction.next_pages:
             plane = self.control.plane if self.control and config.patterns.enabled else None
-            gpt = GptTask(training, edge.prediction, services.models, plane)
+            gpt = GptTask(training, edge.prediction.predictor, services.models, plane)
             training.register(gpt)
             gpt.start()
             stack.push_async_callback(gpt.stop)
-        training.register(RefreshTask(edge.prediction.refresh_policy, config.node.data_dir))
-        edge.prediction.refresh_policy.may_train = training.may_train
+        training.register(
+            RefreshTask(edge.prediction.scheduler.refresh_policy, config.node.data_dir)
+        )
+        edge.prediction.scheduler.refresh_policy.may_train = training.may_train
         edge.describe_training = training.describe
         training.start()
         stack.push_async_callback(training.stop)
@@ -489,7 +490,7 @@ class Node:
             may_have_missed=control.has_peers,
         )
         edge.replicate_invalidations(lambda: control.has_peers)
-        pattern_recorder = self._make_pattern_recorder(plane.patterns, edge, store)
+        pattern_recorder = self._make_pattern_recorder(plane.patterns, edge)
         warmer = None
         if listener is not None:
             edge.enable_peer_sharing(listener.detach(control, plane))
@@ -510,15 +511,15 @@ class Node:
         return revisions is not None and revisions.reconciler.is_missing
 
     def _make_pattern_recorder(
-        self, patterns: Patterns, edge: EdgeService, store: ObjectStore
-    ) -> PatternCollector | None:
-        config = self._config.patterns
-        if not config.enabled:
+        self, patterns: Patterns, edge: EdgeService
+    ) -> PatternPublisher | None:
+        config = self._config
+        if edge.prediction is None or not (
+            config.patterns.enabled and config.prediction.next_pages
+        ):
             return None
-        gap_ms = GAP_MS // self._config.prediction.time_scale
-        limits = SessionLimits(gap_ms, excluded=config.exclude or ())
-        settings = PatternSettings(limits, with_cookies=config.cookies)
-        return PatternCollector(settings, edge.access, store, patterns, self._clock)
+        navigation, time_scale = edge.prediction.predictor.navigation, config.prediction.time_scale
+        return PatternPublisher(navigation, patterns, edge.access.cpu, self._clock, time_scale)
 
     async def _apply(self, config: Config) -> None:
         """Apply a new configuration's sites, certificates, policy and access log settings."""

@@ -28,9 +28,9 @@ class SavingsCounter:
         return self._totals.copy()
 
     def _collect(self) -> Savings:
-        edge, scheduler = self._edge, self._edge.prediction
+        edge, pipeline = self._edge, self._edge.prediction
         stale = edge.stale_budget.describe()
-        state: Prediction = {"enabled": False} if scheduler is None else scheduler.describe()
+        state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
         refreshes = [state["refresh"]] if "refresh" in state else []
         prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
         return {
@@ -39,7 +39,7 @@ class SavingsCounter:
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
             "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),
             "refresh_avoided": sum(each["saved"] for each in refreshes),
-            "hits_lost": 0 if scheduler is None else scheduler.hits_lost,
+            "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
             "stale_avoided": stale["active"]["served_stale"],
             "stale_outdated": stale["active"]["outdated"],
             "stale_projected": stale["projected"]["served_stale"],

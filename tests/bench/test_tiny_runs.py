@@ -6,15 +6,17 @@ import pytest
 
 from bench import many_sites
 from bench.prediction import log_formats, refresh_policy, run
-from neuro.learning.train.simulation.prediction_annotated_trace import Access
+from neuro.learning.train.simulation.prediction_annotated_trace import Access, annotate
 
 pytestmark = pytest.mark.release
 
 
 def test_prediction_pays_within_its_budget() -> None:
     accesses = [Access(*each) for each in log_formats.generated().requests]
-    results = run.measure(accesses, ("off", "refresh-ahead", "default"))["short"]
-    off, refresh, default = results.values()
+    traffic = annotate(accesses, [run.HORIZON_S])[run.HORIZON_S]
+    off, refresh, _, default = (
+        run.simulate(traffic, "short", each) for each in run.KNOBS_OFF.values()
+    )
     assert default.hits > refresh.hits > off.hits
     assert default.fetches <= off.fetches + 12
 

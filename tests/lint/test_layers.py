@@ -27,11 +27,12 @@ ALLOWED_IMPORTERS = {
     "dns": {"tls/dns_challenge_worker.py"},
     "fastapi": {"admin"},
     "lexicon": {"tls/dns_challenge_worker.py"},
-    "onnxruntime": {"learning/prefetch/predictors/onnx_inference.py"},
+    "onnx": {"learning/gpt/pretraining.py"},
+    "onnxruntime": {"learning/gpt/inference.py"},
     "prometheus_client": {
         "admin",
         "overload/metrics.py",
-        "learning/prefetch/metrics.py",
+        "learning/metrics.py",
         "telemetry",
         "tls/metrics.py",
     },
@@ -133,9 +134,8 @@ def test_packages_are_imported_only_where_allowed() -> None:
 
 
 def test_dependencies_are_declared_and_used() -> None:
-    declared = set()
-    extras = PROJECT["project"]["optional-dependencies"]
-    optional = [each for name in ("predict", "train") for each in extras[name]]
+    declared = {"onnx"}  # `make models` installs it for itself.
+    optional = PROJECT["project"]["optional-dependencies"]["train"]
     for requirement in (*PROJECT["project"]["dependencies"], *optional):
         name = re.split(r"[<>=!~\[; ]", requirement)[0]
         declared.add(PUBLIC_PACKAGES.get(name, name))

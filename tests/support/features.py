@@ -37,7 +37,7 @@ FEATURES = {
     "explain": ("operations/explain/test_explain_command", "the_life_of_a_url_is_reported"),
     "forward authentication": ("engine/access/test_forward_auth", "server_gets_the_request"),
     "GeoIP conditions": ("engine/access/test_geo_conditions", "rules_apply_to_hits"),
-    "GPT-2 inference": ("learning/prefetch/test_trained_model", "active_model_is_queried"),
+    "GPT-2 inference": ("learning/prefetch/test_pipeline", "first_visitor_gets_the_links"),
     "GPT-2 training": ("learning/train/test_training", "log_produces_an_evaluated_usable_model"),
     "graceful shutdown": (
         "operations/server/test_lifecycle",

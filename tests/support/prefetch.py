@@ -39,4 +39,4 @@ OWN = (b"neurocache-purpose", b"prefetch")
 
 async def refresh(edge: Any, key: bytes) -> Any:
     """Run a refresh-ahead request and return its outcome."""
-    return await asyncio.wait_for(edge.service.prediction._fetcher.revalidate(key), 30)
+    return await asyncio.wait_for(edge.service.prediction.fetcher.revalidate(key), 30)

@@ -784,7 +784,7 @@ void nc_engine_wake(nc_engine *engine);
 
 enum {
     NC_ACCESS_HEAD = 1,
-    NC_ACCESS_SPECULATIVE = 2, /* a browser prefetch that the node's speculation rules caused */
+    NC_ACCESS_SPECULATIVE = 2, /* a prefetch by the node's rules; client_hash names the visitor */
     NC_ACCESS_OPEN = 8,    /* site GET without Authorization or signature; no bot or prefetch */
     NC_ACCESS_COOKIE = 16, /* the request has a session cookie */
     NC_ACCESS_BOT = 32,    /* User-Agent is missing or identifies a bot */

@@ -15,7 +15,14 @@ from neuro.cli.typer_extensions import App
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.prediction import Next, Outcomes, Prediction, Successor, Training
+    from neuro.telemetry.schemas.prediction import (
+        LearningCpu,
+        Next,
+        Outcomes,
+        Prediction,
+        Successor,
+        Training,
+    )
 
 _COLUMNS: Final = ("share", "state", "url")
 _Kind = Literal["refresh", "next", "subresources", "sequences", "purged"]
@@ -33,7 +40,7 @@ _EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
     ("ineligible", "were not GET requests for a site, or had credentials or a signature"),
     ("not_stored", "had no complete cached response; `neurocache ctl explain URL` shows why"),
     ("private_url", "had a URL that may contain a secret or matches `patterns.exclude`"),
-    ("too_many", "were skipped by sampling under load"),
+    ("too_many", "were skipped to stay within the CPU budget"),
 )
 _BUDGETS: Final = (
     ("extra_requests", "extra origin requests"),
@@ -102,15 +109,11 @@ def describe(state: "Prediction") -> Iterator[str]:
         total = counts["learned"] + sum(counts[name] for name, _ in _EXCLUSIONS)
         yield f"access patterns learned from {counts['learned']} of {total} requests"
         yield from (f"  {counts[name]} {text}" for name, text in _EXCLUSIONS if counts[name])
-    learned = state.get("next", {})
-    if learned.get("evaluated"):
-        yield f"next page predicted correctly, of {learned['evaluated']} page views"
-        yield f"  successor table ({learned['urls']} URLs): {learned['table_accuracy']:.0%}"
-        if weight := learned["model_weight"]:
-            yield f"  with GPT-2 (weight {weight:.0%}): {learned['accuracy']:.0%}"
     yield "budgets"
     for budget, text in _BUDGETS:
         yield f"  {text}: {100 * max(0.0, state['budgets'][budget]):.0f}% left"
+    if cpu := state.get("cpu"):
+        yield f"  CPU time: {cpu['cores']:g} cores, {_describe_load(cpu)}"
     threshold = state["threshold"]
     yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"
     queue = state["queue"]
@@ -131,14 +134,24 @@ def _describe_training(tasks: "list[Training]") -> Iterator[str]:
             yield f"    next job in {ceil(wait_s / 60)} min at the earliest"
 
 
+def _describe_load(cpu: "LearningCpu") -> str:
+    if cpu["sampled"] < 1:
+        return f"exceeded; {cpu['sampled']:.0%} of the clients are processed"
+    return "exceeded; the hand rule replaces GPT-2" if cpu["is_scarce"] else "sufficient"
+
+
 def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:
-    model = predicted.get("model", {"name": "", "error": ""})
-    if model.get("error"):
-        yield f"GPT-2 model: not loaded: {model['error']}"
-    else:
-        name = model.get("name") or "none active"
-        yield f"GPT-2 model: {name}"
-    if model.get("name") or from_model["fetched"]:
+    model = predicted["model"]
+    yield f"GPT-2 model: {model['name'] or 'none, so the hand rule predicts'}"
+    if model["error"]:
+        yield f"  error: {model['error']}"
+    if predicted["clicks"]:
+        yield (
+            f"  clicks on the 4 likeliest pages: {predicted['recall']:.0%} of "
+            f"{predicted['clicks']} (hand rule: {predicted['rule_recall']:.0%})"
+        )
+        yield f"  predictions made by GPT-2: {predicted['model_share']:.0%}"
+    if from_model["fetched"]:
         used, total = from_model["used"], predicted["used"]
         share = f"{used / max(1, total):.0%} ({used} of {total})"
         yield f"  fetched: {from_model['fetched']}, used: {used}, wasted: {from_model['wasted']}"

@@ -1,7 +1,7 @@
 """`neurocache ctl predict model`: train GPT-2 prediction models and manage those of a cluster.
 
-Training runs locally, in a child process (neuro.learning.gpt.job). The other subcommands call the
-admin API of one node, and apply to its whole cluster.
+Training runs locally, in a child process (neuro.learning.train.gpt_job). The other subcommands call
+the admin API of one node, and apply to its whole cluster.
 """
 
 import json
@@ -37,9 +37,9 @@ _COLUMNS: Final = (
     "active",
     "created",
     "size",
-    "urls",
-    "without_model",
-    "with_model",
+    "recall",
+    "previous",
+    "hand_rule",
     "nodes",
 )
 _STEPS: Final = {"read": "1/3 reading", "training": "2/3 training", "evaluating": "3/3 evaluating"}
@@ -65,9 +65,9 @@ def train(
     node: Node,
     output: Output,
 ) -> None:
-    """Train a model on access logs, and activate it if it predicts the next page better.
+    """Fine-tune GPT-2 on access logs, and activate the result if it predicts the next page better.
 
-    Takes several minutes and requires PyTorch; see docs/guides/prefetch/training-models.md. Exits
+    Takes about a minute and requires PyTorch; see docs/guides/prefetch/training-models.md. Exits
     with 1 if no model was produced.
     """
     directory = models or _find_directory()
@@ -76,7 +76,7 @@ def train(
     if "name" not in last:
         fail_training(last)
     name, report = last["name"], last["report"]
-    file = directory / f"{name}.onnx"
+    file = directory / f"{name}.model"
     is_uploaded = not models and _try_upload(node, file, activate=report["is_won"])
     if output in ("json", "jsonl"):
         is_active = is_uploaded and report["is_won"]
@@ -88,9 +88,10 @@ def train(
 
 @model.command("list", examples=["ctl predict model list -o table"])
 def list_models(*, node: Node, output: Output) -> None:
-    """List the cluster's models, newest first.
+    """List the cluster's fine-tuned models, newest first.
 
-    The columns `without_model` and `with_model` show top-1 next-page accuracy.
+    `recall` is the share of held-out clicks that went to one of the model's 4 likeliest pages.
+    `previous` and `hand_rule` are the shares of the model before it, and of the hand rule.
     """
     response = node.get(admin_endpoints.MODELS)
     print_rows(output, _COLUMNS, map(_make_row, response["models"]))
@@ -102,8 +103,8 @@ def list_models(*, node: Node, output: Output) -> None:
     "activate",
     examples=[
         "ctl predict model activate 3fa9",
-        "ctl predict model activate models/3fa9.onnx",
-        "ctl predict model activate none",
+        "ctl predict model activate models/3fa9.model",
+        "ctl predict model activate pretrained",
     ],
 )
 def activate_model(
@@ -112,22 +113,22 @@ def activate_model(
         str,
         typer.Argument(
             metavar="MODEL",
-            help="Model ID or its prefix, an `.onnx` file from `model train`, or `none`.",
+            help="Model ID or its prefix, a `.model` file from `model train`, or `pretrained`.",
         ),
     ],
     node: Node,
     output: Output,
 ) -> None:
-    """Activate a model on all nodes, or deactivate the current one.
+    """Activate a model on all nodes, or return to the pretrained one.
 
     A file is uploaded first. To roll back, activate an earlier model from `model list`.
     """
-    if name.endswith(".onnx"):
+    if name.endswith(".model"):
         active = _upload(node, Path(name).read_bytes(), activate=True)["model"]
     else:
-        request = {"model": "" if name == "none" else name}
+        request = {"model": "" if name == "pretrained" else name}
         active = node.post(admin_endpoints.MODEL_ACTIVATE, request)["active"]
-    print_one(output, ("active",), {"active": active or "none"})
+    print_one(output, ("active",), {"active": active or "pretrained"})
 
 
 @model.command(
@@ -200,9 +201,9 @@ def _make_row(model: "KnownModel") -> dict[str, object]:
         "active": model["active"],
         "created": datetime.fromtimestamp(model["created_s"], UTC).isoformat(timespec="seconds"),
         "size": format_size_rounded(model["size_bytes"]),
-        "urls": model["url_count"],
-        "without_model": _format_score(model["scores"].get("without_model")),
-        "with_model": _format_score(model["scores"].get("with_model")),
+        "recall": _format_score(model["recall"].get("model")),
+        "previous": _format_score(model["recall"].get("previous")),
+        "hand_rule": _format_score(model["recall"].get("rule")),
         "nodes": ",".join(model["nodes"]),
     }
 
@@ -215,6 +216,6 @@ def _print_report(name: str, report: dict[str, Any]) -> None:
     """Print a model's training data and evaluation results."""
     print(f"model       {name}, {report.get('created', '')}")
     if "summary" in report:
-        print(f"data        {report['requests']:,} page views in {report['visits']:,} sessions")
+        print(f"data        {report['page_views']:,} page views")
         print(f"accuracy    {report['summary']}")
         print(f"result      {'better' if report['is_won'] else 'not better; do not activate it'}")

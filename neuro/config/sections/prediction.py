@@ -25,7 +25,7 @@ class PredictionConfig:
         BOOLEAN,
         "Learn which URLs clients request next, and prefetch them if they are not cached. "
         "`patterns.cookies` and `patterns.exclude` also apply to this",
-        reason="it learns in memory from anonymous requests, and uses up to 200 MB on a large site",
+        reason="it learns from anonymous requests, in at most 1/128 of the host's memory or 32 MiB",
         default=True,
     )
     training: bool = option(
@@ -52,7 +52,8 @@ class PatternsConfig:
 
     enabled: bool = option(
         BOOLEAN,
-        "Record in the replicated KV store which public URLs clients request in sequence",
+        "Record in the replicated KV store which public pages clients view in sequence. "
+        "Requires `prediction.next_pages`",
         reason="the records exclude client addresses, logged-in requests and URLs that only a few "
         "clients request; see docs/guides/prefetch/prediction.md",
         default=True,

@@ -80,8 +80,8 @@ class PolicyConfig:
         INTEGER,
         "Maximum number of background requests (prefetch and refresh-ahead) per second, "
         "regardless of their expected benefit",
-        reason="negligible for the origin of a busy site",
-        default_text="100",
+        reason="the budgets are the usual limit",
+        default_text="100, or at least 1/4 of the client requests",
         minimum=0,
         maximum=100_000,
     )

@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from neuro.learning.gpt import job as gpt_job
 from neuro.learning.stale.change_history import PAGE
+from neuro.learning.train import gpt_job
 from neuro.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
 from neuro.learning.train.refresh import job as refresh_job
 from neuro.learning.train.refresh.evaluation import Prices
@@ -61,7 +61,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--train", action="store_true")
     parser.add_argument("logs", nargs="+", type=Path)
     options = parser.parse_args(arguments)
-    packages = ("torch", "onnxruntime") if options.train else ()
+    packages = ("torch",) if options.train else ()
     return run_job(lambda: {"report": estimate(options)}, packages)
 
 
@@ -117,7 +117,9 @@ def _train_models(
 
     def train_gpt() -> tuple[bool, str]:
         with tempfile.TemporaryDirectory(prefix="neurocache-estimate-") as directory:
-            options = argparse.Namespace(models=Path(directory), active=None, seed=0, logs=logs)
+            options = argparse.Namespace(
+                models=Path(directory), active=None, links=None, seed=0, logs=logs
+            )
             report = gpt_job.run(options)["report"]
         return report["is_won"], report["summary"]
 

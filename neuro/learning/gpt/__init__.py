@@ -1,9 +1,12 @@
-"""Training of a small GPT-2 that predicts the next page in a client's session.
+"""Stage 4 of prediction: a small GPT-2 gives each candidate for the next page its probability.
 
-`job` is the training process. `dataset` turns access logs into token sequences, `model` defines the
-network with the layout of Hugging Face's GPT2LMHeadModel, and `training_loop` trains it.
-`evaluation` tests it on held-out page views, and `onnx_export` writes the file that nodes run
-without torch. `task` runs in the node and starts the job automatically.
+A token describes one of the session's last 8 page views, and names no URL. The model is therefore
+pretrained once, on generated sites, and works on any site.
+
+A node runs `active_model`, which loads a `model_file` into ONNX Runtime (`inference`). The other
+modules need torch or run only offline: `network` is the model, `examples` replays page views
+through the node's own counts, `training` fits and evaluates the weights, and `pretraining` writes
+the shipped files from `generated_sites`.
 
 Source: Radford et al., "Language Models are Unsupervised Multitask Learners", 2019.
 """

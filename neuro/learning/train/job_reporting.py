@@ -72,7 +72,7 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
             emit({"error": f"cannot train: {reason}", "code": "missing"})
             return 1
         if packages:
-            enable_ml_packages()
+            enable_ml_packages("training")
         emit(work())
     except KeyboardInterrupt:
         return 130

@@ -5,14 +5,14 @@ from __future__ import annotations
 import itertools
 from typing import TYPE_CHECKING, Final
 
-from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.learning.train.job_reporting import ProgressReporter, emit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from neuro.learning.prefetch.predictors.access_log_parser import AccessRecord
+    from neuro.learning.sessions.access_log_parser import AccessRecord
 
 STATUSES: Final = frozenset((200, 206, 304))
 """Statuses of the cacheable responses that are used for training."""

@@ -19,8 +19,8 @@ from neuro.util.tasks import keep_running, sleep_until_tick
 if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.engine.storage import ObjectStore
+    from neuro.learning.pipeline import Pipeline
     from neuro.learning.ppo.agent import Agent
-    from neuro.learning.prefetch.scheduler import PrefetchScheduler
     from neuro.learning.stale.serve_stale import StaleRegistry
     from neuro.telemetry.schemas.counters import EdgeStats
     from neuro.telemetry.schemas.tuning import Policy
@@ -39,7 +39,7 @@ class TuningEdge(Protocol):
     def agent(self) -> Agent: ...
 
     @property
-    def prediction(self) -> PrefetchScheduler | None: ...
+    def prediction(self) -> Pipeline | None: ...
 
     @property
     def stale_budget(self) -> StaleRegistry: ...
@@ -59,7 +59,7 @@ class TuningService:
         self._latencies = LatencyHistograms()
         edge.stale_budget.on_latency = self._latencies.record
         if edge.prediction is not None:
-            edge.prediction.set_ledger(self._controller.reward)
+            edge.prediction.scheduler.set_ledger(self._controller.reward)
         self._set_learning(is_on=config.policy.online_learning)
         self._task: asyncio.Task[None] | None = None
         self._apply_knobs()
@@ -100,7 +100,7 @@ class TuningService:
     def _set_learning(self, *, is_on: bool) -> None:
         self._edge.agent.set_learning(is_on=is_on)
         if self._edge.prediction is not None:
-            self._edge.prediction.refresh_policy.is_enabled = is_on
+            self._edge.prediction.scheduler.refresh_policy.is_enabled = is_on
 
     def _now_s(self) -> float:
         return self._clock.wall_ms() / _MS_PER_S
@@ -131,7 +131,7 @@ class TuningService:
         if not self._store.slab.closed:
             self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
         if self._edge.prediction is not None:
-            self._edge.prediction.apply_settings(
+            self._edge.prediction.scheduler.apply_settings(
                 PrefetchParameters(
                     origin_cost=knobs["origin_cost"],
                     refresh_threshold=knobs["refresh_threshold"],

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from neuro.dns.service import DnsService
     from neuro.engine.storage import ObjectStore
-    from neuro.learning.prefetch.model_sync import ModelSync
+    from neuro.learning.train.model_sync import ModelSync
     from neuro.learning.tuning.service import TuningService
     from neuro.server.access_log_controller import AccessLogController
     from neuro.server.edge_service import EdgeService

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal, NotRequired, get_args
+from typing import Annotated, Literal, NotRequired, get_args
 
 from typing_extensions import TypedDict
 
@@ -46,21 +46,22 @@ class Refresh(Outcomes):
 
 
 class LoadedModel(TypedDict):
-    """The trained model that this node runs."""
+    """The GPT-2 model that this node runs."""
 
-    name: str
-    error: str
+    name: Annotated[str, "`pretrained`, a model ID, or empty if only the hand rule is available"]
+    error: Annotated[str, "Why the selected model is not in use"]
 
 
 class Accuracy(TypedDict):
-    """Next-page accuracy since the node started or changed its GPT-2 model."""
+    """Next-page prediction since the node started."""
 
-    urls: Annotated[int, "URLs in the successor table"]
-    evaluated: Annotated[int, "Page views on which the accuracy was measured"]
-    table_accuracy: Annotated[float, "Top-1 accuracy of the successor table alone, 0 to 1"]
-    accuracy: Annotated[float, "Top-1 accuracy of the table mixed with GPT-2, 0 to 1"]
-    model_weight: Annotated[float, "Weight of GPT-2 in the mixture, 0 to 1"]
-    model: NotRequired[LoadedModel]
+    urls: Annotated[int, "URLs in the table of counts"]
+    table_bytes: Annotated[int, "Memory of that table"]
+    clicks: Annotated[int, "Page views that followed a prediction"]
+    recall: Annotated[float, "Share of those clicks on one of the 4 likeliest pages, 0 to 1"]
+    rule_recall: Annotated[float, "The share that the hand rule alone would have had, 0 to 1"]
+    model_share: Annotated[float, "Share of the predictions that GPT-2 has made, 0 to 1"]
+    model: LoadedModel
 
 
 class Next(Outcomes, Accuracy):
@@ -81,7 +82,7 @@ class RequestCounts(TypedDict):
     private_url: Annotated[
         int, "The URL appears to contain a secret, is excluded, or is no longer cached"
     ]
-    too_many: Annotated[int, "Skipped by sampling under load"]
+    too_many: Annotated[int, "Skipped because learning exceeded its CPU budget"]
 
 
 class PrefetchOrigin(TypedDict):
@@ -119,6 +120,15 @@ class Hints(SpeculationHints):
     early: int
 
 
+class LearningCpu(TypedDict):
+    """The CPU budget that all learning on a node shares."""
+
+    cores: Annotated[float, "Size of the budget"]
+    spent_s: Annotated[float, "CPU time used since the node started"]
+    is_scarce: Annotated[bool, "Whether the hand rule replaces GPT-2 on the busiest sites"]
+    sampled: Annotated[float, "Share of the clients of those sites that is processed, 0 to 1"]
+
+
 TrainingState = Literal[
     "collecting", "training", "active", "not_better", "failed", "unavailable", "standby"
 ]
@@ -151,7 +161,7 @@ class Prediction(TypedDict):
     ]
     next: NotRequired[Next]
     from_model: NotRequired[
-        Annotated[Outcomes, "The part of `next` whose probability GPT-2 raised by 0.1 or more"]
+        Annotated[Outcomes, "The part of `next` to which GPT-2 gave the highest probability"]
     ]
     requests: NotRequired[RequestCounts]
     subresources: NotRequired[
@@ -167,6 +177,7 @@ class Prediction(TypedDict):
     purged: NotRequired[Annotated[Outcomes, "Fetches of popular pages after a purge"]]
     queue: NotRequired[FetchQueue]
     hints: NotRequired[Hints]
+    cpu: NotRequired[LearningCpu]
     training: NotRequired[list[Training]]
 
 
@@ -228,8 +239,11 @@ class KnownModel(TypedDict):
     active: Annotated[bool, "Whether all nodes use the model, or will once they have downloaded it"]
     created_s: Annotated[int, "Unix time at which it was trained"]
     size_bytes: int
-    url_count: int
-    scores: Annotated[dict[str, Any], "Evaluation results from training"]
+    recall: Annotated[
+        dict[str, float],
+        "Share of held-out clicks on the 4 likeliest pages of this `model`, of the `previous` one "
+        "and of the hand `rule`",
+    ]
     nodes: Annotated[list[str], "Nodes that have the model"]
 
 
@@ -243,7 +257,7 @@ class ModelList(TypedDict):
 class ActiveModel(TypedDict):
     """The model that all nodes now use."""
 
-    active: Annotated[str, "Model ID; empty if no model is active"]
+    active: Annotated[str, "Model ID; empty for the pretrained model"]
 
 
 class PatternSampling(TypedDict):
@@ -251,7 +265,6 @@ class PatternSampling(TypedDict):
 
     sampled: Annotated[float, "Share of clients, 0 to 1"]
     clients: int
-    requests: int
     published: int
     excluded: Annotated[dict[str, int], "Counts by reason"]
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlsplit
 
 from neuro.framing import FrameEncoder
-from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.testbed.errors import LocalClusterError, Unsupported
 
 if TYPE_CHECKING:

@@ -24,8 +24,7 @@ from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.config import load_config
 from neuro.kvstore.log.member_identity_file import Identity
-from neuro.learning.prefetch.model_sync import KnownModel
-from neuro.learning.prefetch.predictors.model_card import ModelCard, write_card
+from neuro.learning.train.model_sync import KnownModel
 from neuro.rollout import state_machine
 from neuro.rollout.revision_store import RevisionStore
 from neuro.server.edge_settings import make_edge_settings
@@ -52,10 +51,10 @@ CONSTANTS = {
     "tls.acme_challenges:_TLS": "acme-challenge/tls/",
     "tls.session_tickets:_NAME": "tickets",
     "rollout.revision_store:_PARTS": "config/part/",
-    "learning.prefetch.model_sync:_KNOWN": "models/catalog/",
-    "learning.prefetch.learned_data_erasure:_NAME": "models/erased-prefixes/",
-    "learning.gpt.task:_NAME": "models/training",
-    "learning.gpt.task:_TRAINER": "models/trainer",
+    "learning.train.model_sync:_KNOWN": "models/catalog/",
+    "learning.counts.erasure:_NAME": "models/erased-prefixes/",
+    "learning.train.gpt_task:_NAME": "models/training",
+    "learning.train.gpt_task:_TRAINER": "models/trainer",
     # Files in the data directory
     "origins.health_store:FILE_NAME": "origin-health",
     "overload.admission_registry:FILE_NAME": "baseline-latency",
@@ -77,12 +76,12 @@ CONSTANTS = {
     "config.revision:SAVED_FILE_NAME": "revision",
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
     "purge.log:PURGE_LOG_NAME": "purges",
-    "learning.prefetch.predictors.model_store:DIRECTORY_NAME": "models",
+    "learning.gpt.model_store:DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",
     "engine.storage.data_format:FORMAT_FILE_NAME": "format",
     # Format names
     "engine.storage.data_format:FORMAT": "neurocache-data-1",
-    "learning.prefetch.predictors.model_card:CARD_NAME": "neurocache",
+    "learning.gpt.model_file:_TAG": b"neurocache-gpt2",
 }
 JOIN_FIELDS = {
     "cluster/join/join_server.py": (
@@ -203,9 +202,7 @@ def test_etcd_root_record_is_unchanged() -> None:
 
 
 def test_model_record_keys_are_unchanged() -> None:
-    assert KnownModel._fields == ("name", "created_s", "size_bytes", "url_count", "report")
-    card = write_card(ModelCard(("/a",), 2, {}))
-    assert card == '{"format":1,"urls":["/a"],"context":2,"report":{}}'
+    assert KnownModel._fields == ("name", "created_s", "size_bytes", "report")
 
 
 def test_join_request_is_unchanged() -> None:

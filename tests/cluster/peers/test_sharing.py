@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.learning.prefetch.predictors.model_card import ModelInvalid, hash_model
-from neuro.learning.prefetch.predictors.model_store import ModelStore
+from neuro.learning.gpt.model_file import ModelInvalid, hash_model
+from neuro.learning.gpt.model_store import ModelStore
 from tests.support.cluster import Cluster
 from tests.support.models import make_model
 from tests.support.node_process import ServedNode, request, wait_until
@@ -88,7 +88,7 @@ def test_nodes_share_the_directory_and_catch_up_after_downtime(
     wait_for_model(group, name, 1, 3)
     folder = group.directory / "2" / "data" / "models"
     folder.mkdir(exist_ok=True)
-    (folder / f"{name}.onnx").write_bytes(model[:-1])  # Truncated, as by a full disk.
+    (folder / f"{name}.model").write_bytes(model[:-1])  # Truncated, as by a full disk.
     back = group.spawn(2)
     back.wait_until_ready()
     # The newest version, not the one it had stored.

@@ -87,7 +87,7 @@ async def test_prefetch_cannot_expose_localhost_only_urls(
 ) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url, prediction=GENEROUS) as edge:
-        parts = edge.service.prediction._outcomes["subresources"]
+        parts = edge.service.prediction.scheduler.outcomes["subresources"]
         assert b"/intern/" in (await request_from(edge, OUTSIDER, b"/page", AGENT)).body
         await until(lambda: parts.failed + parts.fetched > 0)
         stolen = await request_from(edge, OUTSIDER, b"/intern/report.txt", AGENT)
@@ -201,7 +201,7 @@ async def test_client_dependent_response_is_not_refreshed_without_a_client(
         await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
         keys = [stored.key for stored in edge.service._store.scan()]
         (variant,) = set(keys) - {KEY}
-        started = edge.service.prediction._fetcher.revalidate(variant)
+        started = edge.service.prediction.fetcher.revalidate(variant)
         assert started is None or (await started).outcome == FetchOutcome.SKIPPED
 
 
@@ -313,7 +313,7 @@ async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, orig
     access = AccessRule(allow=(ip_network("127.0.0.0/8"),))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=(access,))
     async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
-        assert edge.service.prediction._fetcher.find_origin(KEY) is None
+        assert edge.service.prediction.fetcher.find_origin(KEY) is None
 
 
 @pytest.mark.parametrize(
@@ -329,7 +329,7 @@ async def test_url_denied_to_clients_is_not_prefetched(
 ) -> None:
     origin.gives(b"/a", b"no", line, status=status)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        fetcher = edge.service.prediction._fetcher
+        fetcher = edge.service.prediction.fetcher
         assert fetcher.needs_prefetch(KEY)
         await edge.get(b"/a")
         edge.slab.delete(KEY)
@@ -344,7 +344,7 @@ async def test_synthetic_responses_are_not_prefetched(
     start_edge: Any, origin: Any, url: bytes
 ) -> None:
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        assert edge.service.prediction._fetcher.find_origin(b"http://" + url) is None
+        assert edge.service.prediction.fetcher.find_origin(b"http://" + url) is None
 
 
 async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
@@ -352,11 +352,12 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
 ) -> None:
     origin.gives(b"/a", b"<img src=/b.png>", FRESH, b"Content-Type: text/html")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        pages = edge.service.prediction.worker.pages
+        predictor = edge.service.prediction.predictor
+        pages = predictor.documents
         await edge.get(b"/a")  # A non-browser client, which does not count as a user.
         stored = edge.slab.acquire(KEY)
-        pages.read(stored.handle, was_served=False)
+        pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=False)
         assert pages.pop_new_subresources() == []
-        pages.read(stored.handle)
+        pages.parse(predictor.objects.read(stored.handle), stored.handle)
         assert pages.pop_new_subresources() == ["http://site.test/b.png"]
         stored.release()

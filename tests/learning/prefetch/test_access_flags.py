@@ -1,4 +1,4 @@
-"""Which requests the engine flags as eligible for learning, and how records are sampled."""
+"""Which requests the engine flags as eligible for learning."""
 
 from __future__ import annotations
 
@@ -16,16 +16,14 @@ from neuro._core.engine import (
     OUTCOME_ERROR,
     OUTCOME_HIT,
     OUTCOME_MISS,
-    ClientQuota,
     Engine,
-    pick_visits,
 )
 from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
+from neuro.native import Navigation
 from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
 from tests.support.ports import needs_ipv6
 
-OPEN, COOKIE = 8, 16  # NC_ACCESS_* of neurocache.h
-ALL = 1 << 32
+OPEN, COOKIE, ABORTED = 8, 16, 128  # NC_ACCESS_* of neurocache.h
 BROWSER = "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 RECORD = struct.Struct("=QQQQQQIHBBQ")
 
@@ -147,35 +145,25 @@ RECORDS = st.lists(
         st.integers(0, 1),
         st.sampled_from([200, 206, 304, 404, 500]),
         st.sampled_from([OUTCOME_HIT, OUTCOME_MISS, OUTCOME_BYPASS, OUTCOME_ERROR]),
-        st.integers(0, 31),
+        st.integers(0, 255),
     ),
     max_size=40,
 )
 
 
-@given(RECORDS, st.integers(0, 2**64 - 1), st.integers(0, ALL), st.integers(1, 5), st.booleans())
-def test_records_are_picked_as_the_rules_say(
-    rows: list[tuple[int, int, int, int, int]],
-    seed: int,
-    share: int,
-    client_count_max: int,
-    with_cookies: bool,
+@given(RECORDS, st.booleans())
+def test_only_eligible_records_reach_the_predictor(
+    rows: list[tuple[int, int, int, int, int]], with_cookies: bool
 ) -> None:
-    records = [
-        RECORD.pack(at, 1, 2, client, 0, handle, 0, status, outcome, flags, 0)
-        for at, (client, handle, status, outcome, flags) in enumerate(rows)
-    ]
-    taken = dict.fromkeys(range(1_024), 0)
-    expected = []
-    for record, (client, handle, status, outcome, flags) in zip(records, rows, strict=True):
-        is_open = flags & OPEN and (with_cookies or not flags & COOKIE)
-        is_stored = handle and status in (200, 304)
-        if not is_open or not is_stored or outcome in (OUTCOME_BYPASS, OUTCOME_ERROR):
-            continue
-        if (client ^ seed) >> 32 >= share:
-            continue
-        taken[client % 1_024] += 1
-        if taken[client % 1_024] <= client_count_max:
-            expected.append(record)
-    found = pick_visits(b"".join(records), seed, share, ClientQuota(client_count_max), with_cookies)
-    assert found == b"".join(expected)
+    records, expected, found = b"", [], list[int]()
+    for at, (client, is_stored, status, outcome, flags) in enumerate(rows, 1):
+        records += RECORD.pack(at, 1, 2, client, 0, at * is_stored, 0, status, outcome, flags, 0)
+        is_open = flags & OPEN and not flags & ABORTED and (with_cookies or not flags & COOKIE)
+        is_served = status in (200, 304) and outcome not in (OUTCOME_BYPASS, OUTCOME_ERROR)
+        if is_open and is_stored and is_served:
+            expected.append(at)
+    navigation = Navigation(1 << 20)
+    navigation.with_cookies = with_cookies
+    navigation.read_records(records, found.append, lambda *_: None)
+    assert found == expected
+    assert sum(navigation.count_records().values()) == len(rows)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from neuro.cli.ctl.prediction import describe
-from neuro.learning.prefetch.predictors.prefetch_budget import Outcomes
-from neuro.learning.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
+from neuro.learning.actions.prefetch_budget import Outcomes
+from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
 
 
 def state(**changes: Any) -> Any:
@@ -37,17 +37,22 @@ def test_fetches_accuracy_and_pauses_are_shown() -> None:
     queue.offer(PrefetchRequest(b"k", "http://origin", 1, 9), 0)
     (begun,), _ = queue.pop_ready(0)
     queue.end(begun, 0, status=503, retry_after_s=60)
-    accuracy = {"urls": 5, "table_accuracy": 0.4, "accuracy": 0.7, "model_weight": 0.9}
-    learned = Outcomes(fetched=3, used=2).describe() | {"evaluated": 9, **accuracy}
+    accuracy = {"clicks": 9, "recall": 0.7, "rule_recall": 0.4, "model_share": 1.0}
+    model = {"name": "pretrained", "error": "it is corrupt"}
+    learned = Outcomes(fetched=3, used=2).describe() | accuracy | {"model": model}
     text = "\n".join(
         describe(
             state(
                 refresh=Outcomes(fetched=7, confirmed=5, used=6, saved=4).describe(),
                 next=learned,
+                from_model=Outcomes().describe(),
+                cpu={"cores": 0.4, "is_scarce": True, "sampled": 1.0},
                 queue=queue.describe(10),
             )
         )
     )
     assert "fetched: 7 (0 B), 5 of them not modified (304)" in text
-    assert "successor table (5 URLs): 40%\n  with GPT-2 (weight 90%): 70%" in text
+    assert "GPT-2 model: pretrained\n  error: it is corrupt\n" in text
+    assert "4 likeliest pages: 70% of 9 (hand rule: 40%)" in text
+    assert "CPU time: 0.4 cores, exceeded; the hand rule replaces GPT-2" in text
     assert "http://origin: concurrency limit 1, paused for 50 s" in text

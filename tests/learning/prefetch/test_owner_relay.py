@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.engine.settings import PredictionSettings
-from neuro.learning.prefetch.owner_relay import ITEMS_MAX, PATH, decode_message
+from neuro.learning.actions.owner_relay import ITEMS_MAX, PATH, decode_message
 from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster
@@ -77,15 +77,15 @@ async def test_peers_learn_from_each_other_and_count_a_client_once(origin: Scrip
     async with run_pair(origin) as cluster:
         for node in (1, 2):
             await request_many(cluster[node].edge, "127.0.0.9", [b"/personal"], 1)
-        table = cluster[1].edge.service.prediction.worker.predictor.table
-        clients = count(1)
+        predictor, clients = cluster[1].edge.service.prediction.predictor, count(1)
         async with asyncio.timeout(DEADLINE_S):
-            while table.get_shared("http://site.test/next") is None:
+            while not ((url := predictor.objects.find(KEY + b"next")) and url.is_shared):
                 address = f"127.0.1.{next(clients) % 250 + 1}"
                 await request_many(cluster[2].edge, address, [b"/start", b"/next"], 1)
                 await asyncio.sleep(0.1)
-        assert table.find_next_pages("http://site.test/start")[0].url == "http://site.test/next"
-        assert table.get_shared("http://site.test/personal") is None
+        start = predictor.objects.find(KEY + b"start")
+        assert predictor.navigation.urls.list_next_pages(start)[0][0] is url
+        assert not predictor.objects.find(KEY + b"personal").is_shared
 
 
 async def test_crawler_refills_the_budget_but_leaves_no_copy(origin: ScriptedOrigin) -> None:
@@ -94,7 +94,7 @@ async def test_crawler_refills_the_budget_but_leaves_no_copy(origin: ScriptedOri
             page = find_target(cluster, b"/%d-%%d" % is_stored)
             origin.gives(page, b"page", HOUR)
             assert (b"stored" in (await cluster[2].edge.get(page, agent)).cache_status) == is_stored
-        buckets = [cluster[n].edge.service.prediction._budget._requests for n in (1, 2)]
+        buckets = [cluster[n].edge.service.prediction.scheduler._budget._requests for n in (1, 2)]
         await wait_for(lambda: round(sum(each.income / each.share for each in buckets)) == 2)
 
 
@@ -102,9 +102,10 @@ async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
     malformed: list[Any] = [
         1,
         [[], []],
-        [[[KEY, math.nan, 1, 0, "next"]], [], []],
-        [[[KEY, 0.5, -1, 0, "next"]], [], []],
-        [[[b"no key", 0.5, 1, 0, "next"]], [], []],
+        [[[KEY, math.nan, 1, 0, "next", b""]], [], []],
+        [[[KEY, 0.5, -1, 0, "next", b""]], [], []],
+        [[[b"no key", 0.5, 1, 0, "next", b""]], [], []],
+        [[[KEY, 0.5, 1, 0, "next", b"A: b\nHost: c\r\n"]], [], []],
         [[], [[KEY, 2**32, 1]], []],
         [[], [[KEY, "1", 1]], []],
         [[], [[KEY, 1, 1]] * (ITEMS_MAX + 1), []],

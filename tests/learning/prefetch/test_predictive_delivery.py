@@ -17,8 +17,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.engine.work_budget import WorkBudget
-from neuro.learning.prefetch.predictors.subresource_extraction import find_anchors, find_preloads
+from neuro.engine.cpu_budget import Allowance, CpuBudget
+from neuro.learning.candidates.html_references import find_anchors, find_preloads
 from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import poll_until
@@ -277,8 +277,8 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
     for visitor, page in itertools.product((1, 2), (b"/a", b"/page", b"/b")):
         origin.gives(page, b"<script src=/a.js></script>", HTML, CACHED)
         await get(edge, visitor, page)
-    assert await wait_for_prediction(edge, b"/a") == ["/page"]
-    assert await wait_for_prediction(edge, b"/page") == ["/b"]
+    assert "/page" in await wait_for_prediction(edge, b"/a")
+    assert "/b" in await wait_for_prediction(edge, b"/page")
     public = edge.service._settings
     rule = f'forward_auth = [{{ path = ["/page"], url = "{origin.url}/verify", cache = true }}]'
     site = replace(
@@ -292,19 +292,6 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
         await edge.request(b"POST", b"/page")  # Only a miss gets hints.
         await edge.service.reload(settings)
         assert await get_hints(edge, 3) == hints
-
-
-async def test_unused_prefetches_exhaust_only_their_visitors_budget(origin: Any, edge: Any) -> None:
-    for visitor, page in itertools.product((1, 2), (b"/a", b"/b")):
-        origin.gives(page, b"<a href=/b>".ljust(100_000), HTML, CACHED + b", no-transform")
-        await get(edge, visitor, page)
-    await wait_for_prediction(edge, b"/a")
-    for rule_count in (2, 1, 0):  # The prediction ends first, and then the hover rule.
-        assert len(await get_rules(edge, 3, b"/a")) == rule_count
-        assert len(await get_rules(edge, 4, b"/a")) == 2
-        for visitor in (3, 4):
-            await get(edge, visitor, b"/b", *SPECULATIVE)
-        await get_rules(edge, 4, b"/b")
 
 
 async def test_flood_of_one_client_is_served_without_python(origin: Any, edge: Any) -> None:
@@ -335,9 +322,11 @@ async def test_hover_covers_only_links_to_public_cached_pages(origin: Any, edge:
     origin.gives(b"/a", f"<base href=/d/>{' ' * 100_000}{''.join(links)}".encode(), HTML, CACHED)
     for page in (b"/logout", b"/moved", b"/file", b"/a"):
         await get(edge, 1, page)
-    assert await get_rules(edge, 2, b"/a") == {"moderate": ["/d/b", "/caf%C3%A9?a&b"]}
+    rules = await get_rules(edge, 2, b"/a")
+    assert rules["moderate"] == ["/d/b", "/caf%C3%A9?a&b"]
+    assert set(rules["immediate"]) <= set(rules["moderate"])
     await edge.request(b"POST", b"/d/b")
-    assert await get_rules(edge, 2, b"/a") == {"moderate": ["/caf%C3%A9?a&b"]}
+    assert all(urls == ["/caf%C3%A9?a&b"] for urls in (await get_rules(edge, 2, b"/a")).values())
 
 
 async def test_busy_node_reuses_the_links_of_a_page(
@@ -345,9 +334,8 @@ async def test_busy_node_reuses_the_links_of_a_page(
 ) -> None:
     await cache_linked_pages(origin, edge)
     await get_rules(edge, 1, b"/")
-    monkeypatch.setattr(WorkBudget, "is_scarce", True)
-    monkeypatch.setattr(WorkBudget, "has_spare", False)
-    assert await get_rules(edge, 1, b"/") == {"moderate": ["/b"]}
+    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: Allowance(False, True))
+    assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
 
 
 @given(st.text(), st.binary())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import os
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -16,11 +15,9 @@ from neuro.config.sections.prediction import PatternsConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
-from neuro.learning.prefetch import predictor_thread as forecast
-from neuro.learning.prefetch.predictor_thread import HORIZON_S_MIN, PredictorThread
-from neuro.learning.prefetch.predictors import prefetch_budget
-from neuro.learning.prefetch.predictors.online_predictor import Candidate
-from neuro.learning.prefetch.predictors.subresource_extraction import to_reference
+from neuro.learning.actions import prefetch_budget
+from neuro.learning.candidates.html_references import to_reference
+from tests.support.edge import poll_until
 from tests.support.explain import explain
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many
 
@@ -60,21 +57,11 @@ async def test_prediction_horizon_matches_object_ttls(origin: Any, start_edge: A
     origin.gives(b"/short", b"short", b"Cache-Control: max-age=9")
     origin.gives(b"/long", b"long", b"Cache-Control: max-age=86400")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        forecast = edge.service.prediction.worker
+        forecast = edge.service.prediction.predictor.navigation
         assert forecast.horizon_s == GENEROUS.horizon_s
-        async with asyncio.timeout(30):
-            while forecast.horizon_s > 10:
-                await request_many(edge, "127.0.1.1", [b"/short", b"/long"], 20)
-                await asyncio.sleep(0.1)
-
-
-async def test_prediction_never_preempts_engine_threads(origin: Any, start_edge: Any) -> None:
-    policy = os.sched_getscheduler(0)
-    async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        thread = edge.service.prediction.worker._thread
-        assert thread.submit(os.sched_getscheduler, 0).result() == os.SCHED_BATCH
-        # The event loop keeps its priority, because misses wait for it.
-        assert os.sched_getscheduler(0) == policy
+        for visitor in range(1, 120):
+            await request_many(edge, f"127.0.1.{visitor}", [b"/short", b"/long"], 1)
+        await poll_until(lambda: forecast.horizon_s < 10)
 
 
 async def test_urls_of_a_single_client_are_not_prefetched(origin: Any, start_edge: Any) -> None:
@@ -161,7 +148,7 @@ async def test_https_site_is_prefetched_over_https(origin: Any, start_edge: Any)
     async with start_edge(
         origin.url, prediction=GENEROUS, rules=site, redirects_to_https=True
     ) as edge:
-        found = edge.service.prediction._fetcher.find_origin(b"http://site.test/")
+        found = edge.service.prediction.fetcher.find_origin(b"http://site.test/")
     assert found == origin.url
 
 
@@ -173,7 +160,7 @@ async def test_private_response_is_neither_refreshed_nor_prefetched(
     for path in (b"/open", b"/mine/1"):
         origin.gives(path, b"x", b"Cache-Control: max-age=600")
     async with start_edge(origin.url, prediction=settings) as edge:
-        fetcher = edge.service.prediction._fetcher
+        fetcher = edge.service.prediction.fetcher
         for target in targets:
             await edge.get(target, AGENT)
         keys = [b"http://site.test" + target for target in targets]
@@ -197,7 +184,7 @@ async def test_clients_still_collapse_after_a_rejected_prefetch(
 
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         service = edge.service
-        assert service.prediction._fetcher.fetch(b"http://site.test/page")
+        assert service.prediction.fetcher.fetch(b"http://site.test/page")
         await until(lambda: origin.counts[b"/page"] == 1)
         pending = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
         await until(lambda: explain(edge, b"/page")["fetch"]["waiting"] == len(pending))
@@ -214,13 +201,15 @@ async def test_what_is_forgotten_is_forgotten_for_both_schemes(
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         prediction = edge.service.prediction
         async with asyncio.timeout(30):
-            while not prediction.worker.pages.may_fetch("http://site.test/private/a"):
+            while not any(
+                url.is_shared for url in prediction.predictor.navigation.urls.list_urls()
+            ):
                 await request_many(edge, "127.0.1.1", [b"/private/a"], 1)
                 await edge.get(b"/private/a", AGENT)
                 await asyncio.sleep(0.1)
         clients = [await prediction.forget_client(a) for a in ("127.0.0.9", "127.0.0.1")]
         found = await prediction.forget_urls("https://site.test/private/")
-        assert not prediction.worker.pages._by_hash
+        assert not prediction.predictor.navigation.urls
     assert found == {"forgotten": 1}
     assert clients == [{"forgotten": 0}, {"forgotten": 1}], "only the client with this address"
 
@@ -228,9 +217,16 @@ async def test_what_is_forgotten_is_forgotten_for_both_schemes(
 # -- Origin load stays within the budget for any clients and any predictor error.
 
 
-def predict_traps(traps: Iterator[bytes], _: object) -> list[Candidate]:
+def predict_traps(predictor: Any, traps: Iterator[bytes]) -> list[Any]:
     """Act as a poisoned predictor, which is confident and always wrong."""
-    return [Candidate("http://site.test" + next(traps).decode(), 0.95, 4) for _ in range(10)]
+    count = 10 * len(predictor.navigation.pop_page_views())
+    urls = (
+        predictor.objects.add(b"http://site.test" + next(traps), is_document=True)
+        for _ in range(count)
+    )
+    return [
+        SimpleNamespace(url=url, p=0.95, client=0, variant=0, is_from_model=False) for url in urls
+    ]
 
 
 @pytest.mark.slow
@@ -238,16 +234,13 @@ async def test_poisoned_predictor_stays_within_the_budget(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
-    # Ensure that each of the few clients is sampled.
-    monkeypatch.setattr(forecast, "RECORDS_MAX", 4_096)
     origin.gives(b"/gate", b"gate", b"Cache-Control: max-age=600")
     for trap in TRAPS:
         origin.gives(trap, b"trap", b"Cache-Control: max-age=1")
     terms = PrefetchParameters(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
     async with start_edge(origin.url, prediction=PredictionSettings(terms)) as edge:
-        edge.service.prediction.worker.predictor.predict = partial(
-            predict_traps, itertools.cycle(TRAPS)
-        )
+        predictor = edge.service.prediction.predictor
+        predictor.pop_candidates = partial(predict_traps, predictor, itertools.cycle(TRAPS))
         requested = own = 0
         async with asyncio.timeout(120):
             while not own:
@@ -271,26 +264,3 @@ def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
     """Any client can request `//evil.test/a`, and many sites respond with their home page."""
     parts = ("http://site.test//evil.test/a.js", "http://site.test/\\evil.test/a.css")
     assert list(map(to_reference, parts)) == ["/.//evil.test/a.js", "/./\\evil.test/a.css"]
-
-
-# -- The prediction horizon follows the site's TTLs in both directions.
-
-
-def follow(site: Any, lifetime_s: float, visits: int) -> float:
-    for _ in range(visits):
-        PredictorThread._adapt_horizon(site, lifetime_s)
-    return float(site.horizon_s)
-
-
-def test_horizon_follows_ttls_down_and_up() -> None:
-    site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
-    assert follow(site, 1, visits=100) == HORIZON_S_MIN
-    assert follow(site, 365 * 86_400, visits=20_000) > 60
-
-
-def test_long_lived_objects_do_not_outweigh_misses() -> None:
-    site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
-    for _ in range(1_000):
-        follow(site, 365 * 86_400, visits=19)
-        follow(site, 30, visits=1)
-    assert 20 < site.horizon_s < 40

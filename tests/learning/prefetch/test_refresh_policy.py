@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.engine.settings import PredictionSettings
+from neuro.learning.actions import refresh_policy, refresh_policy_feed
+from neuro.learning.actions.prefetch_budget import STARTING_TOKENS, PrefetchBudget
+from neuro.learning.actions.refresh_policy import ObjectState, RefreshPolicy
 from neuro.learning.ppo import recording
 from neuro.learning.ppo.actor import Actor
 from neuro.learning.ppo.observation import Action
-from neuro.learning.prefetch import refresh_policy_feed
-from neuro.learning.prefetch.predictors import refresh_policy
-from neuro.learning.prefetch.predictors.prefetch_budget import STARTING_TOKENS, PrefetchBudget
-from neuro.learning.prefetch.predictors.refresh_policy import ObjectState, RefreshPolicy
 from neuro.learning.train.refresh.evaluation import Prices, compare
 from neuro.learning.train.refresh.task import FILE_NAME, RefreshTask
 from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
@@ -162,7 +161,7 @@ async def test_action_decides_whether_a_full_cache_keeps_an_expired_object(
         asyncio.timeout(DEADLINE_S),
     ):
         prediction = edge.service.prediction
-        prediction.refresh_policy.actor = Actor(make_constant_actor(action))
+        prediction.scheduler.refresh_policy.actor = Actor(make_constant_actor(action))
         for number in range(80):
             await edge.get(b"/crawled?%d" % number)
         while (done := prediction.describe()["from_policy"])["kept"] < 3 and not done["evicted"]:

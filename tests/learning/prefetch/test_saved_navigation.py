@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from neuro.cluster.metadata.access_patterns import AccessPattern
-from neuro.learning.gpt.task import find_page_views
-from neuro.learning.prefetch.learned_data_erasure import Erasure
-from neuro.learning.prefetch.predictors.successor_table import SuccessorTable
+from neuro.learning.counts.erasure import Erasure
+from neuro.learning.train.gpt_task import find_page_views
 from neuro.util.units import Address
 from tests.support.cluster import Cluster
 from tests.support.node_process import (
@@ -34,7 +33,7 @@ def ctl(admin: Address, *args: str) -> str:
 @pytest.mark.extended
 def test_crashed_node_keeps_navigation_except_what_was_erased_meanwhile(tmp_path: Path) -> None:
     def read_saved() -> bytes:
-        return b"".join(file.read_bytes() for file in tmp_path.rglob("successors"))
+        return b"".join(file.read_bytes() for file in (tmp_path / "3").rglob("counts"))
 
     with (
         running_origin() as origin,
@@ -56,8 +55,8 @@ def test_crashed_node_keeps_navigation_except_what_was_erased_meanwhile(tmp_path
     assert [(each["url"], each["may_fetch"]) for each in found] == [("http://site.test/kept", True)]
 
 
-def test_training_skips_subresources_and_page_views_from_before_an_erasure() -> None:
-    urls = b"http://a/", b"http://a/logo.png", b"http://a/old"
-    sessions = [AccessPattern(b"c", at_s, urls, (0, 1, 20)) for at_s in (100, 300)]
-    views = find_page_views(sessions, SuccessorTable(), [Erasure("1", "https://a/o", 200)])
+def test_training_skips_page_views_from_before_an_erasure() -> None:
+    urls = b"http://a/", b"http://a/old"
+    sessions = [AccessPattern(b"c", at_s, urls, (0, 20)) for at_s in (100, 300)]
+    views = find_page_views(sessions, [Erasure("1", "https://a/o", 200)])
     assert [at_s for _, at_s, _ in views] == [100, 300, 302]

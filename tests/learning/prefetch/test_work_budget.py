@@ -1,8 +1,7 @@
-"""Python's work on access records stays constant under load, and remains useful and fair."""
+"""Statistics sample the access records, and the engine's messages stay bounded under load."""
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from collections import Counter
 from random import Random
@@ -16,13 +15,12 @@ from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine import work_budget
 from neuro.engine.access_log_feed import RECORD
-from neuro.engine.work_budget import LIMITS, SHARE_ALL, WorkBudget
-from neuro.learning.prefetch.access_pattern_collector import ClientSampler
+from neuro.engine.work_budget import WorkBudget
+from neuro.learning.actions.refresh_policy_feed import SHARE_ALL
 from tests.support.manual_clock import ManualClock
-from tests.support.prefetch import GENEROUS, OWN, request_many
+from tests.support.prefetch import GENEROUS, request_many
 from tests.support.waiting import wait_for
 
-PER_S, BURST = LIMITS["predictor"]
 OPEN = 8
 SPREAD = 0x9E37_79B9_7F4A_7C15
 
@@ -37,36 +35,6 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
 def record(client: int, handle: int = 1) -> bytes:
     url_hash = (handle * SPREAD % 2**64).to_bytes(16, "little")
     return RECORD.pack(0, url_hash, client * SPREAD % 2**64, 0, handle, 0, 200, 0, OPEN, 0)
-
-
-@pytest.mark.parametrize("block_count", [50, 1_000, 10_000])
-def test_work_settles_at_the_budget_at_any_rate_and_sampling_ends_with_the_load(
-    clock: ManualClock, block_count: int
-) -> None:
-    budget = WorkBudget("predictor")
-    sampler = ClientSampler(budget, with_cookies=False)
-    block, counts = b"".join(map(record, range(block_count))), []
-    random = Random(0)
-    for _ in range(1_200):
-        clock.advance_ms(100)
-        sampler._seed = random.getrandbits(64)  # As if each block had new clients.
-        counts.append(len(sampler.pick(block, block_count)) // RECORD.size)
-    assert counts[0] >= min(block_count, BURST)
-    assert sum(counts[600:]) / 60 == pytest.approx(PER_S, rel=0.1)
-    clock.advance_ms(60_000)
-    assert budget.share == 1
-
-
-def test_flood_of_one_client_costs_no_more_than_the_budget_and_displaces_no_other(
-    clock: ManualClock,
-) -> None:
-    sampler, count = ClientSampler(WorkBudget("predictor"), with_cookies=False), 0
-    for client in range(1, 1_000):
-        clock.advance_ms(100)
-        picked = sampler.pick(record(0) * 1_000 + record(client))
-        assert picked.endswith(record(client))
-        count += len(picked) // RECORD.size
-    assert count <= BURST + 100 * PER_S
 
 
 def test_weighted_sample_estimates_the_total(clock: ManualClock) -> None:
@@ -97,15 +65,6 @@ def test_only_popular_objects_are_reported_and_one_client_reports_few() -> None:
     assert (table.take_new(), table.take(12)) == ([12], 6)
 
 
-async def test_predictor_keeps_what_it_has_paid_for_in_a_burst(
-    origin: Any, start_edge: Any
-) -> None:
-    async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        worker = edge.service.prediction.worker
-        worker._subscription.push(b"".join(map(record, range(500))))
-        assert len(worker._subscription.poll(500)) // RECORD.size == worker.work.event_count > 0
-
-
 @pytest.mark.slow
 async def test_batched_reports_arrive_after_the_last_client_has_left(
     origin: Any, start_edge: Any
@@ -128,25 +87,3 @@ async def test_batched_reports_arrive_after_the_last_client_has_left(
             await request_many(edge, f"127.0.1.{client + 1}", targets[client::32], 1)
         await wait_for(lambda: len(reported) >= len(targets))
     assert sorted(reported) == sorted(targets)
-
-
-@pytest.mark.extended
-async def test_node_that_samples_still_learns_and_prefetches(
-    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    html = b"Content-Type: text/html"
-    origin.gives(b"/start", b"start", b"Cache-Control: max-age=600", html)
-    origin.gives(b"/next", b"next", b"Cache-Control: max-age=1", html)
-    monkeypatch.setattr(WorkBudget, "share", 0.25)
-    addresses = (f"127.0.{number // 250 + 1}.{number % 250 + 1}" for number in itertools.count())
-    async with start_edge(origin.url, prediction=GENEROUS) as edge, asyncio.timeout(60):
-        while not any(request.get(OWN[0]) == OWN[1] for request in origin.requests):
-            for address in itertools.islice(addresses, 80):
-                await request_many(edge, address, [b"/start", b"/next"], 1)
-            await asyncio.sleep(1.2)  # The next page expires.
-            edge.service.prediction._considered.clear()
-            for address in itertools.islice(addresses, 20):
-                await request_many(edge, address, [b"/start"], 0)
-            await asyncio.sleep(0.7)
-        counts = edge.service.prediction.describe()["requests"]
-    assert counts["too_many"] > counts["learned"] > 0

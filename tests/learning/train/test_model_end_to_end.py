@@ -1,4 +1,4 @@
-"""GPT-2 without an operator: default nodes record sessions, train, activate and prefetch.
+"""GPT-2 without an operator: default nodes record sessions, fine-tune it, and activate the result.
 
 Set TEST_PROGRAM=dist/neurocache to test the single binary. Only the delays before a job are
 shortened.
@@ -33,15 +33,14 @@ PROGRAM = [str(Path(BINARY).resolve())] if BINARY else list(SOURCES)
 if not BINARY:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
 
-NAMES = "abcdef"
-TTL_S = 2
+PAGES = [f"/page/{number}" for number in range(60)]
 DEADLINE_S = 400
 FAST = ("--set", "prediction.time_scale=6")
 HEADERS = {"Host": "site.test", "User-Agent": "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0"}
 
 
 class Visitors:
-    """Clients whose last page depends on two earlier ones together, which counts cannot learn."""
+    """Clients that view 8 random pages and then the same again, which counts cannot learn."""
 
     def __init__(self, nodes: Sequence[ServedNode]) -> None:
         self._nodes = itertools.cycle(nodes)
@@ -49,15 +48,13 @@ class Visitors:
         self._random = Random(0)
 
     def visit(self, pause_s: float) -> None:
-        """Request the pages of a new client, who pauses before the last one. All must succeed."""
-        first, second = self._random.choices(range(len(NAMES)), k=2)
-        guide, client = NAMES[(first + second) % len(NAMES)], next(self._clients)
-        edge = next(self._nodes).edge
-        for path in (f"/os/{NAMES[first]}", f"/app/{NAMES[second]}", "/start", f"/guide/{guide}"):
-            time.sleep(pause_s * path.startswith("/guide"))
+        """Request the pages of a new client, with a pause after each. All must succeed."""
+        edge, client = next(self._nodes).edge, next(self._clients)
+        for path in self._random.sample(PAGES, 8) * 2:
             assert request(edge, "GET", path, None, HEADERS, client=client)[0] == 200
+            time.sleep(pause_s)
 
-    def visit_until(self, is_done: Callable[[], object], pause_s: float = 1.0) -> None:
+    def visit_until(self, is_done: Callable[[], object], pause_s: float = 0.06) -> None:
         deadline_s = time.monotonic() + DEADLINE_S
         while not is_done():
             assert time.monotonic() < deadline_s
@@ -70,6 +67,12 @@ def read_prediction(node: ServedNode) -> Any:
 
 def read_training(node: ServedNode) -> Any:
     return next(each for each in read_prediction(node)["training"] if each["name"] == "gpt")
+
+
+def count_lead(node: ServedNode) -> int:
+    """Return how many more clicks the model has predicted than the hand rule."""
+    state = read_prediction(node)["next"]
+    return int(state["clicks"] * (state["recall"] - state["rule_recall"]))
 
 
 def find_jobs(directory: Path) -> list[int]:
@@ -87,10 +90,10 @@ def find_jobs(directory: Path) -> list[int]:
 
 @pytest.mark.slow
 @pytest.mark.extended
-def test_cluster_trains_activates_and_prefetches_despite_a_killed_job(tmp_path: Path) -> None:
+def test_cluster_fine_tunes_and_activates_a_model_despite_a_killed_job(tmp_path: Path) -> None:
     faulthandler.cancel_dump_traceback_later()  # Each wait below has its own, longer deadline.
     with (
-        running_origin(ttl_s=TTL_S) as origin,
+        running_origin() as origin,
         Cluster(
             tmp_path, "--origin", origin.url, *FAST, count=2, memory="64MiB", program=PROGRAM
         ) as cluster,
@@ -106,24 +109,29 @@ def test_cluster_trains_activates_and_prefetches_despite_a_killed_job(tmp_path: 
             return all(each["state"] == state and detail in each["detail"] for each in shown)
 
         assert all_show("collecting", "0 of 2,000 page views")
-        for _ in range(600):
+        for _ in range(140):
             visitors.visit(0)
-        visitors.visit_until(lambda: find_jobs(tmp_path), 0.2)
+        visitors.visit_until(lambda: find_jobs(tmp_path))
         (job,) = find_jobs(tmp_path)
         os.kill(job, signal.SIGSTOP)
         visitors.visit_until(lambda: all_show("training", ""))
         os.kill(job, signal.SIGKILL)
         visitors.visit_until(lambda: all_show("failed", "killed by signal 9"))
-        visitors.visit_until(lambda: all_show("active", "with the trained model"))
+        visitors.visit_until(lambda: all_show("active", "of the fine-tuned model"))
+        visitors.visit_until(
+            lambda: all(read_prediction(n)["next"]["model"]["name"] != "pretrained" for n in nodes)
+        )
+        before = list(map(count_lead, nodes))
         visitors.visit_until(
             lambda: all(
-                each["from_model"]["used"]
-                and each["next"]["accuracy"] > each["next"]["table_accuracy"] + 0.1
-                for each in map(read_prediction, nodes)
+                count_lead(node) > then + 10 for node, then in zip(nodes, before, strict=True)
             )
         )
+        for node in nodes:
+            maps = Path(f"/proc/{node.process.worker_pid}/maps").read_text()
+            assert ("onnxruntime" in maps, "libtorch" in maps) == (True, False)
         name = read_prediction(nodes[0])["next"]["model"]["name"]
         command = [*PROGRAM, "ctl", "predict", "status", "--admin", str(nodes[1].admin)]
         status = subprocess.check_output(command, text=True, env=clean_environment())
     assert f"GPT-2 model: {name}\n" in status
-    assert "GPT-2 (next page): active" in status
+    assert "GPT-2 fine-tuning: active" in status

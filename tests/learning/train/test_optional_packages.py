@@ -20,7 +20,7 @@ import importlib, pathlib, neuro
 root = pathlib.Path(neuro.__path__[0])
 for file in root.rglob("*.py"):
     parts = file.relative_to(root.parent).with_suffix("").parts
-    is_training = parts[1:3] == ("learning", "gpt") or (
+    is_training = parts[-1] in ("network", "examples", "training", "pretraining", "generated_sites") or (
         parts[-2] == "ppo" and parts[-1] in ("reference", "ppo", "environment")
     )
     if parts[-1] != "__main__" and (not is_training or parts[-1] == "job"):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.cli import admin_client
 from neuro.cli.ctl import training_subprocess
-from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.util.units import Address
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 import numpy as np
 import torch
 
+from neuro.learning.actions.refresh_ahead import compute_lead_s
 from neuro.learning.ppo import environment, ppo
 from neuro.learning.ppo.actor import Actor
 from neuro.learning.ppo.environment import STATE_COUNT, ReplayEnvironment
 from neuro.learning.ppo.observation import FEATURE_COUNT, Action, Costs, History, observe
-from neuro.learning.prefetch.predictors.refresh_ahead import compute_lead_s
 from neuro.learning.train.refresh.evaluation import Prices, compare
 from tests.support.refresh_policy import TTL_S, make_periodic_visits, make_visit
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.cluster.secrets.local_store import LocalSecretStore
-from neuro.learning.gpt.task import GptTask
+from neuro.learning.train.gpt_task import GptTask
 
 
 async def test_role_passes_on_when_the_trainer_is_unable_or_down(tmp_path: Path) -> None:

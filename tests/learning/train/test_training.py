@@ -14,7 +14,7 @@ import pytest
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 
-from neuro.learning.prefetch.predictors.model_card import hash_model, read_card
+from neuro.learning.gpt.model_file import decode_model, hash_model
 
 VISITS = 400
 
@@ -49,25 +49,25 @@ def test_log_produces_an_evaluated_usable_model(tmp_path: Path) -> None:
     assert trained.returncode == 0, trained.stderr
     assert trained.stderr.split("\n")[:3] == ["1/3 reading", "2/3 training", "3/3 evaluating"]
     report = json.loads(trained.stdout)
-    assert (report["visits"], report["requests"]) == (VISITS, VISITS * 4)
+    assert report["page_views"] == VISITS * 4
     assert report["active"] is False, "with a directory of its own no node is told"
-    accuracy = report["accuracy"]
-    assert -0.2 < accuracy["lower"] <= accuracy["upper"] < 0.2, "a usable interval"
-    assert not report["is_won"], "the previous page says all that can be known"
+    assert report["recall"].keys() == {"model", "previous", "rule"}
+    assert all(0.4 < share < 0.8 for share in report["recall"].values()), "each click is a guess"
 
     model = Path(report["file"]).read_bytes()
     assert hash_model(model) == report["model"]
-    assert len(read_card(model).urls) == 25
+    assert decode_model(model).report["summary"] == report["summary"]
+    assert b"/item/" not in model
 
 
 @pytest.mark.slow
 def test_what_cannot_be_trained_says_why(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.write_text("no log\n" * 5)
-    write_log(tmp_path / "short.gz", 300)
+    write_log(tmp_path / "short.gz", 200)
     for words, said in (
-        ((tmp_path / "short.gz",), "1,200 usable page views"),
-        ((log,), "in 5 log lines (5 unparsable), and at least 1,500 are required"),
+        ((tmp_path / "short.gz",), "usable page views in 800 log lines"),
+        ((log,), "in 5 log lines (5 unparsable), and at least 1,000 are required"),
         ((tmp_path / "none",), f"`{tmp_path / 'none'}`: No such file or directory"),
     ):
         failed = run("train", *words, "--models", tmp_path)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from neuro.cli.ctl.tuning_report import describe
+from neuro.learning.metrics import learning_metrics
 from neuro.learning.ppo.agent import Agent
 from neuro.learning.ppo.learner import Choice, Decision
-from neuro.learning.prefetch.metrics import learning_metrics
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
 from neuro.learning.tuning.core.knobs import OFF
 

@@ -9,8 +9,8 @@ import random
 from bisect import bisect
 from itertools import accumulate
 
-from neuro.learning.prefetch.predictors.prefetch_budget import Budgets
-from neuro.learning.prefetch.predictors.refresh_ahead import RefreshTable
+from neuro.learning.actions.prefetch_budget import Budgets
+from neuro.learning.actions.refresh_ahead import RefreshTable
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.learning.tuning.core.knobs import OFF
 from tests.learning.prefetch.predictors.simulated_site import Site

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from neuro.learning.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
+from neuro.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
 from neuro.learning.tuning.core.controller import (
     BUSY_WINDOWS,
     NodeStats,
@@ -231,7 +231,7 @@ def test_what_was_never_fetched_cost_nothing() -> None:
 def test_nothing_is_admitted_without_credit_until_a_reward() -> None:
     price = PrefetchBudget()
     price.ledger = account = RewardLedger(PRICE)
-    price.record_requests(100_000, 10**7, 100_000)
+    price.record_requests(100_000, 10**7, 100_000, 0)
     copies = [copy for _ in range(500) if (copy := price.try_admit(0.99, 0, 0))]
     assert len(copies) == CREDIT_START / PRICE
     copies[0].saved = 1

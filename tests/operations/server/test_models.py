@@ -11,10 +11,10 @@ import pytest
 from neuro.cli.main import main
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.cluster.secrets.local_store import LocalSecretStore
-from neuro.learning.prefetch.learned_data_erasure import ErasureSync
-from neuro.learning.prefetch.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
-from neuro.learning.prefetch.predictors.model_card import ModelInvalid, hash_model
-from neuro.learning.prefetch.predictors.model_store import ModelStore
+from neuro.learning.counts.erasure import ErasureSync
+from neuro.learning.gpt.model_file import ModelInvalid, hash_model
+from neuro.learning.gpt.model_store import ModelStore
+from neuro.learning.train.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
 from neuro.telemetry.schemas.prediction import Forgotten
 from tests.support.models import make_model
 from tests.support.node_process import served
@@ -84,7 +84,7 @@ async def test_the_cluster_remembers_its_newest_models_and_the_active_one(tmp_pa
     record = ModelRegistry(LocalSecretStore(tmp_path))
     names = [f"{number:064x}" for number in range(1, MODELS_MAX + 3)]
     for at, name in enumerate(names):
-        await record.add(KnownModel(name, at, 1, 1, {}))
+        await record.add(KnownModel(name, at, 1, {}))
         if at == 0:
             await record.activate(name)
     known = [model.name for model in record.list_all()]
@@ -152,8 +152,8 @@ def test_ctl_activates_a_file_and_returns_to_an_earlier_model(
             return [each["model"] for each in models if each["active"]]
 
         for name in ("old", "new"):
-            (tmp_path / f"{name}.onnx").write_bytes(make_model(f"/{name}"))
-        old, new = activate(str(tmp_path / "old.onnx")), activate(str(tmp_path / "new.onnx"))
+            (tmp_path / f"{name}.model").write_bytes(make_model(f"/{name}"))
+        old, new = activate(str(tmp_path / "old.model")), activate(str(tmp_path / "new.model"))
         assert list_active() == [new] != [old]
         assert [activate(old[:6])] == list_active() == [old]
         assert (activate("none"), list_active()) == ("none", [])

@@ -11,11 +11,10 @@ from typing import Any, cast
 from prometheus_client.metrics_core import Metric
 
 from neuro.engine.work_budget import WorkBudget
+from neuro.learning.actions.prefetch_budget import Outcomes
+from neuro.learning.actions.prefetch_queue import PrefetchQueue
+from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
 from neuro.learning.ppo.agent import Agent
-from neuro.learning.prefetch.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
-from neuro.learning.prefetch.predictors.prefetch_budget import Outcomes
-from neuro.learning.prefetch.predictors.prefetch_queue import PrefetchQueue
-from neuro.learning.prefetch.sessionizer import REASONS
 from neuro.learning.stale.budget import Tally
 from neuro.learning.stale.change_history import DURATION
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
@@ -123,6 +122,8 @@ def prediction_stats() -> Any:
         "threshold": 3.87,
         "budgets": {"extra_requests": 0.5, "origin_growth": 0.5, "wasted_bytes": 0.5},
         "refresh": Outcomes(fetched=7, confirmed=5, used=4, wasted=1).describe(),
+        "next": {**Outcomes().describe(), "clicks": 20, "recall": 0.4, "rule_recall": 0.35},
+        "cpu": {"cores": 0.4, "spent_s": 1.5, "is_scarce": False, "sampled": 1.0},
         "queue": {"rejected": dict(PrefetchQueue().rejected)},
         "hints": {name: number for number, name in enumerate(Hints.__annotations__)},
     }
@@ -130,8 +131,8 @@ def prediction_stats() -> Any:
 
 def pattern_stats() -> Any:
     """Return access pattern stats in which every value is different."""
-    sampling = {"sampled": 0.5, "clients": 1, "requests": 2, "published": 3}
-    left_out = {reason: number for number, reason in enumerate(REASONS, 6)}
+    sampling = {"sampled": 0.5, "clients": 1, "published": 3}
+    left_out = {"bot": 7}
     return {"batches": 4, "bytes": 5, "lost": 6, "sampling": {**sampling, "excluded": left_out}}
 
 
@@ -201,7 +202,7 @@ def make_metrics(
         peer_stats=peer_stats,
     )
     metrics.registry.register(PrefetchCollector(pattern_stats, prediction_stats))
-    metrics.registry.register(WorkBudgetCollector([WorkBudget("predictor")]))
+    metrics.registry.register(WorkBudgetCollector([WorkBudget("top_lists")]))
     return metrics
 
 

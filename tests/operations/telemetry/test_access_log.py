@@ -23,7 +23,7 @@ import pytest
 from neuro.config.sections.log import LogConfig
 from neuro.engine.abi_constants import Control
 from neuro.engine.access_log import AccessLogWriter
-from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.server.access_log_controller import AccessLogController
 from neuro.telemetry.access_log_tail import AccessTap, LineFilter, TapInvalid, parse_filter
 from neuro.telemetry.access_records import anonymize_client

@@ -17,7 +17,7 @@ const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from or
 const BUDGET_LABELS: [string, string][] = [
   ["extra_requests", "Extra origin requests"], ["origin_growth", "Growth of origin traffic"], ["wasted_bytes", "Wasted bytes"],
 ];
-/** Request count buckets, as in neuro/learning/prefetch/predictors/refresh_ahead.py. */
+/** Request count buckets, as in neuro/learning/actions/refresh_ahead.py. */
 const CURRENT_BUCKETS = ["0", "1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const PREVIOUS_BUCKETS = ["0", "1", "2", "3–4", "5–7", "8–11", "12+"];
 
@@ -28,11 +28,11 @@ export function PredictionDetails({ prediction: { next, refresh, budgets = {}, t
       <div className="columns">
         {next && (
           <Table
-            caption="Next-page accuracy" note={`Over ${count(next.evaluated)} page views`}
+            caption="Clicks on the 4 likeliest pages" note={`Over ${count(next.clicks)} clicks`}
             columns={["Predictor", "Correct"]} empty="No predictions evaluated yet"
-            rows={next.evaluated ? [
-              { key: "table", cells: [`Visit counts of ${count(next.urls)} URLs`, percent(next.table_accuracy)] },
-              ...(next.model_weight ? [{ key: "model", cells: ["Visit counts and GPT-2", percent(next.accuracy)] }] : []),
+            rows={next.clicks ? [
+              ...(next.model.name ? [{ key: "model", cells: ["GPT-2", percent(next.recall)] }] : []),
+              { key: "rule", cells: [`Hand rule, on the counts of ${count(next.urls)} URLs`, percent(next.rule_recall)] },
             ] : []}
           />
         )}

@@ -12,7 +12,7 @@ export interface AcmeOrder {
 
 /** The model that all nodes now use. */
 export interface ActiveModel {
-  /** Model ID; empty if no model is active */
+  /** Model ID; empty for the pretrained model */
   active: string;
 }
 
@@ -529,9 +529,8 @@ export interface KnownModel {
   /** Unix time at which it was trained */
   created_s: number;
   size_bytes: number;
-  url_count: number;
-  /** Evaluation results from training */
-  scores: Record<string, unknown>;
+  /** Share of held-out clicks on the 4 likeliest pages of this `model`, of the `previous` one and of the hand `rule` */
+  recall: Record<string, number>;
   /** Nodes that have the model */
   nodes: string[];
 }
@@ -577,6 +576,18 @@ export interface Learning {
   decisions: LearnedDecision[];
 }
 
+/** The CPU budget that all learning on a node shares. */
+export interface LearningCpu {
+  /** Size of the budget */
+  cores: number;
+  /** CPU time used since the node started */
+  spent_s: number;
+  /** Whether the hand rule replaces GPT-2 on the busiest sites */
+  is_scarce: boolean;
+  /** Share of the clients of those sites that is processed, 0 to 1 */
+  sampled: number;
+}
+
 /** Total reward of both policies after a number of outcomes. */
 export interface LearningCurvePoint {
   samples: number;
@@ -606,9 +617,11 @@ export interface LiveNode {
   load: number;
 }
 
-/** The trained model that this node runs. */
+/** The GPT-2 model that this node runs. */
 export interface LoadedModel {
+  /** `pretrained`, a model ID, or empty if only the hand rule is available */
   name: string;
+  /** Why the selected model is not in use */
   error: string;
 }
 
@@ -726,7 +739,7 @@ export interface ModelList {
 
 /** The model to activate. */
 export interface ModelRequest {
-  /** Prefix of the model ID. If empty, no model is active */
+  /** Prefix of the model ID. Empty selects the pretrained one */
   model: string;
 }
 
@@ -753,17 +766,19 @@ export interface Next {
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
-  /** URLs in the successor table */
+  /** URLs in the table of counts */
   urls: number;
-  /** Page views on which the accuracy was measured */
-  evaluated: number;
-  /** Top-1 accuracy of the successor table alone, 0 to 1 */
-  table_accuracy: number;
-  /** Top-1 accuracy of the table mixed with GPT-2, 0 to 1 */
-  accuracy: number;
-  /** Weight of GPT-2 in the mixture, 0 to 1 */
-  model_weight: number;
-  model?: LoadedModel;
+  /** Memory of that table */
+  table_bytes: number;
+  /** Page views that followed a prediction */
+  clicks: number;
+  /** Share of those clicks on one of the 4 likeliest pages, 0 to 1 */
+  recall: number;
+  /** The share that the hand rule alone would have had, 0 to 1 */
+  rule_recall: number;
+  /** Share of the predictions that GPT-2 has made, 0 to 1 */
+  model_share: number;
+  model: LoadedModel;
 }
 
 /** The IDs of the members of a cluster on etcd. */
@@ -916,7 +931,6 @@ export interface PatternSampling {
   /** Share of clients, 0 to 1 */
   sampled: number;
   clients: number;
-  requests: number;
   published: number;
   /** Counts by reason */
   excluded: Record<string, number>;
@@ -974,7 +988,7 @@ export interface Prediction {
   /** The part of `refresh` that the PPO policy chose */
   from_policy?: RefreshPolicyOutcomes;
   next?: Next;
-  /** The part of `next` whose probability GPT-2 raised by 0.1 or more */
+  /** The part of `next` to which GPT-2 gave the highest probability */
   from_model?: Outcomes;
   requests?: RequestCounts;
   /** Prefetches of the scripts, stylesheets and images that pages reference */
@@ -985,6 +999,7 @@ export interface Prediction {
   purged?: Outcomes;
   queue?: FetchQueue;
   hints?: Hints;
+  cpu?: LearningCpu;
   training?: Training[];
 }
 
@@ -1165,7 +1180,7 @@ export interface RequestCounts {
   not_stored: number;
   /** The URL appears to contain a secret, is excluded, or is no longer cached */
   private_url: number;
-  /** Skipped by sampling under load */
+  /** Skipped because learning exceeded its CPU budget */
   too_many: number;
 }
 

@@ -1,7 +1,7 @@
 // The Learning page: the misses that prefetching and the staleness budget avoid, and the shares of
 // GPT-2 and PPO in them. The headline number is always the sum of the table below it.
 
-import type { LiveEvent, ModelList, Outcomes, Policy, Stale } from "../logic/api_types.ts";
+import type { LiveEvent, Outcomes, Policy, Stale } from "../logic/api_types.ts";
 import { bytes, count, NONE, percent, rate, signed } from "../logic/format.ts";
 import { ratio } from "../logic/time_series.ts";
 import { Command } from "../components/cli_command.tsx";
@@ -11,7 +11,6 @@ import { PolicyDetails, PredictionDetails } from "../components/learning_details
 import { RatioBar, Table } from "../components/table.tsx";
 import { Tiles } from "../components/tiles.tsx";
 import { TrainingTable } from "../components/training.tsx";
-import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
 
 interface Source {
@@ -57,7 +56,7 @@ function listSources({ prediction: { refresh, from_policy, next, from_model, sub
     ["Refresh-ahead", "Revalidates popular objects before they expire", subtract(refresh, from_policy)],
     ["Refresh-ahead, PPO", "Fetches the objects again that the trained policy chooses", from_policy],
     ["Next page, statistical", "Fetches the URLs that clients usually request next", subtract(next, from_model)],
-    ["Next page, GPT-2", "Fetches the URLs that the trained model predicts", from_model],
+    ["Next page, GPT-2", "Fetches the URLs that GPT-2 predicts", from_model],
     ["Subresources", "Fetches the scripts, stylesheets and images of a page", subresources],
     ["Sequences", "Fetches the next video segment or numbered page", sequences],
     ["Purged pages", "Fetches popular pages again after a purge", purged],
@@ -75,7 +74,7 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
   const sources = listSources(live, policy);
   const avoided = sources.reduce((sum, source) => sum + source.avoided, 0);
   const { lookups } = live.status.cache;
-  const hasModel = usePoll<ModelList>("models", 30_000).data?.models.some(({ active }) => active);
+  const model = live.prediction.next?.model.name;
   const hasActor = live.prediction.training?.some(({ name, is_active }) => name === "refresh" && is_active);
   const extra = policy?.reward?.extra ?? 0;
   const most = Math.max(1, ...sources.map((source) => source.avoided));
@@ -84,7 +83,7 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
       <Tiles
         tiles={[
           ["Misses avoided", formatNet(avoided), lookups ? `${percent(Math.max(0, avoided) / lookups)} of all cache lookups` : "no requests yet"],
-          ["Of these, by GPT-2", count(live.prediction.from_model?.saved ?? 0), hasModel ? "a trained model is active" : "no trained model is active"],
+          ["Of these, by GPT-2", count(live.prediction.from_model?.saved ?? 0), model ? `the ${model === "pretrained" ? model : "fine-tuned"} model is active` : "the hand rule predicts instead"],
           ["Of these, by PPO", count(live.prediction.from_policy?.saved ?? 0), hasActor ? "a trained policy is active" : "no trained policy is active"],
           ["Extra origin requests", count(extra), `${rate(100 * (ratio(extra, lookups) ?? 0))} per 100 cache lookups`],
         ]}

@@ -172,6 +172,18 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     };
 }
 
+/// Return the headers that may select a variant of which no copy is stored. Python's requests have
+/// only headers that the site's responses have varied on, so all of theirs count.
+pub fn listSelectingNames(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const []const u8 {
+    const keyed = miss.input.snapshot.site.key.selecting_names;
+    if (miss.background.result_event == null) return keyed;
+    const head = &miss.input.snapshot.request.head;
+    const names = try scratch.alloc([]const u8, keyed.len + head.headers.len);
+    @memcpy(names[0..keyed.len], keyed);
+    for (names[keyed.len..], head.headers) |*name, header| name.* = header.name(head.bytes);
+    return names;
+}
+
 /// Remove what identifies the client from `input.request`, except the headers that select the
 /// variant.
 pub fn anonymize(

@@ -97,7 +97,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
         const selecting_names = if (stale != null)
             found.meta.vary_names
         else
-            miss.input.snapshot.site.key.selecting_names;
+            try background.listSelectingNames(miss, scratch);
         try background.anonymize(miss, scratch, selecting_names);
     } else if (decision.action.serves()) {
         try serve(miss, scratch, &found, decision);

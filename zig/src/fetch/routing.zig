@@ -112,12 +112,13 @@ const empty_rules = failure.Synthetic{
 };
 
 fn serveRules(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
-    const access = &(miss.client() orelse return miss.finish()).account.access;
-    if (!speculation_rules.admitQuery(&miss.input, access, headers)) {
+    const exchange = miss.client() orelse return miss.finish();
+    if (!speculation_rules.admitQuery(&miss.input, &exchange.account.access, headers)) {
         return sendRules(miss, scratch, null);
     }
-    const client = std.mem.toBytes(access.client_hash);
-    try miss.sendQuery("speculation-rules", &client, rules_timeout_ms, sendRules);
+    const visitor = browser_prefetch.identifyVisitor(exchange, &miss.input.snapshot.request);
+    const payload = std.mem.toBytes([_]u64{ exchange.client.hash, visitor });
+    try miss.sendQuery("speculation-rules", &payload, rules_timeout_ms, sendRules);
 }
 
 fn sendRules(miss: *Miss, scratch: *Scratch, rules: ?[]const u8) Error!void {

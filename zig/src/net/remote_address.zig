@@ -37,6 +37,8 @@ pub const Peer = struct {
     is_node: bool = false,
     node: u16 = 0,
     awaits_verification: bool = false,
+    /// Distinguishes this connection from others; 0 until proxy/browser_prefetch.zig needs it.
+    visitor_tag: u32 = 0,
 };
 
 pub const Address = struct {

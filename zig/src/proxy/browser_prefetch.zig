@@ -31,7 +31,7 @@ const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request_semantics.zig").Request;
 const Site = @import("../rules/site_table.zig").Site;
 
-/// These mirror `TAG` and `BUDGET_BYTES` in neuro/learning/prefetch/speculation_rules.py.
+/// These mirror `TAG` and `BUDGET_BYTES` in neuro/learning/actions/speculation_rules.py.
 const tag = "\"neurocache\"";
 const page_bytes_max = 128 << 10;
 
@@ -80,6 +80,28 @@ pub fn isSpeculative(request: *const Request) bool {
         if (std.mem.eql(u8, header.value(bytes), tag)) return true;
     }
     return false;
+}
+
+var last_visitor_tag = std.atomic.Value(u32).init(0);
+
+/// Return the ID under which a browser's history may shape its rules. It differs from the hash of
+/// the client address in its lower 32 bits, and equals it if the connection may have several users.
+///
+/// Only a browser's own HTTP/2 or HTTP/3 connection proves that two requests are from one visitor.
+/// An address or a header does not, because others in the same network can send them too.
+pub fn identifyVisitor(exchange: *Exchange, request: *const Request) u64 {
+    const peer = exchange.peer;
+    if (peer.protocol == .http1 or exchange.is_relayed) return exchange.client.hash;
+    inline for (.{ "via", "forwarded", "x-forwarded-for", "x-real-ip", "cdn-loop" }) |name| {
+        if (request.hasNamed(name)) return exchange.client.hash;
+    }
+    while (peer.visitor_tag == 0) peer.visitor_tag = last_visitor_tag.fetchAdd(1, .monotonic);
+    return exchange.client.hash ^ peer.visitor_tag;
+}
+
+/// Return the client of an access record. A speculative request is charged to its visitor.
+pub fn hashClient(exchange: *Exchange, request: *const Request) u64 {
+    return if (isSpeculative(request)) identifyVisitor(exchange, request) else exchange.client.hash;
 }
 
 /// Whether a script, such as a service worker, receives the response instead of the browser.

@@ -260,7 +260,7 @@ pub fn serveHit(
     abi_types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
     var access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
-        .client_hash = exchange.client.hash,
+        .client_hash = browser_prefetch.hashClient(exchange, request),
         // Only an object that holds the entire response body is reported.
         .object = if (layout == null or (has_body and part.walk == null))
             loop.slab.handleOf(part.object)

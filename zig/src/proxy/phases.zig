@@ -342,7 +342,7 @@ fn dispatch(
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = abi_types.Access{
         .hash = .{ routed.hash.lo, routed.hash.hi },
-        .client_hash = exchange.client.hash,
+        .client_hash = browser_prefetch.hashClient(exchange, request),
         .flags = prefetch_training_flags.flagsOfDispatched(exchange, request),
         .serial = routed.serial,
     };

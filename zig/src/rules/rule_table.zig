@@ -100,7 +100,7 @@ pub const PrefetchEdits = packed struct {
     /// The value of `Clear-Site-Data` that discards prefetched pages.
     pub const cleared_type = "\"prefetchCache\"";
     /// Followed by the escaped target of a page. Mirrors `RULES_PATH` in
-    /// neuro/learning/prefetch/speculation_rules.py.
+    /// neuro/learning/actions/speculation_rules.py.
     pub const speculation_rules_path = "/.neurocache/next/";
 };
 

@@ -117,7 +117,9 @@ class _Replay(SimulatedCache):
         self.handle_request(Request(visit.at_s, number, has_session_cookie=False, candidates=()))
         self._now_s = visit.at_s
         self._repeats += repeats
-        self.prefetch_budget.record_requests(repeats, int(repeats * visit.body_bytes), 0)
+        self.prefetch_budget.record_requests(
+            repeats, int(repeats * visit.body_bytes), 0, visit.at_s
+        )
         if self.counters.waits > waits:
             self._cost += visit.wait_cost
             self._fetches[number].waited += repeats

@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.learning.actions.refresh_ahead import compute_lead_s
 from neuro.learning.ppo.actor import Actor
 from neuro.learning.ppo.recording import decode_visits
-from neuro.learning.prefetch.predictors.refresh_ahead import compute_lead_s
 from neuro.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
 from neuro.learning.train.refresh.evaluation import Prices, compare
 

@@ -15,7 +15,7 @@ from neuro.util.tasks import finish_in_thread
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.learning.prefetch.predictors.refresh_policy import RefreshPolicy
+    from neuro.learning.actions.refresh_policy import RefreshPolicy
 
 _log = logging.getLogger("neuro.learning")
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from neuro.learning.prefetch.predictors.successor_table import is_page
+from neuro.learning.sessions.access_log_parser import is_bot
+from neuro.learning.sessions.object_reader import is_page
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.job_reporting import NotEnoughData
 from neuro.learning.train.log_reader import read_logs
@@ -18,14 +18,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from neuro.learning.prefetch.predictors.access_log_parser import AccessRecord
+    from neuro.learning.sessions.access_log_parser import AccessRecord
     from neuro.learning.train.job_reporting import ProgressReporter
 
 REQUESTS_MAX: Final = 200_000
 """Only the latest requests of longer logs are used."""
 REQUESTS_MIN: Final = 3_000
-_BOT: Final = re.compile(r"bot|crawl|spider|slurp|https?:", re.IGNORECASE)
-"""User agents from which a node does not learn (zig/src/proxy/prefetch_training_flags.zig)."""
 
 
 def read_accesses(
@@ -46,9 +44,11 @@ def read_accesses(
         for each in records:
             if each.method == "GET" and each.status in (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED):
                 size_bytes = each.size_bytes * (each.status == HTTPStatus.OK)
-                url, is_learned = each.host + each.url, not _BOT.search(each.agent)
+                url, is_learned = each.host + each.url, not is_bot(each.agent)
                 accesses.append(
-                    Access(each.time_s, each.client, url, size_bytes, is_page(url), is_learned)
+                    Access(
+                        each.time_s, each.client, url, size_bytes, is_page(url.encode()), is_learned
+                    )
                 )
         if len(accesses) >= 2 * REQUESTS_MAX:
             keep_latest()

@@ -9,15 +9,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from neuro.learning.prefetch.predictors import successor_table
-from neuro.learning.prefetch.predictors.online_predictor import Predictor
+from neuro import native
+from neuro.learning.gpt.inference import OnnxModel
+from neuro.learning.gpt.model_file import read_pretrained
+from neuro.learning.sessions.object_reader import is_page
 from neuro.learning.stale.change_history import CODE, DATA, MEDIA, PAGE, CachedCopy, url_pattern
+from neuro.util.ml_runtime_loader import MlUnavailable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 HORIZONS_S: Final = (60, 300)
 """Prediction horizons for sites with these TTLs or longer. A real node adapts its horizon."""
+TABLE_BYTES: Final = 256 << 20
 _CODE: Final = (".css", ".js", ".mjs", ".woff", ".woff2", ".ttf", ".eot")
 _DOWNLOADS: Final = (".pdf", ".zip", ".gz", ".jar")
 
@@ -80,30 +84,34 @@ def annotate(
     Returns one trace per horizon, which is the time in seconds within which a predicted request
     must arrive. This takes about 0.1 ms per request and horizon.
     """
-    return {horizon_s: annotate_with(Predictor(horizon_s), accesses) for horizon_s in horizons_s}
+    try:
+        model = OnnxModel(read_pretrained())
+    except MlUnavailable:  # A node would use the hand rule too.
+        model = None
+    return {horizon_s: annotate_with(model, accesses, horizon_s) for horizon_s in horizons_s}
 
 
-def annotate_with(predictor: Predictor, accesses: Iterable[Access]) -> Traffic:
-    """Attach the candidates of a given predictor, which learns from each request."""
-    traffic = Traffic([], [])
+def annotate_with(model: OnnxModel | None, accesses: Iterable[Access], horizon_s: float) -> Traffic:
+    """Attach the candidates of a given model, or of the hand rule, for one horizon."""
+    traffic, navigation = Traffic([], []), native.Navigation(TABLE_BYTES, horizon_s)
     numbers: dict[str, int] = {}
     for access in accesses:
-        if access.url not in numbers:
-            numbers[access.url] = len(numbers)
-            traffic.objects.append(
-                TraceObject(access.url, max(1, access.size_bytes), guess_kind(access))
-            )
-        client = crc32(access.client.encode()) + 1
-        candidates: tuple[tuple[int, float], ...] = ()
+        if (number := numbers.setdefault(access.url, len(numbers))) == len(traffic.objects):
+            size_bytes = max(1, access.size_bytes)
+            traffic.objects.append(TraceObject(access.url, size_bytes, guess_kind(access)))
         if access.is_learned and not access.has_session_cookie:
-            seen = successor_table.Access(
-                client, access.url, access.at_s, access.size_bytes, 0, access.is_page
+            key = b"http://-" + access.url.removeprefix("http://").encode(errors="replace")
+            url = navigation.urls.add(
+                number, key, "", is_document=access.is_page, is_page=is_page(key)
             )
-            predictor.observe(seen)
-            candidates = tuple((numbers[each.url], each.p) for each in predictor.predict(seen))
-        traffic.requests.append(
-            Request(access.at_s, numbers[access.url], access.has_session_cookie, candidates)
-        )
+            navigation.record(crc32(access.client.encode()) + 1, url, access.at_s)
+            page_views = navigation.pop_page_views()
+            if model is not None:
+                model.predict(page_views)
+            navigation.use_predictions(page_views)
+        found = sorted(navigation.prefetch.pop_all(), key=lambda each: -each.p)
+        candidates = tuple((each.url.key_hash, each.p) for each in found)
+        traffic.requests.append(Request(access.at_s, number, access.has_session_cookie, candidates))
     return traffic
 
 

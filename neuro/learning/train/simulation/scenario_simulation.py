@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.learning.prefetch.predictors.prefetch_budget import Budgets
+from neuro.learning.actions.prefetch_budget import Budgets
 from neuro.learning.train.simulation.simulated_cache import CacheCounters, SimulatedCache
 from neuro.learning.tuning.core.controller import (
     WINDOW_REQUESTS,

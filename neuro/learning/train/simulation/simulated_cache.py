@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.learning.prefetch.predictors.prefetch_budget import Outcomes, PrefetchBudget
-from neuro.learning.prefetch.predictors.refresh_ahead import RefreshAhead
-from neuro.learning.prefetch.predictors.refresh_policy import ObjectState
+from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
+from neuro.learning.actions.refresh_ahead import RefreshAhead
+from neuro.learning.actions.refresh_policy import ObjectState
 from neuro.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
@@ -22,8 +22,8 @@ from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S,
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.learning.prefetch.predictors.prefetch_budget import PrefetchRecord
-    from neuro.learning.prefetch.predictors.refresh_ahead import DueRefresh
+    from neuro.learning.actions.prefetch_budget import PrefetchRecord
+    from neuro.learning.actions.refresh_ahead import DueRefresh
     from neuro.learning.stale.change_history import CachedCopy
     from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
 
@@ -125,8 +125,11 @@ class SimulatedCache:
         self._misses += self.counters.fetches > fetches
         if self.counters.requests % TICK_REQUESTS == 0:
             self._tick(now_s)
-        if not self.origin.is_busy:
+        if candidates and not self.origin.is_busy:
+            probability_min = self.prefetch_budget.compute_probability_min(is_for_peers=False)
             for offered, probability in candidates:
+                if probability < probability_min:
+                    break
                 self._consider(offered, probability, now_s)
 
     def inspect(self, handle: int) -> ObjectState | None:
@@ -141,6 +144,7 @@ class SimulatedCache:
             self._estimate_transfer_bytes(number),
             ttl_s=self._lifetimes_s[number],
             body_bytes=cached.size_bytes,
+            is_page=cached.kind == PAGE,
         )
 
     def pop_hits(self, handle: int) -> int:
@@ -173,7 +177,7 @@ class SimulatedCache:
         """Refill the budgets."""
         self.budget.record_requests(TICK_REQUESTS, now_s)
         self.prefetch_budget.record_requests(
-            TICK_REQUESTS, self.counters.sent_bytes - self._sent_bytes, self._misses
+            TICK_REQUESTS, self.counters.sent_bytes - self._sent_bytes, self._misses, now_s
         )
         self._sent_bytes, self._misses = self.counters.sent_bytes, 0
 
@@ -216,10 +220,12 @@ class SimulatedCache:
             or (now_s >= stored.cached.expires_s and not self._may_serve_stale(stored, now_s))
         )
         if is_needed and self.prefetch_budget.meets_threshold(
-            probability, item.size_bytes, "prefetch"
+            probability, item.size_bytes, "prefetch", is_page=item.kind == PAGE
         ):
             size_bytes = round(item.size_bytes * (1 if stored is None else self._changed_share))
-            record = self.prefetch_budget.try_charge(probability, size_bytes, 0)
+            record = self.prefetch_budget.try_charge(
+                probability, size_bytes, 0, "prefetch", is_page=item.kind == PAGE
+            )
             if record is not None:
                 self._fetch(Fetch(number, record=record), now_s + PREFETCH_DELAY_S)
 

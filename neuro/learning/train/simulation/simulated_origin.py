@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from math import exp
 
-from neuro.learning.prefetch.predictors.prefetch_queue import SLOWER_BY_S, SLOWER_THAN
+from neuro.learning.actions.prefetch_queue import SLOWER_BY_S, SLOWER_THAN
 
 BASELINE_LATENCY_S = 0.1
 """Latency of the unloaded origin."""

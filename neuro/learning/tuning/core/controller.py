@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from math import log2
+from math import ceil, log2
 from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.learning.tuning.core.knobs import OFF, By, Knobs
@@ -27,6 +27,10 @@ BUSY_SLOWDOWN: Final = 1.5
 """Multiple of the baseline latency at which an origin has no spare capacity."""
 BUSY_WINDOWS: Final = 200
 """Windows for which an origin cost of `low` is treated as `normal` after such a slowdown."""
+PREFETCH_RATE_MIN: Final = 100
+PREFETCH_RATE_MAX: Final = 6_400
+PREFETCH_SHARE: Final = 0.25
+"""The default limit on background requests per second is at least this share of the traffic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +65,7 @@ class TuningController:
         self._busy_windows = 0
         self._settings = settings
         self._slowdown = OriginSlowdown()
-        self._mean_bytes = 0.0
+        self._mean_bytes = self._requests_per_s = 0.0
         self._goal = 100
         self._before = NodeStats()
         self._began_s = 0.0
@@ -86,6 +90,7 @@ class TuningController:
             return False
         self._before, self._began_s = stats, monotonic_s
         self._mean_bytes = (stats.sent_bytes - before.sent_bytes) / requests
+        self._requests_per_s = requests / passed_s
         self._slowdown.observe(stats.first_bytes, passed_s)
         is_slow = self._slowdown.now >= BUSY_SLOWDOWN
         self._busy_windows = BUSY_WINDOWS if is_slow else max(0, self._busy_windows - 1)
@@ -132,6 +137,15 @@ class TuningController:
             self._settings.goal, self._mean_bytes, self._goal
         )
         self.knobs.decide("eviction_goal", self._goal, "baseline", goal_reason, now_s)
+        # Powers of 2 keep the knob from changing with every window.
+        doublings = ceil(log2(max(1, PREFETCH_SHARE * self._requests_per_s / PREFETCH_RATE_MIN)))
+        rate, reason = (
+            PREFETCH_RATE_MIN * 2**doublings,
+            "the limit follows the rate of client requests",
+        )
+        self.knobs.decide(
+            "prefetch_requests", min(rate, PREFETCH_RATE_MAX), "baseline", reason, now_s
+        )
         multiplier, reason = 1.0, "prefetch when the expected benefit exceeds the cost"
         by: By = "baseline"
         if self.guardrail.pause:

@@ -2,7 +2,7 @@
 
 It trips when the net loss over 3 to 5 windows exceeds 1% of the total cost to clients and origins.
 The pause doubles each time it trips again soon. Rewards arrive late, so
-`neuro.learning.prefetch.predictors.prefetch_queue` also enforces hard rate limits.
+`neuro.learning.actions.prefetch_queue` also enforces hard rate limits.
 """
 
 from __future__ import annotations

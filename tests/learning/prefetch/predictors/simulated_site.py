@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from neuro.learning.prefetch.predictors.prefetch_budget import Budgets, PrefetchBudget
-from neuro.learning.prefetch.predictors.refresh_ahead import DueRefresh, RefreshAhead
-from neuro.learning.prefetch.predictors.refresh_policy import ObjectState
+from neuro.learning.actions.prefetch_budget import Budgets, PrefetchBudget
+from neuro.learning.actions.refresh_ahead import DueRefresh, RefreshAhead
+from neuro.learning.actions.refresh_policy import ObjectState
 
 TTL_S = 60.0
 
@@ -55,7 +55,7 @@ class Site:
         self.hits += is_hit
         self.misses += not is_hit
         self.counts[handle] = self.counts.get(handle, 0) + 1
-        self.price.record_requests(1, 100, not is_hit)
+        self.price.record_requests(1, 100, not is_hit, self.now_s)
         if handle not in self.seen:
             self.seen.add(handle)
             self.lifetimes.track(handle, self.now_s)

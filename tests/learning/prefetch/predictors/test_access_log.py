@@ -8,7 +8,7 @@ import json
 
 import pytest
 
-from neuro.learning.prefetch.predictors.access_log_parser import (
+from neuro.learning.sessions.access_log_parser import (
     LINE_BYTES_MAX,
     AccessLogReader,
     AccessRecord,

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from neuro.learning.prefetch.predictors.access_log_parser import (
+from neuro.learning.sessions.access_log_parser import (
     TIME_MAX_S,
     URL_LENGTH_MAX,
     AccessLogReader,

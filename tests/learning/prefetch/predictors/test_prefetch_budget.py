@@ -4,13 +4,14 @@ import random
 
 import pytest
 
-from neuro.learning.prefetch.predictors.prefetch_budget import (
+from neuro.learning.actions.prefetch_budget import (
     STARTING_TOKENS,
     THRESHOLD_EMPTY,
     THRESHOLD_MIN,
     Budgets,
     Outcomes,
     PrefetchBudget,
+    Reason,
 )
 from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
 from neuro.learning.train.simulation.simulated_cache import SimulatedCache
@@ -30,7 +31,7 @@ def _spend(
     """
     luck, wasted, admitted = random.Random(seed), 0, 0
     for now_s in range(rounds):
-        price.record_requests(1, 1_000, 1)
+        price.record_requests(1, 1_000, 1, 0)
         copy = price.try_admit(p_said, size_bytes, would_expire_s=0)
         if copy is None:
             continue
@@ -50,6 +51,30 @@ def test_useless_prefetch_costs_nothing() -> None:
     assert wasted == 0
 
 
+@pytest.mark.parametrize(("good", "poor"), [("refresh", "prefetch"), ("prefetch", "refresh")])
+def test_budget_goes_to_the_mechanism_that_avoids_more_misses(good: Reason, poor: Reason) -> None:
+    """Both estimate the same probabilities, but one is right only half as often."""
+    budget, luck, admitted = PrefetchBudget(), random.Random(1), {good: 0, poor: 0}
+    for now_s in range(20_000):
+        budget.record_requests(1, 1_000, 1, now_s)
+        reason, p = luck.choice((good, poor)), luck.uniform(0.2, 0.8)
+        if record := budget.try_admit(p, 1_000, 0, reason):
+            admitted[reason] += 1
+            if luck.random() < (p if reason == good else p / 2):
+                record.record_hit(now_s, 10)
+            budget.settle(record)
+    assert admitted[good] > 4 * admitted[poor]
+
+
+def test_refresh_costs_more_if_prefetch_would_fetch_the_object_anyway() -> None:
+    budget = PrefetchBudget()
+    for _ in range(50):
+        budget.record_expiry(is_page=False, was_prefetched=True)
+        budget.record_expiry(is_page=True, was_prefetched=False)
+    assert budget.meets_threshold(0.2, 0, "refresh", is_page=True)
+    assert not budget.meets_threshold(0.2, 0, "refresh", is_page=False)
+
+
 @pytest.mark.parametrize("p_true", [0.0, 0.3, 0.5])
 def test_request_budget_holds_with_wrong_probabilities(p_true: float) -> None:
     price = PrefetchBudget(Budgets(extra_requests=0.1, origin_growth=1, wasted_bytes=1))
@@ -67,7 +92,7 @@ def test_the_budget_of_bytes_holds_for_large_objects() -> None:
 
 def test_initial_spending_is_limited_to_the_buckets() -> None:
     price = PrefetchBudget()
-    price.record_requests(10, 10_000, 10)
+    price.record_requests(10, 10_000, 10, 0)
     copies = [copy for _ in range(5_000) if (copy := price.try_admit(0.99, 1_000, 0)) is not None]
     assert 0 < len(copies) <= 0.1 * 10 + STARTING_TOKENS
 
@@ -77,7 +102,7 @@ def test_hits_do_not_add_origin_budget() -> None:
     price = PrefetchBudget()
     wasted = 0
     for _ in range(5_000):
-        price.record_requests(20, 20_000, 0)
+        price.record_requests(20, 20_000, 0, 0)
         copy = price.try_admit(0.6, 1_000, 0)
         if copy is not None:
             wasted += 1
@@ -87,21 +112,21 @@ def test_hits_do_not_add_origin_budget() -> None:
 
 def test_threshold_rises_as_buckets_empty_and_falls_as_they_fill() -> None:
     price = PrefetchBudget()
-    price.record_requests(1, 1_000, 1)
+    price.record_requests(1, 1_000, 1, 0)
     before = price.threshold
     for _ in range(20):
         copy = price.try_admit(0.99, 1_000, 0)
         assert copy is not None
         price.settle(copy)
     assert price.threshold > before
-    price.record_requests(100_000, 100_000_000, 100_000)
+    price.record_requests(100_000, 100_000_000, 100_000, 0)
     assert price.threshold == pytest.approx(THRESHOLD_MIN)
     assert before < THRESHOLD_EMPTY
 
 
 def test_revalidated_copy_is_worth_more_than_a_transferred_one() -> None:
     price = PrefetchBudget()
-    price.record_requests(10, 10_000, 10)
+    price.record_requests(10, 10_000, 10, 0)
     assert (
         price.compute_price(0, "refresh")
         < price.compute_price(1_000, "refresh")
@@ -122,7 +147,7 @@ def test_a_use_before_the_clients_own_copy_would_have_expired_saves_nothing() ->
 
 def test_no_budget_means_no_fetch() -> None:
     price = PrefetchBudget(Budgets(extra_requests=0))
-    price.record_requests(1_000, 1_000_000, 1_000)
+    price.record_requests(1_000, 1_000_000, 1_000, 0)
     assert price.try_admit(0.99, 0, 0) is None
 
 
@@ -143,19 +168,19 @@ def test_origin_gets_at_most_20_percent_more_requests_than_without_prefetch(coun
 
 def test_wasted_response_is_charged_with_its_real_size() -> None:
     budget = PrefetchBudget()
-    budget.record_requests(100, 1_000_000, 100)
+    budget.record_requests(100, 1_000_000, 100, 0)
     record = budget.try_charge(0.99, 10_000, 0)
     assert record is not None
     Outcomes().record_response(record, 5_000_000, was_waited_for=False)
     budget.settle(record)
     assert budget.try_charge(0.99, 10_000, 0) is None
-    budget.record_requests(3_500, 35_000_000, 0)
+    budget.record_requests(3_500, 35_000_000, 0, 0)
     assert budget.try_charge(0.99, 10_000, 0) is not None
 
 
 def test_unsettled_prefetches_leave_tokens_for_a_better_candidate() -> None:
     budget = PrefetchBudget()
-    budget.record_requests(10_000, 10_000_000, 10_000)
+    budget.record_requests(10_000, 10_000_000, 10_000, 0)
     while budget.try_admit(0.8, 1_000, would_expire_s=0):
         pass
     assert budget.try_admit(0.99, 1_000, would_expire_s=0)

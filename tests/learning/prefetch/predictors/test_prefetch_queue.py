@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.learning.prefetch.predictors.prefetch_queue import (
+from neuro.learning.actions.prefetch_queue import (
     CLIENT_FETCHES_MAX,
     CLIENT_WINDOW_S,
     PAUSE_S,
@@ -53,7 +53,7 @@ def test_window_grows_while_latency_stays_low() -> None:
     queue = PrefetchQueue()
     counts = []
     for turn in range(100):
-        for name in range(20):
+        for name in range(60):
             queue.offer(want(turn * 100 + name), 0)
         counts.append(run(queue, 0, taken_s=0.02))
     assert counts[0] == 2
@@ -163,9 +163,9 @@ def test_fast_responses_do_not_make_slow_pages_look_congested(fast: bytes, statu
         queue.offer(PrefetchRequest(b"http://site.test" + target, "o", 1, 1_000), now_s)
         assert run(queue, now_s, taken_s, status) == 1
 
-    for turn in range(100):
+    for turn in range(600):
         fetch(fast.replace(b"{n}", b"%d" % turn), turn, 0.001, status)
         fetch(b"/slow-page", turn, 0.4)
     assert queue.origins["o"].window == WINDOW_MAX
-    fetch(b"/slow-page", 100, 1.0)
+    fetch(b"/slow-page", 600, 1.0)
     assert queue.origins["o"].window == WINDOW_MAX / 2

@@ -6,14 +6,14 @@ import random
 
 import pytest
 
-from neuro.learning.prefetch.predictors.prefetch_budget import Budgets, Outcomes
-from neuro.learning.prefetch.predictors.refresh_ahead import (
+from neuro.learning.actions.prefetch_budget import Budgets, Outcomes
+from neuro.learning.actions.refresh_ahead import (
     OBJECTS_MAX,
     SEEN_MAX,
     RefreshTable,
     cell_of,
 )
-from neuro.learning.prefetch.predictors.refresh_policy import ObjectState
+from neuro.learning.actions.refresh_policy import ObjectState
 from tests.learning.prefetch.predictors.simulated_site import TTL_S, Site
 
 
@@ -27,7 +27,7 @@ def test_popular_object_never_misses_again() -> None:
 
 def test_object_requested_once_expires() -> None:
     site = Site(Budgets(extra_requests=1, origin_growth=1, wasted_bytes=1))
-    site.price.record_requests(100_000, 10_000_000, 100_000)  # nothing is too expensive now
+    site.price.record_requests(100_000, 10_000_000, 100_000, 0)  # nothing is too expensive now
     site.now_s = 1.0
     site.request(b"once")
     site.request(b"twice")
@@ -140,7 +140,7 @@ def test_the_table_follows_a_site_that_changes() -> None:
 
 def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     site, outcomes = Site(), Outcomes()
-    site.price.record_requests(1_000, 1_000, 1_000)
+    site.price.record_requests(1_000, 1_000, 1_000, 0)
     site.stored[7] = ObjectState(b"segment", site.now_s + 7 * 86_400, 1)
     copy = site.price.try_admit(0.9, 1, 0, "prefetch")
     assert copy is not None

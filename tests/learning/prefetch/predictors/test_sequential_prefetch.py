@@ -8,14 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.learning.prefetch.predictors.sequential_prefetch import (
+from neuro.learning.candidates.html_references import find_next
+from neuro.learning.candidates.sequences import (
     HORIZON_S,
     QUALITIES_MAX,
     SEGMENTS_MAX,
     SequencePredictor,
+    is_numbered,
     read_manifest,
 )
-from neuro.learning.prefetch.predictors.subresource_extraction import find_next
 
 SITE = "http://a1.test:80"
 DASH = b"""<?xml version="1.0"?><!-- made by hand -->
@@ -31,7 +32,7 @@ DASH = b"""<?xml version="1.0"?><!-- made by hand -->
 @pytest.mark.parametrize(
     ("paths", "successor"),
     [
-        (["/v/3/seg-00008.ts", "/v/3/sound-1.ts", "/v/3/seg-00009.ts"], "/v/3/seg-00010.ts"),
+        (["/v/3/seg-00008.ts", "/v/3/seg-00009.ts"], "/v/3/seg-00010.ts"),
         (["/list?page=8&n=20", "/list?page=9&n=20"], "/list?page=10&n=20"),
         (["/blog/page/2/", "/blog/page/3/"], "/blog/page/4/"),
         (["/img/7.jpg?w=80", "/img/8.jpg?w=80"], "/img/9.jpg?w=80"),
@@ -49,21 +50,20 @@ DASH = b"""<?xml version="1.0"?><!-- made by hand -->
 )
 def test_sequential_client_gets_the_next_number_predicted(paths: list[str], successor: str) -> None:
     sequences = SequencePredictor()
-    found = [sequences.predict_next(1, SITE + path, 0) for path in paths]
-    assert found[-1].removeprefix(SITE) == successor
-    assert not sequences.predict_next(2, SITE + paths[-1], 0), (
-        "another client has come from nowhere"
-    )
+    url, previous = SITE + paths[-1], SITE + paths[0] if paths[1:] else ""
+    assert sequences.predict_next(url, previous).removeprefix(SITE) == successor
+    assert is_numbered(url) or not successor
+    assert not sequences.predict_next(url), "another client has come from nowhere"
 
 
 def test_probabilities_follow_the_outcomes_of_similar_successors() -> None:
     sequences, chances = SequencePredictor(), list[float]()
     for number in range(30):
         now_s = number * 2 * HORIZON_S
-        image, segment = f"{SITE}/{number}.png", f"{SITE}/{number}.ts"
+        image, segment = f"{SITE}/{number}.png".encode(), f"{SITE}/{number}.ts".encode()
         chances = [sequences.expect(url, now_s, is_document=False) for url in (image, segment)]
         assert not sequences.expect(image, now_s, is_document=False)
-        sequences.predict_next(1, segment, now_s + 1)
+        sequences.record_request(segment, now_s + 1)
     assert chances[0] < 0.15 < 0.95 < chances[1]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.learning.prefetch.predictors.subresource_extraction import (
+from neuro.learning.candidates.html_references import (
     HTML_BYTES_MAX,
     SUBRESOURCES_MAX,
     find_subresources,

@@ -1,6 +1,6 @@
 //! Sends 103 Early Hints (RFC 8297), and adds the same `Link` headers to stored pages.
 //!
-//! The engine passes the start of fetched pages to neuro/learning/prefetch/early_hints.py, which
+//! The engine passes the start of fetched pages to neuro/learning/actions/early_hints.py, which
 //! parses them and publishes their links. A published entry is the hash of the parsed bytes,
 //! followed by the header lines. The hash shows whether the links belong to a later response.
 
@@ -19,7 +19,7 @@ const Lines = @import("../../http/response_parser.zig").Lines;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Mirrors `HTML_BYTES_MAX` in neuro/learning/prefetch/predictors/subresource_extraction.py.
+/// Mirrors `HTML_BYTES_MAX` in neuro/learning/candidates/html_references.py.
 const sample_bytes_max = 65536;
 /// One URL must not use all of `message_budgets.pages`.
 const url_interval_ns = 2 * std.time.ns_per_s;

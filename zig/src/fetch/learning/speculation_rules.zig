@@ -1,6 +1,6 @@
 //! Points pages at their speculation rules, and decides who gets them. routing.zig serves them.
 //!
-//! neuro/learning/prefetch/speculation_rules.py generates them. If it is busy or late, the rules
+//! neuro/learning/actions/speculation_rules.py generates them. If it is busy or late, the rules
 //! are empty. proxy/browser_prefetch.zig restricts the requests that they cause.
 //!
 //! Source: HTML Standard section 7.6 (speculative loading).
@@ -27,7 +27,7 @@ pub fn admitQuery(input: *const Input, access: *const abi_types.Access, headers:
         !browser_prefetch.hasState(&snapshot.request, snapshot.site) and
         !browser_prefetch.isForScript(&snapshot.request) and
         !headers.hasMember("save-data", "on") and
-        control_plane.admit(input, &message_budgets.speculation_rules);
+        control_plane.admit(input, &message_budgets.speculationRules(@intFromPtr(snapshot.site)));
 }
 
 /// Append `Speculation-Rules` to `added` if the response that is about to be stored is a public

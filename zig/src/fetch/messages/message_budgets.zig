@@ -25,7 +25,15 @@ pub const stale_projections = perNode("stale projections", 5, 128);
 pub const edits = fair("edits", 10, 256);
 
 pub const pages = perNode("pages", 5, 256) ++ perClient("pages", 1, 16);
-pub const speculation_rules = perNode("rules", 200, 200) ++ perClient("rules", 2, 30);
+
+/// The CPU budget of learning decides which queries get rules. These limits only bound the cost of
+/// empty replies. One site can use half of them.
+pub fn speculationRules(site_id: u64) [3]Limit {
+    var limits = comptime perNode("rules", 8000, 2000) ++ perNode("site rules", 4000, 1000) ++
+        perClient("rules", 2, 30);
+    limits[1].id ^= site_id;
+    return limits;
+}
 
 fn perNode(name: []const u8, per_s: u64, burst: u64) [1]Limit {
     return .{.{

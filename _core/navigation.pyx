@@ -1,0 +1,383 @@
+# cython: language_level=3, binding=True, auto_pickle=False
+"""The per-request work of prediction: sessions, counts and candidates.
+
+`Navigation` reads the engine's access records. It calls Python only for a cached object that it
+has not seen. It does no I/O, has no clock, and is not thread-safe. navigation.pyi documents the
+interface, and `neuro.learning` explains the pipeline.
+"""
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
+from libc.math cimport INFINITY, exp, exp2, expf, fabs, log, log1pf, logf, pow, sqrtf
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdlib cimport abs
+from libc.string cimport memcmp, memcpy, memmove, memset
+
+import zlib
+from collections import OrderedDict
+from operator import itemgetter
+
+
+cdef extern from "neurocache.h" nogil:
+    enum:
+        NC_ACCESS_OPEN
+        NC_ACCESS_COOKIE
+        NC_ACCESS_BOT
+        NC_ACCESS_ABORTED
+        NC_OUTCOME_BYPASS
+        NC_OUTCOME_ERROR
+
+    ctypedef uint64_t nc_object
+
+    ctypedef struct nc_access:
+        uint64_t time_us
+        uint64_t hash[2]
+        uint64_t client_hash
+        nc_object object
+        uint16_t status
+        uint8_t outcome
+        uint8_t flags
+
+    int count_bits "__builtin_popcountll" (uint64_t)
+
+
+include "parts/navigation_counts.pxi"
+include "parts/navigation_sessions.pxi"
+include "parts/navigation_next_pages.pxi"
+include "parts/navigation_prefetch.pxi"
+
+cdef enum Verdict:
+    LEARNED, FROM_BOT, INELIGIBLE, WITH_COOKIE, NOT_STORED, PRIVATE_URL, TOO_MANY, VERDICT_COUNT
+
+cdef enum:
+    # Relative costs of the work for one request, for fairness among clients and sites.
+    REQUEST_WORK = 1
+    VIEW_WORK = 4
+    PARSE_WORK = 30
+    CLIENT_WORK_MAX = 1200  # per minute, without spare budget
+    ENDED_MAX = 4096
+
+cdef double RECHECK_S = 10  # how long an object that was just served counts as cached
+cdef double HORIZON_S_MIN = 2  # With a shorter TTL, a prefetch cannot arrive in time.
+cdef double HORIZON_STEP = 0.02  # relative change per request
+
+SESSION_GAP_S = GAP_S
+
+ctypedef struct Allowance:
+    bint has_spare, is_scarce
+    double share
+
+
+cdef inline Verdict classify_record(const nc_access *record, bint with_cookies) noexcept:
+    if not record.flags & NC_ACCESS_OPEN:
+        return FROM_BOT if record.flags & NC_ACCESS_BOT else INELIGIBLE
+    if record.flags & NC_ACCESS_ABORTED:
+        return INELIGIBLE
+    if record.flags & NC_ACCESS_COOKIE and not with_cookies:
+        return WITH_COOKIE
+    if record.object == 0 or (record.status != 200 and record.status != 304):
+        return NOT_STORED
+    if record.outcome == NC_OUTCOME_BYPASS or record.outcome == NC_OUTCOME_ERROR:
+        return NOT_STORED
+    return LEARNED
+
+
+@cython.final
+cdef class Navigation:
+    cdef readonly UrlTable urls
+    cdef readonly PrefetchCandidates prefetch
+    cdef readonly uint64_t clicks, model_hits, rule_hits
+    cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended
+    cdef public uint64_t seed
+    cdef PageCandidates page_candidates
+    cdef object sessions  # by client, longest idle first
+    cdef Py_ssize_t sessions_max
+    cdef list ended, page_views, sequence_steps, requests
+    cdef double time_scale, horizon_s_max
+    cdef Allowance general, protected
+    cdef uint64_t verdicts[<int>VERDICT_COUNT]
+
+    def __cinit__(self, int64_t bytes_max, double horizon_s=300, double time_scale=1):
+        self.urls = UrlTable(bytes_max * 2 // 3)
+        self.sessions, self.sessions_max = OrderedDict(), max(1, bytes_max // 3 // SESSION_BYTES)
+        self.prefetch, self.page_candidates = PrefetchCandidates(self.urls), PageCandidates()
+        self.page_candidates.urls = self.urls
+        self.prefetch.horizon_s = self.horizon_s_max = horizon_s
+        self.time_scale, self.predicts_requests = time_scale, True
+        self.general = self.protected = Allowance(True, False, 1)
+        self.ended, self.page_views, self.sequence_steps, self.requests = [], [], [], []
+
+    @property
+    def horizon_s(self):
+        return self.prefetch.horizon_s
+
+    @property
+    def session_count(self):
+        return len(self.sessions)
+
+    def set_allowances(self, general, protected):
+        self.general = Allowance(general.has_spare, general.is_scarce, general.share)
+        self.protected = Allowance(protected.has_spare, protected.is_scarce, protected.share)
+
+    cdef inline double locate_client(self, uint64_t client) noexcept:
+        """Return the share above which a client is sampled. Its session then has no gaps."""
+        return (mix(client ^ self.seed) >> 32) / 4294967296.0
+
+    def count_records(self):
+        names = ("learned", "bot", "ineligible", "cookie", "not_stored", "private_url", "too_many")
+        return {name: self.verdicts[i] for i, name in enumerate(names)}
+
+    def read_records(self, bytes records not None, read_object, parse_object):
+        cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
+        cdef Verdict verdict
+        cdef Py_ssize_t i
+        for i in range(PyBytes_GET_SIZE(records) // <Py_ssize_t>sizeof(nc_access)):
+            verdict = classify_record(&record[i], self.with_cookies)
+            if verdict == LEARNED:
+                verdict = self.read_record(&record[i], read_object, parse_object)
+            self.verdicts[<int>verdict] += 1
+
+    def record(self, uint64_t client, Url url not None, double at_s, *, bint is_remote=False,
+               bint is_shared=False):
+        if self.urls.get(url.id) is url and url.key:
+            self.urls.now_s = at_s * self.time_scale
+            session = self.open_session(client, is_remote)
+            self.learn(session, url, is_shared, not self.get_allowance(url).is_scarce)
+
+    def admit_query(self, uint64_t client, Url page, link_count, allowance, double now_s):
+        cdef int work = VIEW_WORK + (PARSE_WORK if link_count is None else link_count // 8)
+        if page is not None:
+            page.site.offered_work += work
+        if self.locate_client(client) >= allowance.share:
+            return False
+        cdef Session session = self.sessions.get(client)
+        if session is None:
+            self.urls.now_s = now_s * self.time_scale
+            session = self.open_session(client, False)
+        session.begin_minute(now_s * self.time_scale)
+        session.minute_work += work
+        if session.minute_work > CLIENT_WORK_MAX and not allowance.has_spare:
+            return False
+        if page is not None:
+            page.site.done_work += work
+        return True
+
+    def predict_pages(self, list history not None, bint with_inputs):
+        cdef Url url, page = self.urls.find(history[len(history) - 1])
+        if page is None or not page.is_page:
+            return None
+        found = [self.urls.find(key_hash) for key_hash in reversed(history)]
+        known = [url for url in found if url is not None and url.is_page and url.host == page.host]
+        return self.page_candidates.predict(known, with_inputs)
+
+    def pop_page_views(self):
+        found, self.page_views = self.page_views, []
+        return found
+
+    def use_predictions(self, list page_views not None):
+        cdef NextPages pages
+        for pages in page_views:
+            pages.session.predicted_view = pages.view_count
+            pages.find_top(pages.probabilities, pages.session.model_top)
+            pages.find_top(pages.rule, pages.session.rule_top)
+            self.prefetch.add_next_pages(pages)
+
+    def pop_sequence_steps(self):
+        found, self.sequence_steps = self.sequence_steps, []
+        return found
+
+    def pop_requests(self):
+        found, self.requests = self.requests, []
+        return found
+
+    def postpone(self, Url url not None, uint32_t variant, double now_s, double until_s):
+        self.prefetch.postpone(url, variant, min(until_s, now_s + RECHECK_S) * self.time_scale)
+
+    def estimate_client_rate(self, Url url not None, double now_s):
+        cdef int gaps = url.count_voters() - 1
+        cdef double span_s = gaps * url.gap_s + fabs(now_s * self.time_scale - url.counted_s)
+        return gaps + 1, max(0, gaps) / max(1, span_s / self.time_scale)
+
+    def list_sessions(self):
+        return list(self.sessions.values())
+
+    def end_sessions(self, double now_s):
+        cdef Session session
+        while self.sessions:
+            session = next(iter(self.sessions.values()))
+            if fabs(now_s * self.time_scale - session.last_s) <= GAP_S:
+                break
+            self.end_session(self.sessions.pop(session.client))
+
+    def pop_ended_sessions(self):
+        ended, self.ended = self.ended, []
+        return ended
+
+    def list_views(self, Session session not None, uint32_t first):
+        first = max(first, session.view_count - min(session.view_count, <uint32_t>PAGES_MAX))
+        return [(self.urls.get(session.pages[i % PAGES_MAX]),
+                 session.page_times_s[i % PAGES_MAX] / self.time_scale)
+                for i in range(first, session.view_count)]
+
+    def forget_client(self, uint64_t client):
+        cdef uint32_t tag = tag_client(client)
+        cdef Calibration calibration
+        cdef Session session
+        cdef Group group
+        cdef Url url
+        cdef int i
+        for url in self.urls.list_urls():
+            if url.only_client == client:
+                self.urls.remove(url)
+            for i in range(VOTERS_MAX):
+                url.voters[i] = 1 if url.voters[i] == tag else url.voters[i]
+            for i in range(2):
+                url.daily_tags[i] = 0 if url.daily_tags[i] == tag else url.daily_tags[i]
+            for i in range(<int>NEXT, <int>RELATION_COUNT):
+                remove_votes(&url.relations[i], <uint16_t>tag)
+        for group in self.urls.groups.values():
+            remove_votes(&group.counts, <uint16_t>tag)
+        for calibration in (self.prefetch.for_subresources, self.prefetch.for_documents,
+                            self.prefetch.for_next_pages):
+            calibration.forget_client(client)
+        self.ended = [session for session in self.ended if session.client != client]
+        return self.sessions.pop(client, None) is not None
+
+    cdef inline Allowance *get_allowance(self, Url url) noexcept:
+        return &self.protected if url is not None and url.site.is_protected else &self.general
+
+    cdef Verdict read_record(self, const nc_access *record, read_object,
+                             parse_object) except VERDICT_COUNT:
+        cdef Url url = self.urls.find(record.hash[0])
+        cdef const Allowance *allowance = self.get_allowance(url)
+        if url is not None:
+            url.site.offered_work += REQUEST_WORK
+        if self.locate_client(record.client_hash) >= allowance.share:
+            return TOO_MANY
+        self.urls.now_s = record.time_us / 1e6 * self.time_scale
+        cdef Session session = self.open_session(record.client_hash, False)
+        session.minute_work += REQUEST_WORK
+        if session.minute_work > CLIENT_WORK_MAX and not self.general.has_spare:
+            return TOO_MANY
+        if url is None or url.find_object(record.object) < 0:
+            url = read_object(record.object)
+            if url is None:
+                return PRIVATE_URL
+            self.charge(session, url, VIEW_WORK)
+        if not url.key:
+            return PRIVATE_URL
+        cdef bint is_scarce = self.get_allowance(url).is_scarce
+        url.site.done_work += REQUEST_WORK
+        if url.needs_parsing and not is_scarce:
+            self.charge(session, url, PARSE_WORK)
+            parse_object(url, record.object)
+        cdef int at = url.find_object(record.object)
+        if at < 0 or self.urls.get(url.id) is not url:
+            return PRIVATE_URL
+        if not session.is_bot:
+            url.variant = url.handle_variants[at]
+        if url.is_document and url.handle_variants[at]:
+            session.variant = url.handle_variants[at]
+        self.prefetch.postpone(url, self.prefetch.choose_variant(session, url), self.time_scale
+                               * min(url.handle_expires_s[at], record.time_us / 1e6 + RECHECK_S))
+        self.learn(session, url, False, not is_scarce)
+        if self.keeps_requests and not session.is_bot:
+            self.requests.append((url, session.client))
+        return LEARNED
+
+    cdef inline void charge(self, Session session, Url url, int work) noexcept:
+        session.minute_work += work
+        url.site.offered_work += work
+        url.site.done_work += work
+
+    cdef Session open_session(self, uint64_t client, bint is_remote):
+        cdef Session session = self.sessions.pop(client, None)
+        if session is not None and fabs(self.urls.now_s - session.last_s) > GAP_S:
+            self.end_session(session)
+            session = None
+        if session is None:
+            session = Session.__new__(Session)
+            session.client, session.is_remote, session.first_s = client, is_remote, self.urls.now_s
+            if len(self.sessions) >= self.sessions_max:
+                self.end_session(self.sessions.popitem(last=False)[1])
+        self.sessions[client] = session
+        session.last_s = self.urls.now_s
+        session.begin_minute(session.last_s)
+        session.minute_requests += 1
+        session.is_bot |= session.minute_requests > REQUESTS_PER_MINUTE_MAX
+        return session
+
+    cdef int end_session(self, Session session) except -1:
+        if self.keeps_ended and len(self.ended) < ENDED_MAX and session.view_count > 1:
+            self.ended.append(session)
+        return 0
+
+    cdef int learn(self, Session session, Url url, bint is_shared, bint with_inputs) except -1:
+        count_client(self.urls, url, session, is_shared)
+        if (url.has_successor or url.is_numbered) and not session.is_remote:
+            self.report_sequence(session, url)
+        cdef Step step = count_request(self.urls, session, url, self.prefetch.horizon_s)
+        if step.is_counted:
+            self.adapt_horizon(url.ttl_s * self.time_scale)
+        if self.predicts_requests:
+            self.prefetch.record_request(session, url)
+            self.prefetch.add_successors(session, url)
+        # In a session without HTML, such as that of a package manager, the extension decides.
+        cdef bint is_view = url.is_document or (url.is_page and not session.has_documents)
+        if url.is_page:
+            session.is_crawler |= url.key.endswith(b"/robots.txt")
+        if is_view and session.page_step.id != url.id:  # A reload is not a view.
+            self.learn_view(session, url, with_inputs)
+            session.page_step = step
+        return self.urls.make_room()
+
+    cdef int learn_view(self, Session session, Url page, bint with_inputs) except -1:
+        cdef double now_s = self.urls.now_s
+        cdef list history = session.list_history(self.urls, page.host)
+        cdef int i
+        if session.predicted_view and session.predicted_view == session.view_count:
+            self.clicks += 1
+            for i in range(TOP_COUNT):
+                self.model_hits += session.model_top[i] == page.id
+                self.rule_hits += session.rule_top[i] == page.id
+        session.pages[session.view_count % PAGES_MAX] = page.id
+        session.page_times_s[session.view_count % PAGES_MAX] = now_s
+        session.view_count += 1
+        if session.is_bot:
+            return 0
+        if session.view_count <= COUNTED_VIEWS_MAX and not session.is_crawler:
+            count_view(self.urls, page, history, <uint16_t>tag_client(session.client),
+                       now_s - session.page_step.at_s < self.prefetch.horizon_s)
+        if not session.is_remote:
+            self.charge(session, page, VIEW_WORK)
+            pages = self.page_candidates.predict([page, *history[:PAGES_MAX - 1]], with_inputs)
+            pages.session, pages.view_count = session, session.view_count
+            self.page_views.append(pages)
+        return 0
+
+    cdef int report_sequence(self, Session session, Url url) except -1:
+        """Report a request with the session's last URL that differs from it only in numbers."""
+        cdef Url previous = None, other
+        cdef int i
+        for i in range(WINDOW + 1 if url.is_numbered else 0):
+            other = self.urls.get(session.steps[i].id if i < WINDOW else session.page_step.id)
+            if other is not None and other.pattern == url.pattern:
+                previous = other
+                break
+        if url.has_successor or previous is not None:
+            self.sequence_steps.append((url, previous, session.client))
+        return 0
+
+    cdef void adapt_horizon(self, double ttl_s) noexcept:
+        """Move the horizon toward the median TTL of the objects that clients miss.
+
+        A prefetched object must be requested while it is fresh. Samples are weighted, because an
+        object with half the TTL is missed twice as often. The least weight lets the horizon also
+        follow TTLs that increase.
+        """
+        cdef double horizon_s = self.prefetch.horizon_s, step
+        if ttl_s > 0:
+            step = HORIZON_STEP * min(4, max(0.01, horizon_s / ttl_s))
+            horizon_s *= 1 + step if ttl_s > horizon_s else 1 - step
+            self.prefetch.horizon_s = min(self.horizon_s_max, max(HORIZON_S_MIN, horizon_s))

@@ -1,0 +1,412 @@
+# -- Candidates for the next page, their scores under the hand rule, and the inputs of GPT-2.
+#
+# No input names a URL, so one model serves all sites. A prediction depends only on the history
+# that the caller passes, on links, and on counts that at least two clients have confirmed.
+#
+# Changing an input requires a new INPUT_VERSION and `make models`.
+
+cdef enum:
+    CANDIDATES = 24
+    HISTORY = 8
+    CONSIDERED_MAX = 512
+    NEIGHBORS_AFTER = 6
+    NEIGHBORS_BEFORE = 4
+    SIMILARITIES = 7
+    SHARES = 15
+    FEATURES = 2 * SHARES + 16 + SIMILARITIES
+    VIEW_FEATURES = 12
+    TOKEN = VIEW_FEATURES + 2 * CLICK_FEATURES
+
+INPUT_VERSION = 1
+CANDIDATES_MAX, HISTORY_MAX, FEATURE_COUNT, TOKEN_SIZE = CANDIDATES, HISTORY, FEATURES, TOKEN
+
+cdef enum Source:
+    FROM_PAGE, FROM_LAST_TWO, FROM_PREVIOUS, FROM_OLDER, LATER_THAN_PAGE, LATER_THAN_OLDER
+    EARLIER_THAN_PAGE, FROM_DIRECTORY, FROM_SECTION, LINKED, SOURCE_COUNT
+
+cdef float[10] RULE_WEIGHTS = [1.0, 0.5, 0.15, 0.05, 0.6, 0.2, 0.2, 0.15, 0.05, 0.3]
+
+ctypedef struct Considered:
+    uint32_t id
+    int link  # index among the page's links, or -1
+    float shares[<int>SOURCE_COUNT]
+    float nearness  # 1/n for the n-th URL after the page in alphabetical order, -1/n before it
+    float recency  # 1/n if the session viewed it n pages ago
+    float score
+
+
+@cython.final
+@cython.no_gc
+cdef class NextPages:
+    cdef readonly list urls
+    cdef readonly bint has_inputs, is_from_model
+    cdef float rule[CANDIDATES]
+    cdef float probabilities[CANDIDATES]
+    cdef float tokens[HISTORY][TOKEN]
+    cdef float features[CANDIDATES][FEATURES]
+    cdef Session session
+    cdef uint32_t view_count
+
+    def rank(self, *, bint by_rule=False):
+        cdef const float *scores = &self.rule[0] if by_rule else &self.probabilities[0]
+        ranked = [(self.urls[i], scores[i]) for i in range(len(self.urls))]
+        ranked.sort(key=get_second, reverse=True)
+        return ranked
+
+    cdef void find_top(self, const float *scores, uint32_t *top) noexcept:
+        cdef int i, place, best
+        cdef uint32_t taken = 0
+        for place in range(TOP_COUNT):
+            best = -1
+            for i in range(len(self.urls)):
+                if not taken >> i & 1 and (best < 0 or scores[i] > scores[best]):
+                    best = i
+            top[place] = 0
+            if best >= 0:
+                top[place] = (<Url>self.urls[best]).id
+                taken |= 1 << best
+
+
+cdef object get_second = itemgetter(1)
+
+
+def pack_inputs(list predictions not None):
+    cdef NextPages each
+    cdef Py_ssize_t i, count = len(predictions)
+    tokens = PyBytes_FromStringAndSize(NULL, count * HISTORY * TOKEN * sizeof(float))
+    features = PyBytes_FromStringAndSize(NULL, count * CANDIDATES * FEATURES * sizeof(float))
+    for i in range(count):
+        each = <NextPages?>predictions[i]
+        memcpy(PyBytes_AS_STRING(tokens) + i * sizeof(each.tokens), each.tokens,
+               sizeof(each.tokens))
+        memcpy(PyBytes_AS_STRING(features) + i * sizeof(each.features), each.features,
+               sizeof(each.features))
+    return tokens, features
+
+
+def set_probabilities(list predictions not None, bytes output not None):
+    cdef const float *values = <const float *>PyBytes_AS_STRING(output)
+    cdef Py_ssize_t i, count = len(predictions) * CANDIDATES
+    cdef NextPages each
+    if len(output) != count * <Py_ssize_t>sizeof(float):
+        raise ValueError(f"got {len(output) // 4} probabilities, expected {count}")
+    for i in range(count):
+        if not 0 <= values[i] <= 1:
+            raise ValueError(f"got the probability {values[i]}, expected 0 to 1")
+    for i in range(len(predictions)):
+        each = <NextPages?>predictions[i]
+        memcpy(each.probabilities, values + i * CANDIDATES, sizeof(each.probabilities))
+        each.is_from_model = True
+
+
+cdef inline float compare_words(Url page, Url other) noexcept:
+    """Estimate the Jaccard similarity of the words in two URLs."""
+    cdef int common = (count_bits(page.words[0] & other.words[0])
+                       + count_bits(page.words[1] & other.words[1]))
+    cdef int total = (count_bits(page.words[0] | other.words[0])
+                      + count_bits(page.words[1] | other.words[1]))
+    return common / <float>max(1, total)
+
+
+cdef void compare_text(Url page, Url other, float *out) noexcept:
+    """Write the SIMILARITIES of two URLs on one host."""
+    cdef const uint8_t *a = page.text()
+    cdef const uint8_t *b = other.text()
+    cdef int common = 0
+    while a[common] and a[common] == b[common]:
+        common += 1
+    cdef bint is_inside = common >= page.directory_end, is_around = common >= other.directory_end
+    cdef int longer = max(page.length(), other.length())
+    out[0] = (common - page.path_at) / <float>max(1, longer - page.path_at)
+    out[1] = compare_words(page, other)
+    out[2] = is_inside and is_around
+    out[3] = is_inside and not is_around
+    out[4] = is_around and not is_inside
+    out[5] = page.pattern == other.pattern
+    out[6] = min(3, abs(page.depth - other.depth)) / 3.0
+
+
+cdef void describe_click(Url page, list history, Py_ssize_t at, float *out) noexcept:
+    """Write the CLICK_FEATURES of the click from `history[at]` to `page`."""
+    cdef Url previous = <Url>history[at]
+    cdef int link = previous.find_link(page.key_hash)
+    cdef bint is_return = False
+    cdef Py_ssize_t i
+    for i in range(at, len(history)):
+        is_return |= history[i] is page
+    page.update_popularity()
+    out[0] = 2 * sqrtf(get_share(&previous.relations[<int>NEXT], page.id))
+    out[1] = 2 * sqrtf(get_share(&previous.relations[<int>LATER], page.id))
+    out[2] = 2 * sqrtf(get_share(&previous.relations[<int>EARLIER], page.id))
+    out[3] = 2 * sqrtf(get_share(&previous.directory.counts, page.id))
+    out[4] = 2 * sqrtf(page.recent_clicks / (page.site.clicks + 5))
+    out[5] = is_return
+    out[6] = get_id(history, at + 1) == page.id
+    out[7] = link >= 0
+    out[8] = 1 - link / <float>previous.link_count if link >= 0 else 0
+    out[9] = compare_urls(previous, page) < 0
+    compare_text(previous, page, out + 10)
+
+
+cdef inline float to_log_odds(double p) noexcept:
+    p = min(0.995, max(0.0005, p))
+    return log(p / (1 - p))
+
+
+cdef inline double estimate_click_rate(Site site) noexcept:
+    return (site.clicks + 1) / (site.views + 2)
+
+
+cdef inline double estimate_repeat_rate(Site site) noexcept:
+    return (site.repeats + 1) / (site.clicks + 5)
+
+
+cdef inline double estimate_staying(Url page) noexcept:
+    """Estimate the probability that a view of the page is followed by a click."""
+    return min(1, (page.continued + 4 * estimate_click_rate(page.site)) / (page.views + 4))
+
+
+cdef void describe_view(list history, Py_ssize_t at, float *out) noexcept:
+    """Write the token of `history[at]`: the view, the click to it, and the site's usual click."""
+    cdef Url page = <Url>history[at]
+    cdef Site site = page.site
+    cdef Counts *successors = &page.relations[<int>NEXT]
+    cdef int i, confirmed = 0
+    for i in range(successors.length):
+        confirmed += successors.entries[i].count * (successors.entries[i].count > 1)
+    out[0] = 1  # Padding is all zeros.
+    out[1] = at + 1 == len(history)
+    out[2] = log1pf(len(history) - at) / 2
+    out[3] = log1pf(page.views) / 3
+    out[4] = to_log_odds(estimate_staying(page)) / 2
+    out[5] = to_log_odds(estimate_click_rate(site)) / 2
+    out[6] = 2 * sqrtf(estimate_repeat_rate(site))
+    out[7] = confirmed / (successors.total + 2.0)
+    out[8] = log1pf(successors.total) / 3
+    out[9] = page.link_count > 0
+    out[10] = log1pf(page.link_count) / 3
+    out[11] = log1pf(min(site.clicks, 2000)) / 5
+    if at + 1 < len(history):
+        describe_click(page, history, at + 1, out + VIEW_FEATURES)
+    memcpy(out + VIEW_FEATURES + CLICK_FEATURES, site.profile, sizeof(site.profile))
+
+
+@cython.final
+@cython.internal
+cdef class PageCandidates:
+    """Working memory in which the sources add their shares for one prediction at a time."""
+
+    cdef UrlTable urls
+    cdef Url page
+    cdef Considered items[CONSIDERED_MAX]
+    cdef int count
+
+    cdef NextPages predict(self, list history, bint with_inputs):
+        """Return the candidates after `history`, which is newest first and on one host."""
+        cdef NextPages result = NextPages.__new__(NextPages)
+        cdef int i
+        self.page, self.count = history[0], 0
+        self.urls.stamp += 1
+        self.add_links()
+        cdef Considered *item
+        for i in range(len(history) - 1, 0, -1):
+            if (item := self.consider(history[i], (<Url>history[i]).is_shared)) != NULL:
+                item.recency = 1.0 / i
+        self.add_counts(history)
+        self.add_neighbors()
+        for i in range(POPULAR_MAX):
+            self.consider(self.urls.get(self.page.site.popular[i]))
+        result.urls = self.choose(result.rule)
+        memcpy(result.probabilities, result.rule, sizeof(result.rule))
+        result.has_inputs = with_inputs and len(result.urls) > 0
+        if result.has_inputs:
+            self.describe(result, history)
+        self.page = None
+        return result
+
+    cdef Considered *consider(self, Url url, bint is_known_to_client=False) noexcept:
+        """Return the item of a URL, or NULL if it must not be predicted.
+
+        A URL may be unlisted even if several clients have opened it. A prediction can reveal it, so
+        it must be linked, in the client's own history, or reached from the site's other pages.
+        """
+        if url is None or url is self.page:
+            return NULL
+        if url.stamp == self.urls.stamp:
+            return &self.items[url.index]
+        if not (is_known_to_client or url.is_shared and url.is_navigated_to):
+            return NULL
+        if not url.is_page or url.host != self.page.host or self.count == CONSIDERED_MAX:
+            return NULL
+        cdef Considered *item = &self.items[self.count]
+        memset(item, 0, sizeof(Considered))
+        item.id, item.link = url.id, -1
+        url.stamp, url.index = self.urls.stamp, self.count
+        self.count += 1
+        return item
+
+    cdef int add_links(self) except -1:
+        """Weigh the page's links by how often their position and their shape are clicked."""
+        cdef Url page = self.page, url
+        cdef Considered *item
+        cdef float total = 0
+        cdef uint8_t shape_counts[64]
+        cdef int i
+        memset(shape_counts, 0, sizeof(shape_counts))
+        for i in range(page.link_count):
+            url = self.urls.find(page.links[i])
+            if (item := self.consider(url, url is not None and url.is_document)) != NULL:
+                item.link = i
+                shape_counts[url.shape % 64] += 1
+        for i in range(self.count):
+            item, url = &self.items[i], self.urls.get(self.items[i].id)
+            item.shares[<int>LINKED] = (
+                (get_share(&page.shape_group.counts, url.shape) + 0.1)
+                / sqrtf(shape_counts[url.shape % 64]) * self.weigh_position(item.link))
+            total += item.shares[<int>LINKED]
+        for i in range(self.count):
+            self.items[i].shares[<int>LINKED] /= total
+        return 0
+
+    cdef float weigh_position(self, int link) noexcept:
+        """Return how often a link's position is clicked, relative to the mean of 1."""
+        cdef const float *clicks = self.page.site.position_clicks
+        cdef int i, bucket = link * POSITION_BUCKETS // self.page.link_count
+        cdef float total = 0
+        for i in range(POSITION_BUCKETS):
+            total += clicks[i]
+        return (POSITION_BUCKETS * clicks[bucket] + 16 * (1.35 - 0.1 * bucket)) / (total + 16)
+
+    cdef int add_counts(self, list history) except -1:
+        cdef Url page = self.page, before
+        cdef Py_ssize_t age
+        self.add(&page.relations[<int>NEXT], FROM_PAGE, 1)
+        self.add(&page.relations[<int>AFTER_TWO], FROM_LAST_TWO, 1, get_id(history, 1))
+        self.add(&page.relations[<int>LATER], LATER_THAN_PAGE, 1)
+        self.add(&page.relations[<int>EARLIER], EARLIER_THAN_PAGE, 1)
+        self.add(&page.directory.counts, FROM_DIRECTORY, 1)
+        self.add(&page.section.counts, FROM_SECTION, 1)
+        for age in range(1, min(len(history), HISTORY)):
+            before = history[age]
+            if age == 1:
+                self.add(&before.relations[<int>NEXT], FROM_PREVIOUS, 1)
+            else:
+                self.add(&before.relations[<int>NEXT], FROM_OLDER, 1.0 / (age - 1))
+            self.add(&before.relations[<int>LATER], LATER_THAN_OLDER, 1.0 / age)
+        return 0
+
+    cdef int add(self, const Counts *counts, Source source, float weight,
+                 uint32_t before=0) except -1:
+        cdef int i, total = counts.total
+        cdef Considered *item
+        if source == FROM_LAST_TWO:
+            total = 0
+            for i in range(counts.length):
+                total += counts.entries[i].count * (counts.entries[i].source == before)
+        for i in range(counts.length):
+            if counts.entries[i].count > 1 and counts.entries[i].source == before:
+                if (item := self.consider(self.urls.get(counts.entries[i].target))) != NULL:
+                    item.shares[<int>source] += weight * counts.entries[i].count / (total + 2)
+        return 0
+
+    cdef int add_neighbors(self) except -1:
+        cdef list pages = self.urls.sorted_pages
+        cdef Py_ssize_t i, at = bisect_urls(pages, self.page), after = at + self.page.is_shared
+        cdef Considered *item
+        for i in range(after, min(after + NEIGHBORS_AFTER, len(pages))):
+            if (item := self.consider(pages[i])) != NULL:
+                item.nearness = 1.0 / (i - after + 1)
+        for i in range(max(0, at - NEIGHBORS_BEFORE), at):
+            if (item := self.consider(pages[i])) != NULL:
+                item.nearness = -1.0 / (at - i)
+        return 0
+
+    cdef int apply_rule(self, Considered *item) except -1:
+        """The hand rule: a weighted sum of the shares, with less weight for pages already seen."""
+        cdef Url url = self.urls.get(item.id)
+        cdef float similarities[SIMILARITIES]
+        cdef int i
+        url.update_popularity()
+        item.score = 0.1 * url.recent_clicks / (url.site.clicks + 5)
+        for i in range(<int>SOURCE_COUNT):
+            item.score += RULE_WEIGHTS[i] * item.shares[i]
+        if item.nearness:
+            compare_text(self.page, url, similarities)
+            item.score += 0.06 * max(item.nearness, -item.nearness / 2) * similarities[0]
+        if item.recency:
+            item.score += 0.15 * item.recency
+            item.score *= min(1, 2 * estimate_repeat_rate(url.site))
+        elif self.page.link_count and item.link < 0:
+            item.score /= 2
+        return 0
+
+    cdef list choose(self, float *probabilities):
+        """Move the best items to the front, write their probabilities, and return their URLs."""
+        cdef int i, place, best, count = min(self.count, CANDIDATES)
+        cdef Considered moved
+        cdef float total = 0
+        for i in range(self.count):
+            self.apply_rule(&self.items[i])
+        for place in range(count):
+            best = place
+            for i in range(place + 1, self.count):
+                if self.items[i].score > self.items[best].score:
+                    best = i
+            moved = self.items[best]
+            self.items[best] = self.items[place]
+            self.items[place] = moved
+            total += moved.score
+        total = max(1, total + 0.3)
+        for i in range(count):
+            probabilities[i] = estimate_staying(self.page) * self.items[i].score / total
+        return [self.urls.get(self.items[i].id) for i in range(count)]
+
+    cdef int describe(self, NextPages result, list history) except -1:
+        cdef float clicks = 1
+        cdef Py_ssize_t i
+        for i in range(min(len(history), HISTORY)):
+            describe_view(history, i, result.tokens[HISTORY - 1 - i])
+        for i in range(len(result.urls)):
+            clicks += (<Url>result.urls[i]).recent_clicks
+        cdef Url previous = history[1] if len(history) > 1 else self.page
+        for i in range(len(result.urls)):
+            self.describe_candidate(result.urls[i], &self.items[i], previous, clicks,
+                                    result.features[i])
+        return 0
+
+    cdef void describe_candidate(self, Url url, const Considered *item, Url previous,
+                                 float candidate_clicks, float *out) noexcept:
+        cdef Url page = self.page
+        cdef Site site = url.site
+        cdef bint is_linked = item.link >= 0, is_seen = item.recency > 0
+        cdef float shares[SHARES]
+        cdef int i
+        memcpy(shares, item.shares, sizeof(item.shares))
+        shares[10] = item.score
+        shares[11] = url.recent_clicks / (site.clicks + 5)
+        shares[12] = url.recent_views / (site.views + 5)
+        shares[13] = url.trend / min(TREND_VIEWS, site.views + 5)
+        shares[14] = url.recent_clicks / candidate_clicks
+        out[0] = 1  # Padding is all zeros.
+        out[1] = log1pf(get_confirmed(&page.relations[<int>NEXT], url.id)) / 2
+        out[2] = log1pf(min(url.recent_clicks, VIEWS_MAX)) / 3
+        out[3] = is_seen
+        out[4] = item.recency
+        out[5] = is_seen * 2 * sqrtf((url.repeats + 3 * estimate_repeat_rate(site))
+                                     / (url.recent_clicks + 3))
+        out[6] = max(0, item.nearness)
+        out[7] = max(0, -item.nearness)
+        out[8] = compare_words(previous, url)
+        out[9] = is_linked
+        out[10] = page.link_count > 0 and not is_linked
+        out[11] = previous is not page and previous.find_link(url.key_hash) >= 0
+        out[12] = 1 - item.link / <float>page.link_count if is_linked else 0
+        out[13] = logf(self.weigh_position(item.link)) if is_linked else 0
+        out[14] = is_linked * min(1, site.link_sketch[url.key_hash % LINK_SKETCH_SLOTS]
+                                  / (site.parsed_pages + 1.0))
+        out[15] = sqrtf(get_share(&page.shape_group.counts, url.shape))
+        compare_text(page, url, out + 16)
+        out += 16 + SIMILARITIES
+        for i in range(SHARES):
+            if shares[i]:
+                out[i], out[SHARES + i] = 2 * sqrtf(shares[i]), log1pf(300 * shares[i]) / 3

@@ -1,0 +1,150 @@
+"""Learns the preload links of pages, which the engine sends as 103 Early Hints.
+
+The engine passes the start of fetched pages here (zig/src/fetch/learning/early_hints.zig), at a
+limited rate and only for anonymous requests. The links of a URL go to all of its clients. If a page
+has no TTL or has variants, it may be made for one client. Its links are then published only if
+another client's version has them too, and if their targets are in the shared cache.
+
+Source: RFC 8297; RFC 8288.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.http.headers import Headers
+from neuro.engine.internal_request_info import is_background_request
+from neuro.engine.storage.async_slab_io import is_resident
+from neuro.learning.candidates.content_decoding import decode_start
+from neuro.learning.candidates.html_references import (
+    HTML_BYTES_MAX,
+    find_preloads,
+    to_reference,
+)
+from neuro.learning.candidates.page_reader import read_start
+
+if TYPE_CHECKING:
+    from neuro.engine.learned_values import LearnedValues
+    from neuro.engine.queries import Query
+    from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.native import Slab
+
+TOPICS: Final = ("page-stored", "page-passed", "page-revalidated")
+PAGES_MAX: Final = 4_096
+"""Pages with links, evicted in LRU order. They fit into the engine's table of 8 MiB."""
+LINKS_MAX: Final = 8
+LINK_BYTES_MAX: Final = 240
+"""Keeps the links of a page below 2 KiB. A proxy in front may allow only 4 KiB of headers."""
+_HASH_BYTES: Final = 16
+
+
+class _Page(NamedTuple):
+    """The hashes of the links that the last two different clients of a page have received."""
+
+    client: int = 0
+    links: tuple[int, ...] = ()
+    other_links: tuple[int, ...] = ()
+
+
+class EarlyHints:
+    """Bounded table of pages, whose links it publishes to the engine."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        fetcher: PrefetchFetcher,
+        learned: LearnedValues,
+        excluded: tuple[str, ...],
+    ) -> None:
+        self._slab = slab
+        self._fetcher = fetcher
+        self._learned = learned
+        self._excluded = excluded
+        self._pages: OrderedDict[bytes, _Page] = OrderedDict()
+
+    def receive(self, query: Query) -> None:
+        """Parse the page of a message with one of `TOPICS`, and replace its links."""
+        if find_secret(query.request.key, self._excluded):
+            return
+        if query.topic != "page-revalidated":
+            head, _, start = query.payload[_HASH_BYTES:].partition(b"\r\n\r\n")
+            headers = Headers.from_bytes(head + b"\r\n")
+            self._learn(
+                query,
+                query.payload[:_HASH_BYTES],
+                headers,
+                start,
+                has_ttl=query.topic == "page-stored",
+            )
+        elif (pinned := self._slab.pin(int.from_bytes(query.payload, sys.byteorder))) is not None:
+            try:
+                if is_resident(pinned, 0, HTML_BYTES_MAX):
+                    headers = Headers.from_bytes(pinned.headers)
+                    self._learn(
+                        query,
+                        bytes(_HASH_BYTES),
+                        headers,
+                        read_start(pinned),
+                        has_ttl=pinned.expires > pinned.born,
+                    )
+            finally:
+                pinned.release()
+
+    def forget(self, prefixes: tuple[bytes, ...]) -> None:
+        """Remove the links of all pages whose keys have one of these prefixes."""
+        for key in [key for key in self._pages if key.startswith(prefixes)]:
+            self._remove(key)
+
+    def _learn(
+        self, query: Query, body_hash: bytes, headers: Headers, start: bytes, *, has_ttl: bool
+    ) -> None:
+        request, key = query.request, query.request.key
+        if b"private" in (headers.combined(b"cache-control") or b"").lower():
+            self._remove(key)
+            return
+        # The key has the scheme `http` if both schemes share it.
+        url = (request.scheme + key[key.index(b"://") :]).decode("latin-1")
+        html = decode_start(start, headers.get(b"content-encoding"), HTML_BYTES_MAX)
+        links = self._find_links(url, html)
+        client, before = hash(request.client_networks[0]), self._pages.pop(key, _Page())
+        if is_background_request(request):  # It may repeat the variant of the last client.
+            client = before.client
+        others = before.other_links if before.client == client else before.links
+        self._pages[key] = _Page(client, tuple(map(hash, links)), others)
+        if len(self._pages) > PAGES_MAX:
+            self._remove(next(iter(self._pages)))
+        is_same_for_all = (
+            has_ttl
+            and all(name.lower() == b"accept-encoding" for name in headers.list_members(b"vary"))
+            and not self._fetcher.has_keyed_variants(request.authority)
+        )
+        lines = b"".join(
+            line
+            for line, target in links.items()
+            if is_same_for_all or (hash(line) in others and self._is_cached(target))
+        )
+        self._learned.set_preload_links(key, body_hash, lines)
+
+    def _find_links(self, url: str, html: bytes) -> dict[bytes, str]:
+        """Return the header lines for a page, each with the URL that it names."""
+        links = {}
+        for target, parameters in find_preloads(url, html):
+            line = f"Link: <{to_reference(target)}>; {parameters}\r\n".encode("ascii")
+            if len(line) <= LINK_BYTES_MAX and not find_secret(target.encode(), self._excluded):
+                links[line] = target
+                if len(links) == LINKS_MAX:
+                    break
+        return links
+
+    def _is_cached(self, url: str) -> bool:
+        pinned = self._slab.acquire(self._fetcher.normalize(url).encode("latin-1"), touch=False)
+        if pinned is not None:
+            pinned.release()
+        return pinned is not None
+
+    def _remove(self, key: bytes) -> None:
+        self._pages.pop(key, None)
+        self._learned.set_preload_links(key, b"", b"")

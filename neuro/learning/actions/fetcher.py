@@ -1,0 +1,227 @@
+"""Prefetch and refresh-ahead requests, which the engine fetches like a client's miss.
+
+This module turns a cache key back into a request. It skips variants that depend on a client's
+identity, sensitive URLs, URLs that the site's rules bypass or deny to anonymous clients, URLs that
+recently returned an error, and sites with prediction disabled. zig/src/fetch/background.zig decides
+whether a response is accepted.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.cache import EntryMalformed, EntryMeta
+from neuro.engine.cache.key import primary_of, site_key, url_of
+from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.dry_run import Peek, peek
+from neuro.engine.http.headers import Headers
+from neuro.engine.internal_request_info import make_anonymous_request
+from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
+from neuro.native import remove_dot_segments
+from neuro.sites.compiler import Tag
+
+if TYPE_CHECKING:
+    from asyncio import Future
+    from collections.abc import Callable
+
+    from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
+    from neuro.engine.internal_request_info import RequestInfo
+    from neuro.explain.query_parser import ExplainQuery
+    from neuro.native import Engine, Object, Slab
+    from neuro.sites.site import Site
+    from neuro.sites.site_table import SiteTable
+    from neuro.util.clock import Clock
+
+_NODE_PATH_PREFIX: Final = b"/.neurocache/"
+"""Prefix of the paths that the node serves itself; they never reach an origin."""
+UNFETCHABLE_S: Final = 10.0
+"""Time for which a URL that must not be prefetched is assumed to stay so."""
+STALE_HIT_S: Final = 1.0
+"""Time for which an object that may be served stale is assumed to stay so."""
+
+
+class PrefetchFetcher:
+    """Sender of prefetch and refresh-ahead requests for all sites of a node."""
+
+    def __init__(
+        self,
+        get_sites: Callable[[], SiteTable],
+        fetches: BackgroundFetches,
+        engine: Engine,
+        may_serve_stale: Callable[[bytes, float], bool],
+        slab: Slab,
+        clock: Clock,
+        excluded: tuple[str, ...] = (),
+    ) -> None:
+        """Create the fetcher. `excluded` has the operator's glob patterns for private URLs."""
+        self.get_sites = get_sites
+        self._fetches = fetches
+        self._engine = engine
+        self._may_serve_stale = may_serve_stale
+        self._excluded = excluded
+        self._slab = slab
+        self._clock = clock
+
+    def find_origin(self, key: bytes) -> str | None:
+        """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
+        request = make_anonymous_request(primary_of(key))
+        site = self._find_site(request)
+        return None if site is None else site.origins.choose(request).url
+
+    def make_key(self, query: ExplainQuery) -> bytes:
+        """Compute the primary cache key of a request, using the query rules of its site."""
+        site = self.get_sites().find(query.authority)
+        if site is None:
+            return site_key(query.authority, query.target, scheme=query.scheme)
+        return site.rules.table.make_key(query.scheme, query.authority, query.target)
+
+    def normalize(self, url: str) -> str:
+        """Return the cache key of a URL under its site's query rules, as a string."""
+        request = make_anonymous_request(url.encode("latin-1"))
+        site = self.get_sites().find(request.authority)
+        if site is None:
+            return url
+        key = site.rules.table.make_key(request.scheme, request.authority, request.target)
+        return key.decode("latin-1")
+
+    def name_site(self, key: bytes) -> str:
+        """Return the first host of the configured site that a primary key belongs to, or ""."""
+        site = self.get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
+        return site.rules.config.hosts[0] if site and site.rules.config.hosts else ""
+
+    def needs_prefetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> bool:
+        """Whether a client would wait for the origin, and the response is likely cacheable."""
+        return not self.find_covered_s(key, headers)
+
+    def find_covered_s(self, key: bytes, headers: Headers) -> float:
+        """Return the Unix time until which a prefetch would avoid no wait, or 0 if it would now."""
+        request, now_s = make_anonymous_request(key), self._clock.wall_ms() / 1_000
+        site = self._find_site(request)
+        if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
+            return now_s + UNFETCHABLE_S
+        if (found := peek(self._engine, request, headers)) is None:
+            return now_s + STALE_HIT_S
+        if (pinned := self._pin_hit(found)) is None:
+            return 0 if found.may_collapse else now_s + STALE_HIT_S
+        expires_s = pinned.expires
+        pinned.release()
+        return expires_s if expires_s > now_s else now_s + STALE_HIT_S
+
+    def find_public_site(self, key: bytes) -> Site | None:
+        """Return a key's site if its rules allow prediction, and let any client use the cache."""
+        return self._find_site(make_anonymous_request(key))
+
+    def pin_public_hit(self, key: bytes, headers: Headers) -> Object | None:
+        """Pin the response that an anonymous client would get without waiting, if any."""
+        request = make_anonymous_request(key)
+        if self._find_site(request) is None or not (found := peek(self._engine, request, headers)):
+            return None
+        return self._pin_hit(found)
+
+    def has_keyed_variants(self, authority: bytes) -> bool:
+        """Whether a site's cache key includes cookies or headers. True for an unknown site."""
+        site = self.get_sites().find(authority)
+        return site is None or bool(site.rules.selecting_names)
+
+    def can_serve_stale_after_expiry(self, key: bytes) -> bool:
+        """Whether an object could be served stale for one more TTL after it expires.
+
+        The site's staleness budget decides this. If so, no client would wait for the object even
+        without a refresh.
+        """
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return False
+        at_s = 2 * pinned.expires - pinned.born
+        pinned.release()
+        return self._may_serve_stale(key, at_s)
+
+    def fetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+        """Start prefetching a missing or stale object. Returns None if that is not allowed."""
+        return self._start("prefetch", key, headers)
+
+    def revalidate(self, key: bytes) -> Future[FetchResult] | None:
+        """Start revalidating a cached object. Returns None if that is not allowed."""
+        headers = self._find_selecting_headers(key)
+        if headers is None or (pinned := self._slab.acquire(key, touch=False)) is None:
+            return None
+        is_fresh = self._clock.wall_s() < pinned.expires
+        pinned.release()
+        return self._start("refresh_ahead" if is_fresh else "prefetch", key, headers)
+
+    def copy_from_peer(self, key: bytes) -> Future[FetchResult] | None:
+        """Like `fetch`, but never from the origin, and also if the site has prediction disabled."""
+        return self._start("peer_copy", key, BROWSER_HEADERS)
+
+    def warm(self, key: bytes, headers: Headers, *, is_stale: bool) -> Future[FetchResult] | None:
+        """Like `fetch`, for a URL that the operator has named and that the site's rules allow.
+
+        Args:
+            is_stale: Whether the cached response may be served stale, which a prefetch would skip.
+                The result then has the outcome `FAILED` even if the response is stored.
+        """
+        request = make_anonymous_request(key)
+        site = self.get_sites().find(request.authority)
+        if site is None or _is_image(site, request):
+            return None
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        kind: Kind = "fill" if is_stale else "prefetch"
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+
+    # ------------------------------------------------------------- helpers
+
+    def _pin_hit(self, found: Peek) -> Object | None:
+        """Pin the cached response if it would be served without waiting."""
+        if not (found.serves or found.may_use_budget) or not found.handle:
+            return None
+        pinned = self._slab.pin(found.handle)
+        if pinned is None or found.serves:
+            return pinned
+        if self._may_serve_stale(pinned.key, self._clock.wall_ms() / 1_000):
+            return pinned
+        pinned.release()
+        return None
+
+    def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
+        request = make_anonymous_request(primary_of(key))
+        site = self._find_site(request, needs_prediction=kind != "peer_copy")
+        if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
+            return None
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+
+    def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:
+        sites, target = self.get_sites(), request.target
+        site = sites.find(request.authority)
+        if site is None or (needs_prediction and not site.rules.config.prediction):
+            return None
+        # No client request has such a key, so nothing could use the response.
+        if remove_dot_segments(target) != target or sites.is_object_api(request.authority, target):
+            return None
+        if target.startswith(_NODE_PATH_PREFIX) or find_secret(url_of(request.key), self._excluded):
+            return None
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        decision = site.rules.table.evaluate(request, (), now_s=self._clock.wall_s())
+        is_public = decision.response is None and not decision.needs_authorization
+        return site if is_public and not decision.bypasses_cache else None
+
+    def _find_selecting_headers(self, key: bytes) -> Headers | None:
+        """Return the headers that select a cached variant, or None if it cannot be refreshed."""
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            meta = EntryMeta.from_bytes(pinned.meta)
+        except EntryMalformed:
+            return None
+        finally:
+            pinned.release()
+        # A Vary marker may have replaced the response since the refresh was scheduled.
+        return None if meta.is_marker or meta.must_validate else find_selecting_headers(meta)
+
+
+def _is_image(site: Site, request: RequestInfo) -> bool:
+    """Whether the URL is an optimized image, whose key does not determine width and format."""
+    rules = site.rules
+    return bool(rules.config.images.path and rules.table.find_image_accept(request, Headers()))

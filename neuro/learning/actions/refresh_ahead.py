@@ -1,0 +1,610 @@
+"""Refresh-ahead: selects popular objects to revalidate shortly before they expire.
+
+For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
+of observed rates gives the probability of another request, and `prefetch_budget` decides whether a
+refresh is worthwhile. The caller counts hits and performs the fetches.
+
+That is the baseline rule. A trained `refresh_policy` replaces it for the objects that it knows, and
+continues to decide after they have expired.
+
+A limited number of objects is tracked, with second-chance (CLOCK) eviction.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from math import exp, inf, log2
+from random import Random
+from typing import TYPE_CHECKING, Final, Protocol
+from zlib import crc32
+
+from neuro.learning.actions.prefetch_budget import Outcomes
+from neuro.learning.actions.refresh_policy import ObjectState, RefreshPolicy
+from neuro.learning.ppo.observation import IDLE_TTLS_MAX, STEP_TTLS, Action
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
+
+OBJECTS_MAX: Final = 16_384
+"""Objects tracked by default (about 8 MB). A node derives the number from its memory."""
+LIFETIME_S_MIN: Final = 1.5
+"""Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
+LIFETIME_S_MAX: Final = 86_400.0
+"""Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
+REQUESTS_MIN: Final = 2
+"""Minimum of recent requests. Refreshing objects that were requested once gains nothing on public
+logs.
+"""
+USAGE_CHECK_S: Final = 5.0
+"""A prefetched object is checked for use after this time, then at growing intervals. Until its
+use is known, it counts as wasted and ties up budget.
+"""
+CERTAIN_PROBABILITY: Final = 0.9
+"""Probability from which an object is refreshed even if it could be served stale, since that adds
+almost no requests and avoids the risk.
+"""
+LEAD_SHARE: Final = 1 / 32
+LEAD_S_MIN: Final = 1.0
+LEAD_S_MAX: Final = 5.0
+"""Upper bound of the lead time before expiry, which lets the origin respond. Jitter of up to 2x
+spreads out objects that were stored together.
+"""
+LEAD_S_LEAST: Final = 0.2
+"""Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
+DECISIONS_MAX: Final = 256
+"""Decisions of the trained policy per `pop_due` (about 10 ms). The baseline makes the others."""
+_EXAMINED_MAX: Final = 8
+HITS_BUCKETS: Final = 8
+HISTORY_LIFETIMES: Final = 16
+"""Time constant of an object's *activity*: the decayed count of its lifetimes that had requests."""
+ACTIVITY_BOUNDS: Final = (0.5, 1.5, 3.0, 5.0, 8.0, 12.0)
+BEFORE_BUCKETS: Final = len(ACTIVITY_BOUNDS) + 1
+STEADY_ACTIVITY: Final = 3.0
+IDLE_LIFETIMES_MAX: Final = 3
+"""From `STEADY_ACTIVITY`, an object may be refreshed after this many lifetimes without a request.
+The front page of a quiet site often has such a pause.
+"""
+BUSY_HITS: Final = 16
+"""Hits in a lifetime after which a pause is not chance, but the end of the demand."""
+SEEN_MAX: Final = 4_096
+"""Observations per table cell at which its counts are halved, so that it follows changes."""
+_PRIOR_WEIGHT: Final = 2.0
+"""Weight of the prior, in observations."""
+
+
+class Objects(Protocol):
+    """Cache interface for refresh-ahead. A handle is valid until replacement or eviction."""
+
+    def inspect(self, handle: int) -> ObjectState | None:
+        """Return an object's current state, or None if it is gone or must not be refreshed."""
+        ...
+
+    def pop_hits(self, handle: int) -> int:
+        """Return and reset an object's hit count."""
+        ...
+
+    def track(self, handle: int) -> bool:
+        """Start counting an object's hits. Return False if the counter table is full."""
+        ...
+
+    def forget(self, handle: int) -> None:
+        """Stop counting an object's hits."""
+        ...
+
+    def set_retained(self, handle: int, *, is_retained: bool) -> None:
+        """Set whether an expired object competes for space like a fresh one."""
+        ...
+
+    def evict(self, handle: int, now_s: float) -> None:
+        """Remove an expired object, unless its response allows serving it stale."""
+        ...
+
+
+@dataclass(slots=True, eq=False)
+class TrackedObject:
+    """Refresh-ahead state of one cached object."""
+
+    state: ObjectState
+    handle: int
+    begins_s: float
+    due_s: float
+    hits: int = 0
+    """Hits already collected from the caller's counters."""
+    cell: int | None = None
+    """Table cell of the previous lifetime, until its outcome is known."""
+    would_expire_s: float = 0.0
+    """Time until which clients would have had hits without refresh-ahead."""
+    record: PrefetchRecord | None = None
+    outcomes: Outcomes | None = None
+    """Counters that receive this prefetch's result, or None for the refresh counters."""
+    is_over: bool = False
+    """Whether the tracked lifetime has ended and no new one has begun."""
+    is_watched: bool = False
+    """Whether the next scheduled event is a usage check rather than the expiry."""
+    is_fixed: bool = False
+    """Whether the origin sets a fixed expiry time that revalidation does not extend."""
+    is_managed: bool = False
+    """Whether the trained policy made the last decision, and makes the next one while expired."""
+    unused: PrefetchRecord | None = None
+    """The trained policy's last prefetch, if it had no hit by the lead time but may yet get one."""
+
+
+@dataclass(frozen=True, slots=True)
+class DueRefresh:
+    """An object to refresh now. Report the result with `record_refreshed` or `record_failed`."""
+
+    key: bytes
+    handle: int
+    tracked: TrackedObject = field(repr=False)
+    deadline_s: float
+    """Time after which the refresh is no longer worth starting."""
+    outcomes: Outcomes
+
+
+class RefreshAhead:
+    """Tracker of popular cached objects that decides which to refresh before they expire."""
+
+    def __init__(
+        self,
+        objects: Objects,
+        budget: PrefetchBudget,
+        table: RefreshTable | None = None,
+        *,
+        time_scale: int = 1,
+        objects_max: int = OBJECTS_MAX,
+    ) -> None:
+        """Create an empty tracker. `time_scale` is the speedup factor when a log is replayed."""
+        self.table = table or RefreshTable()
+        self._time_scale = time_scale
+        self._objects_max = objects_max
+        self.outcomes = Outcomes()
+        self.policy = RefreshPolicy(budget)
+        self.actions = dict.fromkeys(Action, 0)
+        """How often the trained policy has chosen each action."""
+        self.hits_min = 0
+        """Under load, the hits in a lifetime that the baseline requires for a refresh. Objects that
+        expire without one are then dropped, so that the tracked set cannot keep growing.
+        """
+        self._decisions_left = 0
+        self.is_covered: Callable[[bytes], bool] = lambda _: False
+        """Whether the staleness budget would serve this key without a wait.
+        """
+        self.on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None
+        """Called with a key, its hits, and the start and end of the lifetime that is about to end.
+
+        Also called with 0 hits when the key is no longer tracked.
+        """
+        self._objects = objects
+        self._budget = budget
+        self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
+        self._order: list[tuple[float, int, TrackedObject]] = []
+        self._activities: OrderedDict[int, tuple[float, float, int]] = OrderedDict()
+        """By key hash: the activity, the time of its last rise, and the recent peak of hits."""
+        self._entered = 0
+        self._random = Random(0)
+
+    def __len__(self) -> int:
+        return len(self._tracked)
+
+    def track(self, handle: int, now_s: float) -> None:
+        """Start tracking a cached object that a client requested, to consider refreshing it at
+        expiry.
+
+        If an older object with the same key is tracked, this one takes its place. Objects with a
+        very short or very long remaining TTL are ignored.
+        """
+        state = self._objects.inspect(handle)
+        if state is None or not LIFETIME_S_MIN <= state.expires_s - now_s <= LIFETIME_S_MAX:
+            return
+        known = self._tracked.get(state.key)
+        if known is not None:
+            if known.handle != handle:
+                self._replace(known, handle, state, now_s)
+            return
+        if not self._objects.track(handle):
+            return
+        if len(self._tracked) >= self._objects_max:
+            self._evict_one()
+        self._tracked[state.key] = tracked = TrackedObject(state, handle, now_s, 0)
+        self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
+
+    def record_requests(self, handle: int, count: int, latency_s: float, now_s: float) -> None:
+        """Pass requests that have just ended to the policy, which needs their times.
+
+        Args:
+            latency_s: The time that one of them waited for the origin, or 0.
+        """
+        if not self.policy.needs_requests:
+            return
+        state = self.policy.states.get(handle)
+        if state is None or state.expires_s <= now_s:
+            state = self._objects.inspect(handle) or state
+        if state is None or state.grace_s or not LIFETIME_S_MIN <= state.ttl_s <= LIFETIME_S_MAX:
+            return
+        is_visit = self.policy.record_requests(handle, state, count, latency_s, now_s)
+        if is_visit and state.key not in self._tracked:
+            self.track(handle, now_s)  # After a 304 response, the handle is not reported as new.
+
+    def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
+        """Track a prefetched object until it is known whether a client used it.
+
+        The prefetch's `record` is then charged to the budget, and the result is counted in
+        `outcomes`. Returns False if the object is already gone or cannot be tracked.
+        """
+        state = self._objects.inspect(handle)
+        if state is None or state.expires_s <= now_s or not self._objects.track(handle):
+            return False
+        known = self._tracked.get(state.key)
+        if known is not None:
+            self._budget.record_expiry(is_page=state.is_page, was_prefetched=True)
+            self._drop(known, keeps_handle=known.handle == handle)
+            record.would_expire_s = known.would_expire_s
+        elif len(self._tracked) >= self._objects_max:
+            self._evict_one()
+        tracked = TrackedObject(state, handle, now_s, 0, record=record, outcomes=outcomes)
+        self._tracked[state.key] = tracked
+        self._watch(tracked, now_s)
+        return True
+
+    @property
+    def next_due_s(self) -> float:
+        """Earliest time at which `pop_due` has work to do; infinity if nothing is tracked."""
+        return self._order[0][0] if self._order else inf
+
+    def pop_due(self, now_s: float) -> list[DueRefresh]:
+        """Return the objects that are about to expire and are popular enough to revalidate now.
+
+        This also stops tracking objects that are gone or no longer requested. Call it about every
+        0.5 s.
+        """
+        due: list[DueRefresh] = []
+        self._decisions_left = DECISIONS_MAX
+        while self._order and self._order[0][0] <= now_s:
+            due_s, _, tracked = heapq.heappop(self._order)
+            if tracked.due_s != due_s or self._tracked.get(tracked.state.key) is not tracked:
+                continue
+            state = self._objects.inspect(tracked.handle)
+            if state is not None and state.expires_s > tracked.state.expires_s:
+                self._begin_again(tracked, state, now_s)
+                if self.hits_min and tracked.record is None:
+                    self._drop(tracked)
+            elif state is None or (tracked.is_over and (tracked.record or not tracked.is_managed)):
+                self._drop(tracked)
+            elif tracked.is_watched:
+                self._watch(tracked, now_s)
+            elif (self._revisit if tracked.is_over else self._end_lifetime)(tracked, now_s):
+                is_managed, step_s = tracked.is_managed, STEP_TTLS * state.ttl_s
+                deadline_s = now_s + step_s if is_managed else state.expires_s
+                outcomes = tracked.outcomes = self.policy.outcomes if is_managed else self.outcomes
+                due.append(DueRefresh(state.key, tracked.handle, tracked, deadline_s, outcomes))
+        return due
+
+    def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
+        """Record that the origin responded to a refresh, and schedule the object's next one.
+
+        A response that did not extend the expiry time counts as a failure. If the response replaced
+        the object, call `track` for the new one instead.
+        """
+        tracked = due.tracked
+        state = self._objects.inspect(tracked.handle)
+        if state is None:
+            return  # The object has been replaced or removed.
+        if state.expires_s > tracked.state.expires_s:
+            self._enter_lifetime(tracked, state, now_s)
+        else:
+            tracked.is_fixed = True
+            self.record_failed(due)
+
+    def record_failed(self, due: DueRefresh) -> None:
+        """Record a refresh without a usable response, and charge its cost."""
+        record, due.tracked.record = due.tracked.record, None
+        due.tracked.is_managed = False
+        due.outcomes.failed += 1
+        if record is not None:
+            self._budget.settle(record)
+
+    def record_cancelled(self, due: DueRefresh) -> None:
+        """Record that a refresh was not sent, and refund its cost."""
+        record, due.tracked.record = due.tracked.record, None
+        if record is not None:
+            self._budget.cancel(record)
+
+    # ------------------------------------------------------------- helpers
+
+    def _schedule(self, tracked: TrackedObject, due_s: float) -> None:
+        tracked.due_s = due_s
+        self._entered += 1
+        heapq.heappush(self._order, (due_s, self._entered, tracked))
+
+    def _watch(self, tracked: TrackedObject, now_s: float) -> None:
+        """Settle a prefetch at its first hit, which is its full benefit, or check again later."""
+        state, age_s = tracked.state, now_s - tracked.begins_s
+        tracked.hits = self._pop_hits(tracked)
+        # An earlier hit avoids no miss, but a later one still may.
+        is_decided = (
+            tracked.record is not None and tracked.record.would_expire_s <= tracked.begins_s
+        )
+        if tracked.hits and age_s and is_decided:
+            self._settle(tracked, tracked.hits, now_s)
+        end_s = min(state.expires_s, tracked.begins_s + LIFETIME_S_MAX) - self._lead_s(state, now_s)
+        check_s = now_s + max(USAGE_CHECK_S / self._time_scale, age_s)
+        tracked.is_watched = tracked.record is not None and check_s < end_s
+        self._schedule(tracked, check_s if tracked.is_watched else end_s)
+
+    def _end_lifetime(self, tracked: TrackedObject, now_s: float) -> bool:
+        """Close the current lifetime, and return whether a refresh was admitted."""
+        hits = self._pop_hits(tracked)
+        self._learn(tracked, was_requested=hits > 0)
+        state = tracked.state
+        lifetime_s = state.expires_s - tracked.begins_s
+        would_expire_s = max(state.expires_s + state.grace_s, tracked.would_expire_s)
+        if tracked.record is not None and tracked.is_managed and not hits:
+            tracked.unused, tracked.record = tracked.record, None
+            would_expire_s = tracked.unused.would_expire_s
+        elif tracked.record is not None:
+            self._settle(tracked, hits, now_s)
+            would_expire_s = tracked.would_expire_s
+        activity, is_popular = self._update_activity(state, hits, state.ttl_s or lifetime_s)
+        cell = tracked.cell = cell_of(hits, activity)
+        # Requests within the stale window would not wait, so they add no benefit.
+        share = max(0.0, 1 - state.grace_s / lifetime_s)
+        record = None
+        is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
+        tracked.is_over = True
+        self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
+        if is_ending and (action := self._decide(tracked, now_s)) is not None:
+            tracked.would_expire_s = would_expire_s
+            return self._act(tracked, action, self.table.probability(cell), now_s)
+        if is_popular and hits >= self.hits_min and share and is_ending and not tracked.is_fixed:
+            probability = self.table.probability(cell) * share
+            if probability >= CERTAIN_PROBABILITY or not self.is_covered(state.key):
+                record = self._budget.try_admit(
+                    probability, state.size_bytes, would_expire_s, is_page=state.is_page
+                )
+        tracked.record = record
+        # One lifetime later, it is known whether the object was requested again.
+        self._schedule(tracked, state.expires_s + lifetime_s - 2 * self._lead_s(state, now_s))
+        return record is not None
+
+    def _update_activity(self, state: ObjectState, hits: int, ttl_s: float) -> tuple[float, bool]:
+        """Count an ending lifetime. Return the activity before it, and if the object is popular."""
+        slot = hash(state.key)
+        activity, at_s, last_hits = self._activities.get(slot, (0.0, 0.0, 0))
+        lifetimes = abs(state.expires_s - at_s) / ttl_s
+        activity *= exp(-lifetimes / HISTORY_LIFETIMES)
+        if not hits:
+            is_pause = lifetimes <= IDLE_LIFETIMES_MAX and last_hits < BUSY_HITS
+            return activity, is_pause and activity >= STEADY_ACTIVITY
+        self._activities[slot] = activity + 1, state.expires_s, max(hits, last_hits // 2)
+        self._activities.move_to_end(slot)
+        if len(self._activities) > self._objects_max:
+            self._activities.popitem(last=False)
+        return activity, hits + round(activity) >= REQUESTS_MIN
+
+    def _revisit(self, tracked: TrackedObject, now_s: float) -> bool:
+        """Decide again on an object that was kept, and return whether a refresh was admitted."""
+        state, hits = tracked.state, self._pop_hits(tracked)
+        self._settle_unused(tracked, hits)
+        if hits:  # They came before the expiry, so no later refresh earns them.
+            self._learn(tracked, was_requested=True)
+        elif now_s + STEP_TTLS * state.ttl_s > state.expires_s + state.ttl_s:
+            self._learn(tracked, was_requested=False)
+        is_busy = not self._decisions_left or not self.policy.is_observed(state.key)
+        if is_busy and now_s < state.expires_s + IDLE_TTLS_MAX * state.ttl_s:
+            self._schedule(tracked, now_s + STEP_TTLS * state.ttl_s)
+            return False
+        if (action := self._decide(tracked, now_s)) is not None:
+            return self._act(tracked, action, 0, now_s)
+        self._objects.set_retained(tracked.handle, is_retained=self.is_covered(state.key))
+        self._drop(tracked)
+        return False
+
+    def _decide(self, tracked: TrackedObject, now_s: float) -> Action | None:
+        """Return the trained policy's action, or None if the baseline rule applies.
+
+        The policy is trained for objects that clients wait for, not for those served stale.
+        """
+        state, action = tracked.state, None
+        if self._decisions_left and state.ttl_s > 0 and not state.grace_s and not tracked.is_fixed:
+            action = self.policy.decide(state, now_s)
+            self._decisions_left -= action is not None
+        tracked.is_managed = action is not None and not self.is_covered(state.key)
+        return action if tracked.is_managed else None
+
+    def _act(self, tracked: TrackedObject, action: Action, p: float, now_s: float) -> bool:
+        """Carry out an action, and return whether a refresh was admitted.
+
+        Args:
+            p: The baseline's probability of a request, which sets the priority in the queue.
+        """
+        state = tracked.state
+        self.actions[action] += 1
+        if action is Action.EVICT:
+            self._objects.evict(tracked.handle, now_s)
+            self._drop(tracked)
+            return False
+        if action is Action.PREFETCH:
+            price = self._budget.compute_price(state.size_bytes, "refresh")
+            p = max(p, price / (1 + price))  # The policy expects at least to break even.
+            tracked.record = self._budget.try_charge(
+                p, state.size_bytes, tracked.would_expire_s, is_page=state.is_page
+            )
+        if tracked.record is None:
+            self._objects.set_retained(tracked.handle, is_retained=True)
+        self._schedule(tracked, now_s + state.ttl_s * (1 if tracked.record else STEP_TTLS))
+        return tracked.record is not None
+
+    def _enter_lifetime(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
+        self._settle_unused(tracked, 0)
+        tracked.state = state
+        tracked.begins_s = now_s
+        tracked.is_over = tracked.is_watched = False
+        self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
+
+    def _begin_again(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
+        """Start a new lifetime after a client request or a peer revalidated the object."""
+        if tracked.is_over:
+            self._learn(tracked, was_requested=True)
+            self._record_miss(tracked, now_s)
+        self._enter_lifetime(tracked, state, now_s)
+
+    def _replace(
+        self, tracked: TrackedObject, handle: int, state: ObjectState, now_s: float
+    ) -> None:
+        """Switch to the object that replaced the tracked one after a miss or a refresh."""
+        old, tracked.handle = tracked.handle, handle
+        is_late = tracked.is_over and tracked.record is None
+        if is_late:
+            lifetime_s = tracked.state.expires_s - tracked.begins_s
+            self._learn(tracked, was_requested=now_s - tracked.state.expires_s <= lifetime_s)
+            self._record_miss(tracked, now_s)
+        self._objects.forget(old)
+        if self._objects.track(handle):
+            self._enter_lifetime(tracked, state, now_s)
+        else:
+            self._drop(tracked)
+
+    def _learn(self, tracked: TrackedObject, *, was_requested: bool) -> None:
+        if tracked.cell is not None:
+            self.table.record_outcome(tracked.cell, was_requested=was_requested)
+            tracked.cell = None
+
+    def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
+        """Settle the current prefetch, assuming that its hits came at random times."""
+        record, tracked.record = tracked.record, None
+        if record is None:
+            return
+        lifetime_s = tracked.state.expires_s - tracked.begins_s
+        if hits:
+            # Draw the time of the first hit after the copy would have expired without prefetching.
+            gap_s = (now_s - tracked.begins_s) * (1 - self._random.random() ** (1 / hits))
+            at_s = max(tracked.begins_s, record.would_expire_s) + gap_s
+            record.record_hit(at_s if at_s <= now_s else tracked.begins_s, lifetime_s)
+        tracked.would_expire_s = record.would_expire_s
+        (tracked.outcomes or self.outcomes).record_end(record)
+        tracked.outcomes = None
+        self._budget.settle(record)
+
+    def _settle_unused(self, tracked: TrackedObject, hits: int) -> None:
+        """Settle a prefetch with the hits during the lead time, which is much of a short TTL."""
+        record, tracked.unused, state = tracked.unused, None, tracked.state
+        if record is None:
+            return
+        if hits:
+            record.record_hit(state.expires_s - self._lead_s(state, tracked.begins_s), state.ttl_s)
+            tracked.would_expire_s = record.would_expire_s
+        self.policy.outcomes.record_end(record)
+        self._budget.settle(record)
+
+    def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
+        """Charge a client miss that would have been a hit without refresh-ahead."""
+        self._budget.record_expiry(is_page=tracked.state.is_page, was_prefetched=False)
+        if tracked.would_expire_s > now_s:
+            self._budget.record_lost_hits()
+        tracked.would_expire_s = 0
+
+    def _lead_s(self, state: ObjectState, now_s: float) -> float:
+        jitter = crc32(state.key) % 256 / 256
+        return compute_lead_s(state.expires_s - now_s, jitter, self._time_scale)
+
+    def _pop_hits(self, tracked: TrackedObject) -> int:
+        hits = tracked.hits + self._objects.pop_hits(tracked.handle)
+        tracked.hits = 0
+        return hits
+
+    def _drop(self, tracked: TrackedObject, *, keeps_handle: bool = False) -> None:
+        hits = self._pop_hits(tracked)
+        self._learn(tracked, was_requested=hits > 0)
+        self._settle_unused(tracked, 0)
+        self._settle(tracked, hits, tracked.due_s)
+        if not keeps_handle:
+            self._objects.forget(tracked.handle)
+        self._tracked.pop(tracked.state.key, None)
+        self.on_hit_count(tracked.state.key, 0, 0, 0)
+
+    def _evict_one(self) -> None:
+        """Evict the oldest object without recent hits, or the last one examined."""
+        key, tracked = next(iter(self._tracked.items()))
+        for _ in range(_EXAMINED_MAX):
+            hits = self._objects.pop_hits(tracked.handle)
+            if not hits:
+                break
+            tracked.hits += hits
+            self._tracked.move_to_end(key)
+            key, tracked = next(iter(self._tracked.items()))
+        self._drop(tracked)
+
+
+def compute_lead_s(lifetime_s: float, jitter: float = 0.5, time_scale: int = 1) -> float:
+    """Return how long before its expiry an object is refreshed. `jitter` is from 0 to 1."""
+    least_s = max(LEAD_S_LEAST, LEAD_S_MIN / time_scale)
+    lead_s = min(LEAD_S_MAX / time_scale, lifetime_s * LEAD_SHARE)
+    return least_s if lead_s <= least_s else lead_s * (1 + jitter)
+
+
+# The probability of another request is learned from observation. It needs no client history and
+# adapts to the site: a news page and an archive get different rates.
+
+
+def cell_of(hits: int, activity: float) -> int:
+    """Map an expiring object's request counts to an index into `RefreshTable`.
+
+    The counts are bucketed logarithmically, so that similarly popular objects share one learned
+    probability of being requested again.
+
+    Args:
+        hits: Requests in the ending freshness lifetime, including the one that stored the object.
+        activity: Decayed count of the earlier lifetimes that had requests.
+    """
+    row = min(HITS_BUCKETS - 1, int(1.5 * log2(1 + hits)))
+    return row * BEFORE_BUCKETS + bisect(ACTIVITY_BOUNDS, activity)
+
+
+class RefreshTable:
+    """Learned probabilities that an expiring object is requested within its next lifetime.
+
+    The 56 cells are indexed by past hit counts. Call `probability` at expiry and
+    `settle` once the outcome is known, whether or not the object was refreshed.
+    """
+
+    def __init__(self) -> None:
+        self._seen = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
+        self._requested = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
+
+    def probability(self, cell: int) -> float:
+        """Estimate the probability that an expiring object is requested again within one more TTL.
+
+        `cell` is the object's popularity bucket from `cell_of`. The result is strictly between 0
+        and 1.
+        """
+        # The prior: one request is weak evidence, and requests in many lifetimes are strong.
+        row, column = divmod(cell, BEFORE_BUCKETS)
+        odds = 2 ** (row / 1.5) * (1 + column) / 4
+        prior = odds / (odds + 1)
+        return (self._requested[cell] + prior * _PRIOR_WEIGHT) / (self._seen[cell] + _PRIOR_WEIGHT)
+
+    def record_outcome(self, cell: int, *, was_requested: bool) -> None:
+        """Record whether an expired object was requested again within one more TTL.
+
+        `cell` is the popularity bucket (`cell_of`) that the object had at expiry.
+        """
+        self._seen[cell] += 1
+        self._requested[cell] += was_requested
+        if self._seen[cell] >= SEEN_MAX:
+            self._seen[cell] /= 2
+            self._requested[cell] /= 2
+
+    def rows(self) -> list[list[float]]:
+        """Return all probabilities for display: rows by recent hits, columns by activity."""
+        return [
+            [
+                round(self.probability(row * BEFORE_BUCKETS + column), 3)
+                for column in range(BEFORE_BUCKETS)
+            ]
+            for row in range(HITS_BUCKETS)
+        ]

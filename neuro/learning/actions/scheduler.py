@@ -1,0 +1,417 @@
+"""Origin prefetch and refresh-ahead on one node.
+
+The scheduler passes candidates through the budget and the queue, sends the background requests and
+records their results. Hits are counted in bulk in native code.
+
+In a cluster, only a key's owner prefetches it (`neuro.engine.cache.rendezvous_hash`), so the origin
+gets one request. Other nodes pass it their candidates and hits (`owner_relay`), and fetch from it
+on a miss.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from neuro import native
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.learning.actions.owner_relay import Offer, OwnerRelay
+from neuro.learning.actions.prefetch_budget import Budgets, Outcomes, PrefetchBudget
+from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
+from neuro.learning.actions.refresh_ahead import RefreshAhead
+from neuro.learning.actions.refresh_candidates import RefreshCandidates
+from neuro.learning.actions.refresh_policy_feed import RefreshPolicyFeed
+from neuro.learning.ppo.observation import Action
+from neuro.learning.sessions import object_reader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.engine.http.headers import Headers
+    from neuro.engine.learned_values import LearnedValues
+    from neuro.engine.settings import PredictionSettings, PrefetchParameters
+    from neuro.engine.storage import ObjectStore
+    from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.learning.actions.prefetch_budget import Ledger, PrefetchRecord
+    from neuro.learning.actions.refresh_ahead import DueRefresh
+    from neuro.telemetry.schemas.prediction import Prediction
+    from neuro.util.clock import Clock
+
+_log = logging.getLogger("neuro.edge")
+
+SOURCES: Final = ("next", "model", "subresources", "sequences", "purged")
+"""Sources of prefetch candidates. Peers send these names."""
+ITEMS_AT_ONCE: Final = 128
+"""Objects or offers that are examined before yielding to the event loop."""
+TRACKED_OBJECT_BYTES: Final = 2_048
+"""Bytes of the prediction tables for each object that refresh-ahead may track."""
+CLIENT_OBJECTS_MAX: Final = 512
+SCARCE_CLIENT_OBJECTS_MAX: Final = 16
+"""Objects that one client can add to refresh-ahead in a block of access records, with and without
+spare CPU budget.
+"""
+NEXT_DEADLINE_S: Final = 10.0
+"""Maximum queue time of a predicted request, after which the client has moved on."""
+RECONSIDER_S: Final = 2.0
+"""Time for which a candidate is not considered again after it was queued or passed on."""
+BACKLOG_MAX: Final = 8
+"""Queue length from which purged pages are held back, so that they do not miss their deadline."""
+SUBRESOURCE_PRIOR: Final = 0.9
+SUBRESOURCE_PRIOR_WEIGHT: Final = 20
+"""Weight, in observations, of the prior that browsers load a page's subresources."""
+_MS_PER_S: Final = 1_000
+_US_PER_S: Final = 1_000_000
+
+
+class PrefetchScheduler:
+    """Admits, queues and sends a node's prefetches and refresh-ahead revalidations."""
+
+    def __init__(
+        self,
+        settings: PredictionSettings,
+        store: ObjectStore,
+        fetcher: PrefetchFetcher,
+        cpu: CpuBudget,
+        clock: Clock,
+        learned: LearnedValues,
+    ) -> None:
+        objects_max, time_scale = (
+            settings.table_bytes // TRACKED_OBJECT_BYTES,
+            settings.config.time_scale,
+        )
+        self.outcomes = {source: Outcomes() for source in SOURCES}
+        self.on_page_prefetched: Callable[[bytes, int], None] = lambda *_: None
+        """Called with the key and the handle of each object that was predicted and fetched."""
+        self._learned = learned
+        self._slab = store.slab
+        self._fetcher = fetcher
+        self._cpu = cpu
+        self._clock = clock
+        self._hit_counters = native.RequestCountTable(4 * objects_max)
+        self._demand_fetches = 0
+        self.relay = OwnerRelay(store.slab, self._hit_counters, cpu)
+        self._objects = RefreshCandidates(store, self._hit_counters, self.relay)
+        self._budget = PrefetchBudget()
+        self._refresh_ahead = RefreshAhead(
+            self._objects, self._budget, time_scale=time_scale, objects_max=objects_max
+        )
+        self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
+        self._refresh_ahead.on_hit_count = learned.set_hit_count
+        self.refresh_policy = self._refresh_ahead.policy
+        self._policy_feed = RefreshPolicyFeed(self._refresh_ahead, store.slab, cpu)
+        self.relay.on_hits = self._count_peer_hits
+        self._queue = PrefetchQueue(time_scale)
+        self._jobs: dict[bytes, Job] = {}
+        self._is_stopped = False
+        self.apply_settings(settings.parameters)
+
+    def apply_settings(self, limits: PrefetchParameters) -> None:
+        """Apply new prefetch thresholds, budgets and rate limits from the tuning policy."""
+        self._budget.floor = limits.origin_cost
+        self._budget.set_budgets(Budgets(limits.extra_requests, wasted_bytes=limits.wasted_bytes))
+        self._budget.multipliers["refresh"] = limits.refresh_threshold
+        self._budget.multipliers["prefetch"] = limits.prefetch_threshold
+        self._queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
+
+    def set_ledger(self, ledger: Ledger) -> None:
+        """Set the ledger that is notified of each admitted prefetch and its result."""
+        self._budget.ledger = ledger
+
+    async def stop(self) -> None:
+        """Start no further requests. Those in flight are not cancelled."""
+        self._is_stopped = True
+        await self.relay.stop()
+
+    def describe(self) -> Prediction:
+        """Return the budgets, the threshold, refresh-ahead and the queue as JSON data."""
+        extra, growth, wasted = self._budget.fills
+        return {
+            "enabled": True,
+            "threshold": round(self._budget.threshold, 3),
+            "budgets": {
+                "extra_requests": round(extra, 3),
+                "origin_growth": round(growth, 3),
+                "wasted_bytes": round(wasted, 3),
+            },
+            "refresh": {
+                "followed": len(self._refresh_ahead),
+                "changed_share": round(self._objects.changed_share, 3),
+                **self._refresh_ahead.outcomes.describe(self.refresh_policy.outcomes),
+                "probabilities": self._refresh_ahead.table.rows(),
+            },
+            "from_policy": {
+                **self.refresh_policy.outcomes.describe(),
+                "kept": self._refresh_ahead.actions[Action.KEEP],
+                "evicted": self._refresh_ahead.actions[Action.EVICT],
+            },
+            "queue": self._queue.describe(self._now_s()),
+        }
+
+    @property
+    def hits_lost(self) -> int:
+        """Number of misses that would have been hits if an object had not been fetched early."""
+        return self._budget.hits_lost
+
+    @property
+    def probability_min(self) -> float:
+        """The probability below which no node would admit a candidate, however small it is."""
+        return self._budget.compute_probability_min(is_for_peers=self.relay.has_peers)
+
+    @property
+    def has_short_queue(self) -> bool:
+        """Whether a candidate would be sent soon."""
+        return len(self._queue) < BACKLOG_MAX
+
+    def record_accesses(self, block: bytes) -> None:
+        """Count the requests in a block of access records, for refresh-ahead and the budgets."""
+        has_spare, _, share = self._cpu.get_allowance()
+        # In overload, only the most requested objects are tracked.
+        requests_min = self._hit_counters.requests_min = min(round(1 / share), 1 << 16)
+        self._refresh_ahead.hits_min = requests_min if requests_min > 1 else 0
+        objects_max = CLIENT_OBJECTS_MAX if has_spare else SCARCE_CLIENT_OBJECTS_MAX
+        self._hit_counters.count(block, native.ClientQuota(objects_max))
+        self._policy_feed.record(block, native.ClientQuota(objects_max), self._now_s())
+        self.relay.record_accesses(block)
+
+    async def tick(self) -> None:
+        """Refill the budgets, admit the offers of peers and due refreshes, and start requests."""
+        with self._cpu:
+            self.relay.flush()
+            self._refill_budget()
+            offers, handles = self.relay.pop_offers(), self._hit_counters.take_new()
+        for start in range(0, max(len(offers), len(handles)), ITEMS_AT_ONCE):
+            with self._cpu:
+                for offer in offers[start : start + ITEMS_AT_ONCE]:
+                    self._consider_own(offer)
+                now_s = self._now_s()
+                for handle in handles[start : start + ITEMS_AT_ONCE]:
+                    self._refresh_ahead.track(handle, now_s)
+            await asyncio.sleep(0)
+        with self._cpu:
+            for due in self._refresh_ahead.pop_due(self._now_s()):
+                job = RefreshJob(due, self._refresh_ahead, self._objects)
+                if due.tracked.record is not None:
+                    self._enqueue(job, due.key, due.tracked.record.p, due.deadline_s)
+            self._start_ready()
+
+    # ----------------------------------------------------------- candidates
+
+    def consider(self, offer: Offer) -> float:
+        """Prefetch a candidate if that is worthwhile, or pass it to the peer that owns its key.
+
+        Returns:
+            The Unix time until which the same candidate need not be offered again, or 0.
+        """
+        if not self._budget.meets_lowest_threshold(offer.p, offer.size_bytes):
+            return 0
+        if (owner := self.relay.find_owner(offer.key)) is None:
+            return self._consider_own(offer)
+        if until_s := self._inspect(offer)[0]:
+            return until_s
+        self.relay.pass_offer(owner, offer)
+        return 0
+
+    def consider_subresource(self, key: bytes, headers: Headers) -> None:
+        """Consider a URL that a page loads. Its probability is the usage rate observed so far."""
+        used, wasted = self.outcomes["subresources"].used, self.outcomes["subresources"].wasted
+        p = (used + SUBRESOURCE_PRIOR * SUBRESOURCE_PRIOR_WEIGHT) / (
+            used + wasted + SUBRESOURCE_PRIOR_WEIGHT
+        )
+        self.consider(Offer(key, p, round(self._budget.mean_bytes), 0, "subresources", headers))
+
+    def _consider_own(self, offer: Offer) -> float:
+        """Queue a prefetch of one of this node's keys if it meets the threshold."""
+        outcomes, is_page = self.outcomes.get(offer.source), object_reader.is_page(offer.key)
+        if not outcomes or not self._budget.meets_threshold(
+            offer.p, offer.size_bytes, "prefetch", is_page=is_page
+        ):
+            return 0
+        until_s, transfer_bytes = self._inspect(offer)
+        if until_s:
+            return until_s
+        record = self._budget.try_charge(offer.p, transfer_bytes, 0, "prefetch", is_page=is_page)
+        if record is None:
+            return 0
+        job, now_s = PrefetchJob(offer, record, self._budget, outcomes), self._now_s()
+        self._enqueue(job, offer.key, offer.p, now_s + NEXT_DEADLINE_S, offer.client)
+        return 0
+
+    def _inspect(self, offer: Offer) -> tuple[float, int]:
+        """Return until when a prefetch would avoid no wait or else 0, and its transfer size."""
+        size_bytes, now_s = offer.size_bytes, self._now_s()
+        if offer.key in self._jobs:
+            return now_s + RECONSIDER_S, size_bytes
+        if (stored := self._slab.acquire(offer.key, touch=False)) is not None:
+            expires_s = 0 if stored.flags & native.VARIANTS else stored.expires
+            if stored.etag or stored.last_modified:  # The origin may return 304.
+                size_bytes = round(size_bytes * self._objects.changed_share)
+            stored.release()
+            if expires_s > now_s:
+                return expires_s, size_bytes
+        return self._fetcher.find_covered_s(offer.key, offer.headers), size_bytes
+
+    # ------------------------------------------------------------- requests
+
+    def _count_peer_hits(self, handle: int, count: int) -> None:
+        self._hit_counters.add(handle, count)
+        self._refresh_ahead.record_requests(handle, count, 0, self._now_s())
+
+    def _refill_budget(self) -> None:
+        requests, size_bytes = self.relay.balance(*self._hit_counters.take_totals())
+        before, self._demand_fetches = self._demand_fetches, self._learned.count_demand_fetches()
+        misses = self._demand_fetches - before
+        self._budget.record_requests(requests, size_bytes, misses, self._now_s())
+
+    def _now_s(self) -> float:
+        return self._clock.wall_ms() / _MS_PER_S
+
+    def _enqueue(self, job: Job, key: bytes, p: float, deadline_s: float, client: int = 0) -> None:
+        origin = self._fetcher.find_origin(key)
+        if origin is None or key in self._jobs or self.relay.find_owner(key):
+            job.cancel()
+            return
+        self._jobs[key] = job
+        rejected = self._queue.offer(
+            PrefetchRequest(key, origin, p, deadline_s, client), self._now_s()
+        )
+        if rejected is not None:
+            self._jobs.pop(rejected.key).cancel()
+
+    def _start_ready(self) -> None:
+        begun, dropped = self._queue.pop_ready(self._now_s())
+        for request in dropped:
+            self._jobs.pop(request.key).cancel()
+        for request in begun:
+            if (result := self._jobs[request.key].begin(self._fetcher)) is None:
+                self._end(request, FetchResult())
+            else:
+                result.add_done_callback(partial(self._on_done, request))
+
+    def _on_done(self, request: PrefetchRequest, done: asyncio.Future[FetchResult]) -> None:
+        with self._cpu:
+            self._end(request, result := done.result())
+            # Requests start in groups, because each group costs a pass over the queue.
+            was_sent = result.outcome != FetchOutcome.SKIPPED
+            if was_sent and not self._is_stopped and self._queue.has_room(request.origin):
+                self._start_ready()
+
+    def _end(self, request: PrefetchRequest, result: FetchResult) -> None:
+        job, now_s = self._jobs.pop(request.key), self._now_s()
+        if result.outcome == FetchOutcome.SKIPPED:
+            self._queue.cancel(request)
+            job.cancel()
+            return
+        has_failed = result.outcome == FetchOutcome.FAILED
+        if has_failed:
+            reason = f"unusable response with status {result.status}"
+            _log.info(
+                "prefetch failed", extra={"reason": reason if result.status else "no response"}
+            )
+        self._queue.end(
+            request,
+            now_s,
+            status=result.status,
+            latency_s=result.first_byte_us / _US_PER_S,
+            retry_after_s=result.retry_after_s if has_failed else 0,
+            size_bytes=result.body_bytes,
+        )
+        job.end(result, now_s)
+        if isinstance(job, PrefetchJob) and not has_failed:
+            self._track_prefetched(job, result.handle, now_s)
+
+    def _track_prefetched(self, job: PrefetchJob, handle: int, now_s: float) -> None:
+        """Track a prefetched object until it is known whether a client has used it."""
+        if not self._refresh_ahead.adopt(handle, job.record, job.outcomes, now_s):
+            job.outcomes.record_end(job.record)
+            self._budget.settle(job.record)
+        elif job.offer.source in ("next", "model"):
+            self.on_page_prefetched(job.offer.key, handle)
+
+
+# Jobs for the two kinds of background request.
+
+
+class Job(Protocol):
+    """An admitted background request: a refresh-ahead or a prefetch."""
+
+    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+        """Start the origin request. Returns None if that is not allowed."""
+        ...
+
+    def cancel(self) -> None:
+        """Refund the budget of a request that was not sent."""
+        ...
+
+    def end(self, result: FetchResult, now_s: float, /) -> None:
+        """Record the result of a request that was sent."""
+        ...
+
+
+class RefreshJob:
+    """Background revalidation of a popular object that is about to expire."""
+
+    def __init__(
+        self, due: DueRefresh, refresh_ahead: RefreshAhead, objects: RefreshCandidates
+    ) -> None:
+        self._due = due
+        self._refresh_ahead = refresh_ahead
+        self._objects = objects
+
+    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+        """Start revalidating the object."""
+        return fetcher.revalidate(self._due.key)
+
+    def cancel(self) -> None:
+        """Refund the refresh's budget and let the object expire normally."""
+        self._refresh_ahead.record_cancelled(self._due)
+
+    def end(self, result: FetchResult, now_s: float) -> None:
+        """Record whether the refresh extended the object, replaced it or failed."""
+        if result.outcome == FetchOutcome.FAILED:
+            self._refresh_ahead.record_failed(self._due)
+            return
+        is_changed = result.outcome == FetchOutcome.STORED
+        self._objects.record_revalidation(is_changed=is_changed)
+        outcomes, record = self._due.outcomes, self._due.tracked.record
+        outcomes.record_response(record, result.body_bytes, was_waited_for=bool(result.was_awaited))
+        if result.handle != self._due.handle:  # A 304 with new headers also replaces the object.
+            self._refresh_ahead.track(result.handle, now_s)
+        else:
+            self._refresh_ahead.record_refreshed(self._due, now_s)
+
+
+class PrefetchJob:
+    """Prefetch of an uncached object that clients are predicted to request."""
+
+    def __init__(
+        self, offer: Offer, record: PrefetchRecord, budget: PrefetchBudget, outcomes: Outcomes
+    ) -> None:
+        self.record = record
+        self.offer = offer
+        self._budget = budget
+        self.outcomes = outcomes
+
+    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+        """Start fetching the object as a client would."""
+        return fetcher.fetch(self.offer.key, self.offer.headers)
+
+    def cancel(self) -> None:
+        """Refund the budget of a prefetch that was not sent."""
+        self._budget.cancel(self.record)
+
+    def end(self, result: FetchResult, _: float) -> None:
+        """Count the result of the prefetch's origin request.
+
+        If nothing is stored, no client can benefit, so the full cost is charged to the budget at
+        once.
+        """
+        if result.outcome == FetchOutcome.FAILED:
+            self.outcomes.failed += 1
+            self._budget.settle(self.record)
+            return
+        self.outcomes.record_response(
+            self.record, result.body_bytes, was_waited_for=bool(result.was_awaited)
+        )

@@ -1,0 +1,169 @@
+"""The file in which the counts survive a restart.
+
+It has a format tag, a CRC-32 and one MessagePack array per URL. It contains no sessions, no client
+IDs, and no URL that only one client has requested. Request times are rounded to 10 minutes. The
+table is read and written in small steps, so that the event loop stays responsive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import zlib
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.engine.storage.atomic_files import replace_file
+from neuro.util.tasks import finish_in_thread
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from neuro.learning.sessions.object_reader import ObjectReader
+    from neuro.native import Url, UrlTable
+
+_log = logging.getLogger("neuro.learning")
+
+FILE_NAME: Final = "counts"
+URLS_MAX: Final = 65_536
+"""Only the most visited URLs of a larger table are saved."""
+BYTES_MAX: Final = 256 << 20
+SAVE_S_MIN: Final = 2.0
+SAVE_S_MAX: Final = 600.0
+SAVED_BYTES_PER_S: Final = 2_000
+"""Write rate that determines the interval between saves, and thus what a crash can lose."""
+URLS_AT_ONCE: Final = 128
+_TAG: Final = b"neurocache-counts-1\n"
+_TIME_STEP_S: Final = 600
+_NUMBER_MAX: Final = 1e15
+_ITEMS_MAX: Final = 128
+
+
+class TableFile:
+    """Loads and saves a node's table of counts. Without a directory, it does nothing."""
+
+    def __init__(self, directory: Path | None, urls: UrlTable, reader: ObjectReader) -> None:
+        self.is_loaded = directory is None
+        self.is_unsaved = False
+        self.wait_s = SAVE_S_MIN
+        """The time to wait before the next save."""
+        self._file = directory / FILE_NAME if directory else None
+        self._urls = urls
+        self._reader = reader
+        self._lock = asyncio.Lock()
+
+    async def load(self) -> None:
+        """Restore the saved counts, once. An unusable file is logged and later replaced."""
+        async with self._lock:
+            if self._file is None or self.is_loaded:
+                return
+            try:
+                await self._restore(await asyncio.to_thread(_read_body, self._file))
+            except FileNotFoundError:
+                pass
+            except (OSError, ValueError) as error:
+                self.is_unsaved = True
+                _log.warning("saved counts ignored", extra={"reason": str(error)})
+            self.is_loaded = True
+
+    async def save(self) -> bool:
+        """Write the table if it has changed. Returns False after a failure, which is logged."""
+        async with self._lock:
+            if self._file is None or not self.is_loaded or not self.is_unsaved:
+                return True
+            self.is_unsaved, is_saved, pause_s = False, False, SAVE_S_MAX
+            try:
+                body = await self._encode()
+                await finish_in_thread(partial(_write_body, self._file, body))
+                is_saved, pause_s = True, max(SAVE_S_MIN, len(body) / SAVED_BYTES_PER_S)
+            except OSError as error:
+                _log.warning("counts not saved", extra={"reason": str(error)})
+            finally:
+                self.is_unsaved |= not is_saved
+                self.wait_s = min(SAVE_S_MAX, pause_s)
+            return is_saved
+
+    async def close(self) -> None:
+        """Save for the last time. The file may then belong to the node's next process."""
+        await self.save()
+        self._file = None
+
+    async def erase(self, prefixes: tuple[bytes, ...]) -> int:
+        """Remove the URLs with these prefixes from the table and the file; return their number.
+
+        Raises:
+            OSError: The file can be neither replaced nor deleted.
+        """
+        found = [url for url in self._urls.list_urls() if url.key and url.key.startswith(prefixes)]
+        for url in found:
+            self._urls.remove(url)
+        self.is_unsaved |= bool(found)
+        if not await self.save() and self._file is not None:
+            for file in self._file.parent.glob(FILE_NAME + "*"):  # Including a partial one.
+                file.unlink()
+        return len(found)
+
+    async def _encode(self) -> bytes:
+        urls = self._urls.list_shared()
+        if len(urls) > URLS_MAX:
+            urls = sorted(urls, key=lambda url: -url.visits)[:URLS_MAX]
+        rows = []
+        for count, url in enumerate(urls, 1):
+            url_id, (visits, requested_s, *numbers), relations = self._urls.export_url(url)
+            numbers = [visits, requested_s // _TIME_STEP_S * _TIME_STEP_S, *numbers]
+            head = url.key, url.is_document, url.size_bytes, max(0.0, url.ttl_s)
+            rows.append(msgpack.packb((*head, url_id, numbers, relations)))
+            if count % URLS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return b"".join(rows)
+
+    async def _restore(self, body: bytes) -> None:
+        """Read the rows twice, because counts refer to URLs in later rows."""
+        by_saved_id: dict[int, Url] = {}
+        for restore in (self._restore_url, self._restore_counts):
+            rows = msgpack.Unpacker(max_array_len=_ITEMS_MAX, max_buffer_size=BYTES_MAX)
+            rows.feed(body)
+            try:
+                for count, row in enumerate(rows, 1):
+                    restore(row, by_saved_id)
+                    if count % URLS_AT_ONCE == 0:
+                        await asyncio.sleep(0)
+            except (TypeError, LookupError, OverflowError, msgpack.UnpackException) as error:
+                raise ValueError("malformed row") from error
+
+    def _restore_url(self, row: Any, by_saved_id: dict[int, Url]) -> None:
+        key, is_document, size_bytes, ttl_s, url_id, numbers, _ = row
+        if type(key) is not bytes or not all(0 <= each < _NUMBER_MAX for each in (ttl_s, *numbers)):
+            raise ValueError("malformed row")
+        url = self._reader.add(key, is_document=bool(is_document))
+        if not url.key:
+            self.is_unsaved = True  # `patterns.exclude` has changed.
+        elif not url.is_shared:
+            url.size_bytes, url.ttl_s = size_bytes, ttl_s
+            self._urls.restore_url(url, numbers)
+            by_saved_id[url_id] = url
+
+    def _restore_counts(self, row: Any, by_saved_id: dict[int, Url]) -> None:
+        *_, url_id, _, relations = row
+        if url_id in by_saved_id:
+            self._urls.restore_counts(by_saved_id[url_id], relations, by_saved_id)
+
+
+def _make_header(body: bytes) -> bytes:
+    return _TAG + zlib.crc32(body).to_bytes(4)
+
+
+def _read_body(file: Path) -> bytes:
+    with file.open("rb") as stream:
+        header, body = stream.read(len(_make_header(b""))), stream.read(BYTES_MAX)
+    if header != _make_header(body):
+        raise ValueError("wrong format tag or checksum")
+    return body
+
+
+def _write_body(file: Path, body: bytes) -> None:
+    if body or file.exists():
+        file.parent.mkdir(exist_ok=True)
+        replace_file(file, _make_header(body) + body)

@@ -1,0 +1,95 @@
+"""Training examples: page views, replayed through the same counts and candidates as on a node.
+
+The counts start empty, and each example depends only on earlier views.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from neuro import native
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+
+TABLE_BYTES: Final = 96 << 20
+OTHER: Final = native.CANDIDATES_MAX
+"""The label of a view that is followed by a page that is not a candidate, or by none."""
+
+
+class View(NamedTuple):
+    """One page view. `client` is not 0, and `url` has a scheme and a host."""
+
+    at_s: float
+    client: int
+    url: bytes
+
+
+class Examples(NamedTuple):
+    """The inputs and outcomes of page views, in time order."""
+
+    tokens: np.ndarray  # float16 [views, HISTORY_MAX, TOKEN_SIZE]
+    features: np.ndarray  # float16 [views, CANDIDATES_MAX, FEATURE_COUNT]
+    labels: np.ndarray  # int64 [views]: the candidate that was viewed next, or OTHER
+    is_click: np.ndarray  # bool [views]: whether any page was viewed next
+    clients: np.ndarray  # uint64 [views]
+
+    def select(self, part: slice) -> Examples:
+        """Return a range of the examples, without copying them."""
+        return Examples(*(column[part] for column in self))
+
+
+def hash_url(url: bytes) -> int:
+    """Return the key hash of a URL in a table that no node uses."""
+    return int.from_bytes(blake2b(url, digest_size=8).digest())
+
+
+def replay(
+    views: Sequence[View], links: Mapping[bytes, Sequence[bytes]]
+) -> Iterator[tuple[native.Navigation, native.NextPages | None]]:
+    """Yield the counts and the prediction after each view; None for a reload or a bot."""
+    navigation = native.Navigation(TABLE_BYTES)
+    navigation.predicts_requests = False
+    for at_s, client, key in views:
+        if (url := navigation.urls.find(key_hash := hash_url(key))) is None:
+            host = key.split(b"/", 3)[2]
+            url = navigation.urls.add(key_hash, key, host, is_document=True)
+            navigation.urls.set_links(url, [*map(hash_url, links.get(key, ()))])
+        navigation.record(client, url, at_s)
+        yield navigation, next(iter(navigation.pop_page_views()), None)
+
+
+def make_examples(
+    views: Sequence[View],
+    links: Mapping[bytes, Sequence[bytes]],
+    is_wanted: Callable[[int], bool] = lambda _: True,
+) -> Examples:
+    """Return the examples of the views with the wanted indexes. The others are only counted."""
+    wanted = list(map(is_wanted, range(len(views))))
+    size, count = sum(wanted), 0
+    examples = Examples(
+        np.zeros((size, native.HISTORY_MAX, native.TOKEN_SIZE), np.float16),
+        np.zeros((size, native.CANDIDATES_MAX, native.FEATURE_COUNT), np.float16),
+        np.full(size, OTHER),
+        np.zeros(size, bool),
+        np.zeros(size, np.uint64),
+    )
+    waiting: dict[int, tuple[int, float, list[native.Url]]] = {}  # Each client's last example.
+    for view, is_example, (_, pages) in zip(views, wanted, replay(views, links), strict=True):
+        if pages is None:
+            continue
+        index, at_s, urls = waiting.pop(view.client, (0, -np.inf, []))
+        if view.at_s - at_s <= native.SESSION_GAP_S:
+            examples.is_click[index] = True
+            keys = [url.key for url in urls]
+            examples.labels[index] = keys.index(view.url) if view.url in keys else OTHER
+        if is_example and pages.has_inputs:
+            for column, data in zip(examples[:2], native.pack_inputs([pages]), strict=True):
+                column[count] = np.frombuffer(data, np.float32).reshape(column.shape[1:])
+            examples.clients[count] = view.client
+            waiting[view.client] = count, view.at_s, pages.urls
+            count += 1
+    return examples.select(slice(count))

@@ -1,0 +1,291 @@
+"""Connects the stages of prediction on a node, and runs them. `neuro.learning` has the overview."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.cache.key import both_schemes
+from neuro.explain.query_parser import ExplainInvalid
+from neuro.learning.actions.early_hints import EarlyHints
+from neuro.learning.actions.owner_relay import Offer, RemoteRequest
+from neuro.learning.actions.scheduler import PrefetchScheduler
+from neuro.learning.actions.speculation_rules import SpeculationRules
+from neuro.learning.candidates.purged_pages import PurgedPages
+from neuro.learning.predictor import Predictor
+from neuro.learning.sessions.variants import BROWSER_HEADERS
+from neuro.telemetry.schemas.prediction import RequestCounts
+from neuro.telemetry.stat_declarations import copy_stats
+from neuro.util.tasks import keep_running, sleep_until_tick
+
+if TYPE_CHECKING:
+    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.learned_values import LearnedValues
+    from neuro.engine.settings import PredictionSettings
+    from neuro.engine.storage import ObjectStore
+    from neuro.explain.query_parser import ExplainQuery
+    from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.native import Url
+    from neuro.telemetry.schemas.prediction import Forgotten, Prediction, Successor, Successors
+    from neuro.util.clock import Clock
+
+TICK_S: Final = 0.25
+TICK_S_MIN: Final = 0.02
+"""Shortest tick interval when a log is replayed at high speed."""
+RECORDS_AT_ONCE: Final = 256
+"""Access records that are processed before yielding to the event loop, which take about 5 ms."""
+RECORDS_MAX: Final = 65_536
+"""Access records that may wait."""
+_ADDRESS_BYTES: Final = 16
+
+
+class Pipeline:
+    """Background service that runs a node's prediction, prefetch and refresh-ahead."""
+
+    def __init__(
+        self,
+        settings: PredictionSettings,
+        feed: AccessFeed,
+        store: ObjectStore,
+        fetcher: PrefetchFetcher,
+        clock: Clock,
+        learned: LearnedValues,
+    ) -> None:
+        self.fetcher = fetcher
+        self.predictor = Predictor(settings, store.slab, feed.cpu, fetcher.name_site)
+        self.scheduler = PrefetchScheduler(settings, store, fetcher, feed.cpu, clock, learned)
+        self.speculation = SpeculationRules(store.slab, fetcher, self.predictor, feed.cpu, clock)
+        self.early_hints = EarlyHints(store.slab, fetcher, learned, settings.patterns.exclude or ())
+        self.predictor.objects.on_read = self._record_object
+        self.scheduler.on_page_prefetched = self._read_prefetched_page
+        self.scheduler.relay.on_request = self._record_remote
+        self.speculation.catch_up = self._catch_up
+        self._navigation = self.predictor.navigation
+        self._purged = PurgedPages(self._navigation)
+        self._feed = feed
+        self._cpu = feed.cpu
+        self._slab = store.slab
+        self._clock = clock
+        self._learned = learned
+        self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
+        self._records: AccessSubscription | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        """Start reading access records."""
+        self._records = self._feed.subscribe(RECORDS_MAX, self._count_block)
+        self._tasks = [keep_running(self._run, "predict"), keep_running(self._save, "save counts")]
+
+    async def stop(self) -> None:
+        """Stop predicting, and save the counts. Requests in flight continue. Idempotent."""
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+        if self._records is not None:
+            self._feed.unsubscribe(self._records)
+        self.speculation.stop()
+        await self.scheduler.stop()
+        await self.predictor.file.close()
+        await self.predictor.model.stop()
+
+    def record_purge(self, purge: Purge) -> None:
+        """Record a purge that has taken effect."""
+        self._navigation.prefetch.reconsider_all()
+        self._purged.record_purge(purge, self._now_s())
+
+    def describe(self) -> Prediction:
+        """Return the counters, budgets and state of all stages as JSON data."""
+        state = self.scheduler.describe()
+        state["hints"] = {"early": self._learned.count_early_hints(), **self.speculation.counts}
+        state["cpu"] = self._cpu.describe()
+        if self.predictor.is_enabled:
+            outcomes = self.scheduler.outcomes
+            state["next"] = {
+                **outcomes["next"].describe(outcomes["model"]),
+                **self.predictor.describe(),
+            }
+            state["from_model"] = outcomes["model"].describe()
+            state["subresources"] = outcomes["subresources"].describe()
+            state["sequences"] = outcomes["sequences"].describe()
+            state["purged"] = outcomes["purged"].describe()
+            state["requests"] = copy_stats(RequestCounts, self._navigation.count_records())
+            state["requests"]["too_many"] += self._records.dropped if self._records else 0
+        return state
+
+    async def describe_successors(self, query: ExplainQuery) -> Successors | None:
+        """Return the pages that clients view after a given URL, with their cache state.
+
+        Returns None if next-request prediction is disabled.
+        """
+        key = self.fetcher.make_key(query)
+        if not self.predictor.is_enabled:
+            return None
+        page = self.predictor.objects.find(key)
+        found = self._navigation.urls.list_next_pages(page) if page else []
+        successors: list[Successor] = []
+        for url, sessions, share in sorted(found, key=lambda each: -each[1]):
+            headers = self.predictor.objects.variants.get_headers(url.variant)
+            successors.append(
+                {
+                    "url": url.key.decode("latin-1"),
+                    "sessions": sessions,
+                    "share": share,
+                    "state": "missing"
+                    if self.fetcher.needs_prefetch(url.key, headers)
+                    else "stored",
+                    "may_fetch": url.is_shared,
+                }
+            )
+        return {"url": key.decode("latin-1"), "successors": successors}
+
+    async def forget_urls(self, prefix: str) -> Forgotten | None:
+        """Erase what was learned about a URL prefix, for both HTTP and HTTPS.
+
+        Returns the number of URLs under `forgotten`, or None if prediction is disabled.
+
+        Raises:
+            OSError: The saved counts can be neither replaced nor deleted.
+        """
+        if not self.predictor.is_enabled:
+            return None
+        prefixes = both_schemes(prefix.encode("latin-1", "replace"))
+        await self.predictor.file.load()
+        self._discard_unread()
+        self.early_hints.forget(prefixes)
+        self.predictor.documents.forget(prefixes)
+        return {"forgotten": await self.predictor.file.erase(prefixes)}
+
+    async def forget_client(self, address: str) -> Forgotten | None:
+        """Erase a client's session; for IPv6, that of its network.
+
+        Returns the number of sessions under `forgotten`, or None if prediction is disabled.
+
+        Raises:
+            ExplainInvalid: `address` is not an IP address.
+        """
+        if not self.predictor.is_enabled:
+            return None
+        try:
+            packed = ipaddress.ip_address(address).packed
+        except ValueError as error:
+            raise ExplainInvalid(f"invalid IP address `{address[:64]}`") from error
+        # This mirrors `Address.hash` in zig/src/net/remote_address.zig.
+        is_short = len(packed) < _ADDRESS_BYTES
+        client, _ = self._slab.hash(packed.ljust(_ADDRESS_BYTES, b"\0") if is_short else packed[:8])
+        self._discard_unread()
+        self.speculation.forget_client(client)
+        return {"forgotten": int(self._navigation.forget_client(client))}
+
+    # ------------------------------------------------------------- the loop
+
+    async def _run(self) -> None:
+        await self.predictor.file.load()
+        while True:
+            await sleep_until_tick(self._tick_s)
+            self._feed.drain()
+            while self._predict():
+                await asyncio.sleep(0)
+            await self.scheduler.tick()
+
+    async def _save(self) -> None:
+        while True:
+            await asyncio.sleep(self.predictor.file.wait_s)
+            await self.predictor.file.save()
+
+    def _count_block(self, block: bytes) -> bytes:
+        with self._cpu:
+            self.scheduler.record_accesses(block)
+            self.speculation.record_prefetches(block)
+        return block if self.predictor.is_enabled else b""
+
+    def _catch_up(self) -> None:
+        """Learn from the latest requests, so that a page's rules can depend on its own view."""
+        self._feed.drain()
+        if self._records is not None and self.predictor.file.is_loaded:
+            self.predictor.read_records(self._records.poll(RECORDS_AT_ONCE))
+
+    def _predict(self) -> bool:
+        """Pass some access records through all stages, and return whether there were any."""
+        assert self._records is not None
+        with self._cpu:
+            now_s, relay = self._now_s(), self.scheduler.relay
+            self._navigation.keeps_requests = (
+                relay.has_peers and self._cpu.get_allowance().has_spare
+            )
+            self._navigation.prefetch.probability_min = self.scheduler.probability_min
+            self.predictor.read_records(records := self._records.poll(RECORDS_AT_ONCE))
+            self._offer_candidates(now_s)
+            self._offer_references(now_s)
+            for url, client in self._navigation.pop_requests():
+                relay.pass_request(url, client)
+            if not records:
+                self.predictor.maintain(now_s)
+                self._offer_purged_page(now_s)
+        return bool(records)
+
+    def _offer_candidates(self, now_s: float) -> None:
+        variants = self.predictor.objects.variants
+        for each in sorted(self.predictor.pop_candidates(), key=lambda each: -each.p):
+            url, source = each.url, "model" if each.is_from_model else "next"
+            headers = variants.get_headers(each.variant)
+            offer = Offer(url.key, each.p, url.size_bytes, each.client, source, headers)
+            if until_s := self.scheduler.consider(offer):
+                self._navigation.postpone(url, each.variant, now_s, until_s)
+
+    def _offer_references(self, now_s: float) -> None:
+        """Offer the URLs that documents name, or that continue a sequence."""
+        documents, objects = self.predictor.documents, self.predictor.objects
+        for url, previous, client in self._navigation.pop_sequence_steps():
+            urls = (each.key.decode("latin-1") for each in (url, previous) if each)
+            if not (following := documents.sequences.predict_next(*urls)):
+                continue
+            key = self.fetcher.normalize(following).encode("latin-1")
+            headers = objects.variants.get_headers(url.variant)
+            if self.fetcher.needs_prefetch(key, headers):
+                p = documents.sequences.expect(key, now_s, is_document=url.is_document)
+                self.scheduler.consider(Offer(key, p, url.size_bytes, client, "sequences", headers))
+        for subresource in documents.pop_new_subresources():
+            key = self.fetcher.normalize(subresource).encode("latin-1")
+            known = objects.find(key)
+            headers = objects.variants.get_headers(known.variant) if known else BROWSER_HEADERS
+            self.scheduler.consider_subresource(key, headers)
+
+    def _offer_purged_page(self, now_s: float) -> None:
+        if self.scheduler.has_short_queue and (purged := self._purged.pop_due(now_s)):
+            page, p = purged
+            headers = self.predictor.objects.variants.get_headers(page.variant)
+            self.scheduler.consider(Offer(page.key, p, page.size_bytes, 0, "purged", headers))
+
+    def _record_object(self, url: Url, header_lines: bytes) -> None:
+        self.predictor.documents.classify(url, header_lines)
+        self.predictor.documents.sequences.record_request(url.key, self._now_s())
+
+    def _read_prefetched_page(self, key: bytes, handle: int) -> None:
+        """Queue the subresources of a prefetched page, which its visitor will need too."""
+        page: Url | None = self.predictor.objects.find(key)
+        if page is not None and page.is_document and self._cpu.get_allowance().has_spare:
+            self.predictor.documents.parse(page, handle, was_served=False)
+
+    def _record_remote(self, request: RemoteRequest) -> None:
+        """Learn from a request that a peer has served, unless this node has enough of its own."""
+        if self.predictor.is_enabled and request.client and self._cpu.get_allowance().has_spare:
+            url = self.predictor.objects.add(request.key, is_document=request.is_document)
+            url.size_bytes, url.ttl_s = request.size_bytes, request.ttl_s
+            self._navigation.record(
+                request.client, url, self._now_s(), is_remote=True, is_shared=request.is_shared
+            )
+            self.predictor.file.is_unsaved = True
+
+    def _discard_unread(self) -> None:
+        """Drop the records that have not been processed, so that they cannot undo an erasure."""
+        self._feed.drain()
+        if self._records is not None:
+            self._records.poll(RECORDS_MAX)
+        self._navigation.pop_page_views()
+
+    def _now_s(self) -> float:
+        return self._clock.wall_ms() / 1_000

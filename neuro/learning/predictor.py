@@ -1,0 +1,105 @@
+"""Stages 1 to 4 of prediction on a node: from access records to candidates with probabilities."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.engine.cpu_budget import find_fair_share
+from neuro.learning.candidates.page_reader import PageReader
+from neuro.learning.counts.table_file import TableFile
+from neuro.learning.gpt.active_model import ActiveModel
+from neuro.learning.gpt.model_store import ModelStore
+from neuro.learning.sessions.object_reader import ObjectReader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.engine.cpu_budget import Allowance, CpuBudget
+    from neuro.engine.settings import PredictionSettings
+    from neuro.telemetry.schemas.prediction import Accuracy
+
+FAIRNESS_S: Final = 1.0
+"""Interval at which the sites that are within their fair share are determined."""
+_PROTECTED_SHARE: Final = 0.9
+
+
+class Predictor:
+    """A node's sessions, counts, candidates and model. Use it only on the event loop."""
+
+    def __init__(
+        self,
+        settings: PredictionSettings,
+        slab: native.Slab,
+        cpu: CpuBudget,
+        name_site: Callable[[bytes], str],
+    ) -> None:
+        """Create the stages. `name_site` returns the name of the site for a cache key."""
+        excluded, directory = settings.patterns.exclude or (), settings.models
+        self.is_enabled = settings.config.next_pages
+        self.navigation = navigation = native.Navigation(
+            settings.table_bytes, settings.horizon_s, settings.config.time_scale
+        )
+        navigation.with_cookies, navigation.seed = settings.patterns.cookies, secrets.randbits(64)
+        self.objects = ObjectReader(slab, navigation.urls, excluded, name_site)
+        self.documents = PageReader(slab, navigation.urls, self.objects, excluded)
+        self.model = ActiveModel(ModelStore(directory) if directory else None)
+        self.file = TableFile(directory if self.is_enabled else None, navigation.urls, self.objects)
+        self._cpu = cpu
+        self._reviewed_s = 0.0
+
+    def read_records(self, records: bytes) -> None:
+        """Update the sessions and counts, and collect the candidates of each request."""
+        if self.is_enabled and records:
+            general, protected = (
+                self._cpu.get_allowance(is_protected=each) for each in (False, True)
+            )
+            self.navigation.set_allowances(general, protected)
+            self.navigation.read_records(records, self.objects.read, self.documents.parse)
+            self.file.is_unsaved = True
+
+    def pop_candidates(self) -> list[native.Candidate]:
+        """Run GPT-2 on the new page views, and return all new candidates for origin prefetch."""
+        page_views = self.navigation.pop_page_views()
+        self.model.predict(page_views)
+        self.navigation.use_predictions(page_views)
+        return self.navigation.prefetch.pop_all()
+
+    def admit_query(self, client: int, page: native.Url | None, allowance: Allowance) -> bool:
+        """Charge a query for rules to its client and site, and return whether to serve it."""
+        links = None if page is None else self.documents.get_links(page)
+        return self.navigation.admit_query(
+            client, page, None if links is None else len(links), allowance, time.time()
+        )
+
+    def maintain(self, now_s: float) -> None:
+        """End idle sessions, follow the selected model, and find the sites to protect."""
+        if abs(now_s - self._reviewed_s) < FAIRNESS_S:
+            return
+        self._reviewed_s = now_s
+        self.navigation.end_sessions(now_s)
+        if self.is_enabled:
+            self.model.refresh()
+        if self._cpu.get_allowance().has_spare:
+            return
+        sites = self.navigation.urls.list_sites()
+        demands = [site.offered_work for site in sites if site.offered_work]
+        share = find_fair_share(demands, sum(site.done_work for site in sites))
+        for site in sites:
+            site.is_protected = site.offered_work < _PROTECTED_SHARE * share
+            site.offered_work = site.done_work = 0
+
+    def describe(self) -> Accuracy:
+        """Return the size of the tables, and how well the next page was predicted."""
+        navigation, clicks = self.navigation, max(1, self.navigation.clicks)
+        return {
+            "urls": len(navigation.urls),
+            "table_bytes": navigation.urls.size_bytes,
+            "clicks": navigation.clicks,
+            "recall": navigation.model_hits / clicks,
+            "rule_recall": navigation.rule_hits / clicks,
+            "model_share": self.model.model_views / max(1, self.model.views),
+            "model": self.model.describe(),
+        }

@@ -1,0 +1,212 @@
+"""On a running edge, the pretrained GPT-2 feeds the speculation rules and origin prefetch."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+import httpx
+import pytest
+
+from neuro.engine.cpu_budget import Allowance, CpuBudget
+from neuro.learning.gpt.model_store import ModelStore
+from tests.support.edge import poll_until
+from tests.support.models import make_model
+from tests.support.prefetch import AGENT, GENEROUS, OWN
+from tests.support.site_toml import read_site
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+
+PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
+SITE = "predictive_delivery = true\n"
+
+
+class Browser:
+    """A client with one connection."""
+
+    def __init__(self, client: httpx.AsyncClient) -> None:
+        self.client = client
+
+    async def view(self, *paths: str) -> list[str]:
+        """View the pages, and return those that the rules of the last one prefetch at once."""
+        rules = []
+        for path in paths:
+            assert (await self.client.get(path)).status_code == 200
+            response = await self.client.get("/.neurocache/next/" + quote(path, ""))
+            rules = json.loads(response.text)["prefetch"]
+        by_eagerness = {each["eagerness"]: each["urls"] for each in rules}
+        return list(by_eagerness.get("immediate", ()))
+
+
+@contextlib.asynccontextmanager
+async def open_browser(
+    edge: Any, address: int, *, has_http2: bool = True, **headers: str
+) -> AsyncIterator[Browser]:
+    transport = httpx.AsyncHTTPTransport(
+        verify=False, http1=not has_http2, http2=has_http2, local_address=f"127.0.1.{address}"
+    )
+    headers = {"Host": "site.test", "User-Agent": "Mozilla/5.0"} | {
+        name.replace("_", "-"): value for name, value in headers.items()
+    }
+    url = f"http://127.0.0.1:{edge.service.port}"
+    async with httpx.AsyncClient(transport=transport, base_url=url, headers=headers) as client:
+        yield Browser(client)
+
+
+async def view(edge: Any, address: int, *paths: str, **options: Any) -> list[str]:
+    async with open_browser(edge, address, **options) as browser:
+        return await browser.view(*paths)
+
+
+def list_prefetched(origin: Any) -> list[Any]:
+    return [each for each in origin.requests if each.get(OWN[0]) == OWN[1]]
+
+
+@pytest.mark.parametrize("has_damaged_model", [False, True])
+async def test_first_visitor_gets_the_links_that_gpt2_predicts(
+    origin: Any, start_edge: Any, tmp_path: Path, has_damaged_model: bool
+) -> None:
+    store = ModelStore(tmp_path / "models")
+    if has_damaged_model:
+        store.activate(name := store.add(make_model("")))
+        store.locate(name).write_bytes(b"nonsense")
+    origin.gives(b"/new", b"<a href=/logout></a><a href=https://site.test/old></a>", *PAGE)
+    origin.gives(b"/old", b"page", *PAGE)
+    origin.gives(b"/logout", b"", PAGE[0], b"Cache-Control: no-store")
+    settings = replace(GENEROUS, models=store.directory)
+    async with start_edge(origin.url, prediction=settings, rules=read_site(SITE)) as edge:
+        for path in (b"/old", b"/logout"):
+            await edge.get(path, b"User-Agent: Googlebot")
+        assert await view(edge, 1, "/new") == ["/old"]
+        state = edge.service.prediction.describe()["next"]
+    assert state["model_share"] == 1
+    assert state["model"]["name"] == "pretrained"
+    assert ("is corrupt" in state["model"]["error"]) == has_damaged_model
+
+
+async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
+    origin: Any, start_edge: Any
+) -> None:
+    """Each visitor follows the link of an article that has no earlier click."""
+    for number in range(40):
+        origin.gives(b"/article/%d" % number, b"<a href=/related/%d>" % number, *PAGE)
+        origin.gives(b"/related/%d" % number, b"page", *PAGE)
+    eager = replace(GENEROUS, parameters=replace(GENEROUS.parameters, origin_cost=0.05))
+    async with start_edge(origin.url, prediction=eager, rules=read_site(SITE)) as edge:
+        await view(edge, 100, "/related/39")
+        for number in range(39):
+            await view(edge, 101 + number, f"/related/{number}")
+            await view(edge, 1 + number, f"/article/{number}", f"/related/{number}")
+        await edge.request(b"POST", b"/related/39")  # This invalidates the page.
+        await poll_until(lambda: edge.slab.acquire(b"http://site.test/related/39") is None)
+        assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
+        await poll_until(lambda: edge.service.prediction.describe()["from_model"]["fetched"])
+    assert [each.target for each in list_prefetched(origin)] == [b"/related/39"]
+
+
+async def test_rules_never_depend_on_another_visitor_at_the_same_address(
+    origin: Any, start_edge: Any
+) -> None:
+    """The page after /hub is determined by the one before it."""
+    topics = "abcdef"
+    for path in ("/hub", *(f"/{kind}-{topic}" for topic in topics for kind in ("in", "out"))):
+        origin.gives(path.encode(), b"page", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address, topic in enumerate(topics * 4, 1):
+            await view(edge, address, f"/in-{topic}", "/hub", f"/out-{topic}")
+        # Without new counts, the rules can change only with the history that they use.
+        edge.service.prediction.predictor.read_records = lambda _: None
+        without_history = await view(edge, 99, "/hub")
+        for address, topic in enumerate(topics, 100):
+            async with open_browser(edge, address) as browser:
+                await browser.view(f"/in-{topic}")
+                assert await view(edge, address, "/hub") == without_history
+                assert (await browser.view("/hub"))[0] == f"/out-{topic}"
+            for shared in (
+                {"has_http2": False},
+                {"Via": "2 proxy"},
+                {"X_Forwarded_For": "192.0.2.1"},
+            ):
+                assert (
+                    await view(edge, address, f"/in-{topic}", "/hub", **shared) == without_history
+                )
+
+
+@pytest.mark.parametrize(
+    ("rules", "vary", "name", "values"),
+    [
+        ("", b"Accept-Language, Cookie", "Accept-Language", ("de", "fr")),
+        ("", b"X-Edition", "X-Edition", ("1", "2")),
+        ("key.device = true", b"Accept-Encoding", "User-Agent", ("Mozilla iPhone", "Mozilla iPad")),
+    ],
+)
+async def test_prediction_uses_the_visitors_own_variant(
+    origin: Any, start_edge: Any, rules: str, vary: bytes, name: str, values: tuple[str, str]
+) -> None:
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"page", *PAGE, b"Vary: " + vary)
+    first, second = ({name: value} for value in values)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE + rules)) as edge:
+        for address in range(1, 9):
+            await view(edge, address, "/a", "/b", **first)
+        assert await view(edge, 10, "/a", **first) == ["/b"]
+        assert await view(edge, 11, "/a", **second) == [], "that variant of /b is not cached"
+        await poll_until(lambda: edge.service.prediction.describe()["next"]["fetched"])
+        assert await view(edge, 12, "/a", **second) == ["/b"]
+        await view(edge, 12, "/b", **second)
+    assert origin.counts[b"/b"] == 2
+
+
+async def test_hand_rule_predicts_while_cpu_time_is_scarce(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scarce = Allowance(has_spare=False, is_scarce=True)
+    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: scarce)
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"page", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        await asyncio.gather(*(view(edge, address, "/a", "/b") for address in (1, 2, 3)))
+        assert await view(edge, 4, "/a") == ["/b"]
+        await edge.get(b"/a", AGENT)
+        state = edge.service.prediction.describe()
+    assert (state["next"]["model_share"], state["cpu"]["is_scarce"]) == (0, True)
+
+
+async def test_unused_prefetches_exhaust_only_their_visitors_budget(
+    origin: Any, start_edge: Any
+) -> None:
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"<a href=/b>".ljust(100_000), PAGE[0], PAGE[1] + b", no-transform")
+    speculative = {"Sec-Purpose": "prefetch", "Sec-Speculation-Tags": '"neurocache"'}
+    async with (
+        start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge,
+        open_browser(edge, 9) as wasteful,
+        open_browser(edge, 9) as thrifty,
+        open_browser(edge, 9, has_http2=False) as proxied,
+    ):
+        for address in (1, 2):
+            await view(edge, address, "/a", "/b")
+        for rule_count in (2, 1, 0):  # The prediction ends first, and then the hover rule.
+            for browser in (wasteful, thrifty, proxied):
+                rules = (await browser.client.get("/.neurocache/next/%2Fa")).json()["prefetch"]
+                assert len(rules) == (2 if browser is thrifty else rule_count)
+                assert (await browser.client.get("/b", headers=speculative)).status_code == 200
+                # A shared budget gets no refund, which others could see.
+                if browser is not wasteful:
+                    await browser.client.get("/.neurocache/next/%2Fb")
+
+
+async def test_links_of_a_personal_variant_are_not_used(origin: Any, start_edge: Any) -> None:
+    origin.gives(b"/seen", b"page", *PAGE)
+    origin.gives(b"/a", b"<a href=/seen>", *PAGE, b"Vary: Referer")
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        await view(edge, 1, "/seen")
+        await view(edge, 2, "/a", Referer="http://site.test/seen")
+        assert await view(edge, 3, "/a") == []
