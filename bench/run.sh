@@ -34,11 +34,21 @@ live) # replay an access log against 1 node, 3 nodes and nginx (20 minutes); BEN
     make --no-print-directory program
     $python -m bench.live.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
-prediction) # simulate the predictor with and without each of its parts (30 minutes); BENCH_ARGS="--traces DIR"
+prediction) # simulate refresh-ahead, prefetch and both on public logs (4 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.run ${BENCH_ARGS:-}
     ;;
 ppo) # simulate the PPO refresh policy and the baseline rule (5 minutes); BENCH_ARGS="--traces DIR"
-    $python -m bench.prediction.refresh_policy ${BENCH_ARGS:-}
+    $python -m bench.prediction.scheduler.refresh_policy ${BENCH_ARGS:-}
+    ;;
+next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1 minute); BENCH_ARGS="--traces DIR"
+    $python -m bench.prediction.next_page ${BENCH_ARGS:-}
+    ;;
+links) # measure what a page's links add to prediction, on WordPress with generated visitors (1 minute)
+    $python -m bench.prediction.links ${BENCH_ARGS:-}
+    ;;
+busy-site) # measure the gain and cost of prediction at 36 and 1,457 requests/s (8 minutes); BENCH_ARGS="--traces DIR"
+    make --no-print-directory program
+    $python -m bench.prediction.busy_site --program dist/neurocache ${BENCH_ARGS:-}
     ;;
 browser) # measure predictive delivery in Chromium with WordPress (10 minutes); BENCH_ARGS="--log FILE"
     $python -m bench.browser.run ${BENCH_ARGS:-}

@@ -138,7 +138,7 @@ def main() -> None:
     training = sessions[: int(TRAINING_SHARE * len(sessions))]
     measured = take_clicks(sessions[len(training) :], options.clicks)
     with open_site("wordpress") as site, contextlib.ExitStack() as stack:
-        servers.start_wordpress(site, sessions)
+        servers.start_wordpress(site, sessions, has_links=is_lcp)
         nodes = [
             stack.enter_context(servers.run_node(site, name, program, is_predictive=is_predictive))
             for name, is_predictive in (("first", True), ("second", is_lcp))

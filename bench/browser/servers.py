@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import random
 import re
-import time
 from http import HTTPStatus
 from itertools import pairwise
 from pydoc_data.topics import topics
@@ -28,8 +27,7 @@ if TYPE_CHECKING:
 
 PROXY: Final = "127.0.0.2"
 """Source address of the replayed sessions, which the nodes trust to name the client."""
-REPLAY_PAUSE_S: Final = 0.01
-"""Keeps a replay of up to 2,500 pages within the predictor's work budget."""
+OTHER_LINKS: Final = 30
 HOVER_RULES: Final = {"prefetch": [{"where": {"href_matches": "/*"}, "eagerness": "moderate"}]}
 _POSTS: Final = """<?php
 require 'wp-load.php';
@@ -56,17 +54,23 @@ server {{
 """
 
 
-def start_wordpress(site: Site, sessions: Sequence[Session]) -> None:
+def start_wordpress(site: Site, sessions: Sequence[Session], *, has_links: bool) -> None:
     """Install WordPress with one post per page: 300 to 900 words of Python's reference manual.
 
-    A post also links to each page that follows it in a session.
+    Args:
+        has_links: Whether a post links to the pages that follow it in a session. Those are hidden
+            among random others, because the links would otherwise reveal the clicks to the node.
     """
     clicks = sorted({click for session in sessions for click in pairwise(session)})
     words = re.findall(r"[A-Za-z]+[.,]?", " ".join(topics.values()))
     posts = []
-    for page in sorted({page for session in sessions for page in session}):
-        links = "".join(f'<a href="{path_of(to)}"></a>' for source, to in clicks if source == page)
+    pages = sorted({page for session in sessions for page in session})
+    for page in pages:
         draw = random.Random(page)
+        clicked = [to for source, to in clicks if source == page]
+        targets = list(dict.fromkeys([*clicked, *random.Random(-page).sample(pages, OTHER_LINKS)]))
+        random.Random(-page).shuffle(targets)
+        links = "".join(f'<a href="{path_of(to)}"></a>' for to in targets) * has_links
         start = draw.randrange(len(words) - 900)
         starts = range(start, start + draw.randint(300, 900), 60)
         posts.append(
@@ -124,4 +128,3 @@ def replay(caches: Sequence[Address], sessions: Iterable[Session], agent: str) -
             for cache in caches:
                 status, *_ = request(cache, "GET", path_of(page), headers=headers, client=PROXY)
                 assert status == HTTPStatus.OK, (cache, page, status)
-            time.sleep(REPLAY_PAUSE_S)

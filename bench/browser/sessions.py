@@ -27,39 +27,63 @@ Session = list[int]
 """The numbers of the pages of one visit. Each page after the first is a click."""
 
 
-class _View(NamedTuple):
+class LogLine(NamedTuple):
+    """A successful GET request of a browser."""
+
     client: str
     at_s: float
     url: str
     is_from_site: bool = True
 
 
-def read_sessions(file: Path) -> list[Session]:
-    """Return the sessions in the order of their start. Pages are numbered as they first appear.
+class PageView(NamedTuple):
+    """A page that a client has viewed, and the number of its session."""
+
+    session: int
+    client: str
+    at_s: float
+    url: str
+
+
+def find_page_views(lines: Iterable[LogLine]) -> list[PageView]:
+    """Return the page views among a log's requests.
 
     A view continues a session if it follows within `GAP_S`, and has an internal referrer if the log
     records them. Reloads are dropped, and so are views in the same second, which are not clicks.
     """
-    with (gzip.open if file.suffix == ".gz" else open)(file, "rt", encoding="latin-1") as lines:
-        views = _read_tsv(lines) if ".tsv" in file.suffixes else _read_combined(lines)
-    sessions: list[Session] = []
-    numbers: dict[str, int] = {}
-    latest: dict[str, tuple[Session, float]] = {}
-    for client, at_s, url, is_from_site in views:
+    views: list[PageView] = []
+    latest: dict[str, PageView] = {}
+    for client, at_s, url, is_from_site in lines:
         if not _PAGE.search(url.partition("?")[0]) or _NOT_A_VIEW.search(url):
             continue
-        page = numbers.setdefault(url, len(numbers))
-        session, last_s = latest.get(client, ([], 0.0))
-        if at_s <= last_s or (at_s - last_s <= GAP_S and session[-1] == page):
-            continue
-        if at_s - last_s > GAP_S or not is_from_site:
-            sessions.append(session := [])
-        session.append(page)
-        latest[client] = session, at_s
-    return sessions
+        session = len(views)
+        if (last := latest.get(client)) is not None and at_s - last.at_s <= GAP_S:
+            if at_s <= last.at_s or url == last.url:
+                continue
+            session = last.session if is_from_site else session
+        latest[client] = PageView(session, client, at_s, url)
+        views.append(latest[client])
+    return views
 
 
-def _read_combined(lines: Iterable[str]) -> list[_View]:
+def read_page_views(file: Path) -> list[PageView]:
+    """Return the page views in a log file."""
+    with (gzip.open if file.suffix == ".gz" else open)(file, "rt", encoding="latin-1") as lines:
+        return find_page_views(
+            _read_tsv(lines) if ".tsv" in file.suffixes else _read_combined(lines)
+        )
+
+
+def read_sessions(file: Path) -> list[Session]:
+    """Return the sessions in the order of their start. Pages are numbered as they first appear."""
+    sessions: dict[int, Session] = {}
+    numbers: dict[str, int] = {}
+    for view in read_page_views(file):
+        sessions.setdefault(view.session, []).append(numbers.setdefault(view.url, len(numbers)))
+    return list(sessions.values())
+
+
+def _read_combined(lines: Iterable[str]) -> list[LogLine]:
     """Return the requests of the clients that load stylesheets or scripts and are not bots."""
     rows = [found.groups() for line in lines if (found := _LINE.match(line))]
     assets = [row for row in rows if ".css" in row[2] or ".js" in row[2]]
@@ -67,7 +91,7 @@ def _read_combined(lines: Iterable[str]) -> list[_View]:
     browsers = {row[0] + row[4] for row in assets if not _BOT.search(row[4])}
     browsers -= {row[0] + row[4] for row in rows if _SCANNER.search(row[2])}
     return [
-        _View(
+        LogLine(
             address + agent,
             datetime.strptime(time, "%d/%b/%Y:%H:%M:%S %z").timestamp(),
             url,
@@ -78,9 +102,9 @@ def _read_combined(lines: Iterable[str]) -> list[_View]:
     ]
 
 
-def _read_tsv(lines: Iterable[str]) -> list[_View]:
+def _read_tsv(lines: Iterable[str]) -> list[LogLine]:
     return [
-        _View(row["host"], int(row["time"]), row["url"])
+        LogLine(row["host"], int(row["time"]), row["url"])
         for row in csv.DictReader(lines, delimiter="\t", quoting=csv.QUOTE_NONE)
         if row["method"] == "GET" and row["response"] in ("200", "304")
     ]

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from bench.prediction import traces
-from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.sessions.access_log_parser import AccessLogReader
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:

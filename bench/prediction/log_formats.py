@@ -19,7 +19,7 @@ from itertools import accumulate, groupby, islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.sessions.access_log_parser import AccessLogReader
 
 _CACHEABLE = {"200", "304"}
 _EPA_LINE = re.compile(r'^(.*?)\s*\[(\d+):(\d+):(\d+):(\d+)\] "(.*)" (\d{3}) (\S+)$')

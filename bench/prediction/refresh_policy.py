@@ -1,6 +1,6 @@
 """Compares the refresh policy that PPO trains with the baseline rule, on public logs.
 
-Run `python -m bench.prediction.refresh_policy --traces DIR [--check] [--write]`. Without
+Run `python -m bench.prediction.scheduler.refresh_policy --traces DIR [--check] [--write]`. Without
 `--traces`, it simulates a synthetic blog as a smoke test. It needs torch.
 """
 
@@ -107,7 +107,9 @@ def _load(folder: Path | None, names: Sequence[str]) -> Iterator[tuple[str, list
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the benchmark from the command line and return the exit code."""
-    parser = argparse.ArgumentParser(prog="bench.prediction.refresh_policy", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="bench.prediction.scheduler.refresh_policy", description=__doc__
+    )
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--only", nargs="+", choices=LOGS, default=LOGS, help="logs to simulate")
     parser.add_argument("--seed", type=int, default=0, help="random seed of training")
