@@ -145,7 +145,7 @@ class NextPages:
         """Whether there are candidates, and the inputs of GPT-2 were computed."""
     @property
     def is_from_model(self) -> bool: ...
-    def rank(self, *, by_rule: bool = False) -> list[tuple[Url, float]]:
+    def rank(self, probability_min: float = 0, *, by_rule: bool = False) -> list[tuple[Url, float]]:
         """Return each page with the probability that it is the next view, likeliest first.
 
         The probabilities are the hand rule's until `set_probabilities` has replaced them.
@@ -292,7 +292,7 @@ class Navigation:
     def pop_requests(self) -> list[tuple[Url, int]]:
         """Return the URL and the client of each record that was learned since the last call."""
     def postpone(self, url: Url, variant: int, now_s: float, until_s: float) -> None:
-        """Leave a variant out of the prefetch candidates until a time, for at most 10 s."""
+        """Omit a variant from the prefetch candidates until a time, for at most 2 minutes."""
     def estimate_client_rate(self, url: Url, now_s: float) -> tuple[int, float]:
         """Return the number of a URL's recent clients, up to 8, and their rate per second."""
     def list_sessions(self) -> list[Session]: ...

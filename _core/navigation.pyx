@@ -8,7 +8,9 @@ interface, and `neuro.learning` explains the pipeline.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GET_ITEM
 from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
+from cpython.object cimport PyObject
 from libc.math cimport INFINITY, exp, exp2, expf, fabs, log, log1pf, logf, pow, sqrtf
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport abs
@@ -57,8 +59,9 @@ cdef enum:
     PARSE_WORK = 30
     CLIENT_WORK_MAX = 1200  # per minute, without spare budget
     ENDED_MAX = 4096
+    SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
-cdef double RECHECK_S = 10  # how long an object that was just served counts as cached
+cdef double RECHECK_S = 120  # how long an object that was just served counts as cached
 cdef double HORIZON_S_MIN = 2  # With a shorter TTL, a prefetch cannot arrive in time.
 cdef double HORIZON_STEP = 0.02  # relative change per request
 
@@ -322,7 +325,8 @@ cdef class Navigation:
             self.adapt_horizon(url.ttl_s * self.time_scale)
         if self.predicts_requests:
             self.prefetch.record_request(session, url)
-            self.prefetch.add_successors(session, url)
+            if url.is_page or not (step.is_expected and session.expects_only_hits):
+                self.prefetch.add_successors(session, url)
         # In a session without HTML, such as that of a package manager, the extension decides.
         cdef bint is_view = url.is_document or (url.is_page and not session.has_documents)
         if url.is_page:
@@ -351,9 +355,20 @@ cdef class Navigation:
                        now_s - session.page_step.at_s < self.prefetch.horizon_s)
         if not session.is_remote:
             self.charge(session, page, VIEW_WORK)
-            pages = self.page_candidates.predict([page, *history[:PAGES_MAX - 1]], with_inputs)
-            pages.session, pages.view_count = session, session.view_count
-            self.page_views.append(pages)
+            self.add_page_view(session, [page, *history[:PAGES_MAX - 1]], with_inputs)
+        return 0
+
+    cdef int add_page_view(self, Session session, list history, bint with_inputs) except -1:
+        cdef NextPages pages = self.page_candidates.reuse(history)
+        if pages is None:
+            pages = self.page_candidates.find(history)
+            if not (len(self.page_views) < SCORED_MIN
+                    or self.prefetch.may_add_next_pages(session, pages)):
+                return 0
+            if with_inputs:
+                self.page_candidates.describe(pages, history)
+        pages.session, pages.view_count = session, session.view_count
+        self.page_views.append(pages)
         return 0
 
     cdef int report_sequence(self, Session session, Url url) except -1:

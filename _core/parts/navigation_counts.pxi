@@ -14,7 +14,9 @@ cdef enum:
     LINK_SKETCH_SLOTS = 1024
     LINK_SKETCH_PAGES = 64  # parsed pages at which the sketch is halved
     CLICK_FEATURES = 17
+    CANDIDATES = 24
     EVICTION_SAMPLE = 8
+    PLACE_REACH = 1024
     URL_BYTES = 640  # a Url object with its key object and index entries
     GROUP_BYTES = 160
 
@@ -40,6 +42,14 @@ ctypedef struct Entry:
 ctypedef struct Counts:
     Entry *entries
     uint16_t length, capacity, cursor, total
+
+ctypedef struct Ranking:  # GPT-2's last result for a visit that starts at a page
+    uint32_t ids[CANDIDATES]
+    float rule[CANDIDATES]
+    float probabilities[CANDIDATES]
+    int count
+    float views
+    double at_s
 
 
 cdef inline Entry *find_entry(const Counts *counts, uint32_t source, uint32_t target) noexcept:
@@ -207,12 +217,14 @@ cdef class Url:
     cdef uint64_t clock
     cdef uint64_t *links
     cdef int link_count
+    cdef Ranking *ranking
 
     # The text of the URL.
     cdef int path_at, directory_end, depth
     cdef uint64_t host, pattern
     cdef uint64_t words[2]
     cdef uint32_t shape
+    cdef uint32_t url_place, page_place  # where it was last found in the sorted lists
     cdef Group directory, section, shape_group
 
     # The cached objects that clients received, newest first.
@@ -231,6 +243,7 @@ cdef class Url:
         for i in range(<int>RELATION_COUNT):
             PyMem_Free(self.relations[i].entries)
         PyMem_Free(self.links)
+        PyMem_Free(self.ranking)
 
     def add_object(self, nc_object handle, uint32_t variant, double expires_s):
         cdef int i
@@ -300,6 +313,7 @@ cdef class Url:
     cdef int64_t count_bytes(self) noexcept:
         cdef int64_t size = URL_BYTES + self.length() + self.link_count * sizeof(uint64_t)
         cdef int i
+        size += sizeof(Ranking) * (self.ranking != NULL)
         for i in range(<int>RELATION_COUNT):
             size += self.relations[i].capacity * sizeof(Entry)
         return size
@@ -336,6 +350,18 @@ cdef Py_ssize_t bisect_urls(list urls, Url url) noexcept:
         else:
             high = middle
     return low
+
+
+cdef Py_ssize_t locate_url(list urls, Url url, uint32_t *place) noexcept:
+    """Like `bisect_urls`, but first look after the URL's last place, which needs no comparison."""
+    cdef Py_ssize_t i
+    for i in range(place[0], min(place[0] + PLACE_REACH, len(urls)) if url.is_shared else 0):
+        if PyList_GET_ITEM(urls, i) == <PyObject *>url:
+            break
+    else:
+        i = bisect_urls(urls, url)
+    place[0] = i
+    return i
 
 
 @cython.final
@@ -428,6 +454,8 @@ cdef class UrlTable:
         cdef bint is_new = count and not url.link_count
         self.size_bytes += (count - url.link_count) * <int>sizeof(uint64_t)
         url.links, url.link_count = links, count
+        if url.ranking != NULL:
+            url.ranking.count = 0
         for i in range(count):
             links[i] = key_hashes[i]
             slot = &site.link_sketch[links[i] % LINK_SKETCH_SLOTS]

@@ -6,7 +6,6 @@
 # Changing an input requires a new INPUT_VERSION and `make models`.
 
 cdef enum:
-    CANDIDATES = 24
     HISTORY = 8
     CONSIDERED_MAX = 512
     NEIGHBORS_AFTER = 6
@@ -16,6 +15,10 @@ cdef enum:
     FEATURES = 2 * SHARES + 16 + SIMILARITIES
     VIEW_FEATURES = 12
     TOKEN = VIEW_FEATURES + 2 * CLICK_FEATURES
+
+# A page's ranking is reused for this long, until the page's views have grown by a quarter.
+cdef double REUSE_S = 30
+cdef float REUSE_VIEWS_MIN = 8, REUSE_GROWTH = 1.25
 
 INPUT_VERSION = 1
 CANDIDATES_MAX, HISTORY_MAX, FEATURE_COUNT, TOKEN_SIZE = CANDIDATES, HISTORY, FEATURES, TOKEN
@@ -46,10 +49,12 @@ cdef class NextPages:
     cdef float features[CANDIDATES][FEATURES]
     cdef Session session
     cdef uint32_t view_count
+    cdef Url start  # the page whose ranking this becomes
 
-    def rank(self, *, bint by_rule=False):
+    def rank(self, float probability_min=0, *, bint by_rule=False):
         cdef const float *scores = &self.rule[0] if by_rule else &self.probabilities[0]
-        ranked = [(self.urls[i], scores[i]) for i in range(len(self.urls))]
+        ranked = [(self.urls[i], scores[i]) for i in range(len(self.urls))
+                  if scores[i] >= probability_min]
         ranked.sort(key=get_second, reverse=True)
         return ranked
 
@@ -97,6 +102,17 @@ def set_probabilities(list predictions not None, bytes output not None):
         each = <NextPages?>predictions[i]
         memcpy(each.probabilities, values + i * CANDIDATES, sizeof(each.probabilities))
         each.is_from_model = True
+        if each.start is not None:
+            save_ranking(each, each.start.ranking)
+
+
+cdef void save_ranking(NextPages pages, Ranking *ranking) noexcept:
+    cdef int i
+    ranking.count = len(pages.urls)
+    for i in range(ranking.count):
+        ranking.ids[i] = (<Url>pages.urls[i]).id
+    memcpy(ranking.rule, pages.rule, sizeof(pages.rule))
+    memcpy(ranking.probabilities, pages.probabilities, sizeof(pages.rule))
 
 
 cdef inline float compare_words(Url page, Url other) noexcept:
@@ -203,6 +219,32 @@ cdef class PageCandidates:
 
     cdef NextPages predict(self, list history, bint with_inputs):
         """Return the candidates after `history`, which is newest first and on one host."""
+        cdef NextPages result = self.reuse(history)
+        if result is None:
+            result = self.find(history)
+            if with_inputs:
+                self.describe(result, history)
+        return result
+
+    cdef NextPages reuse(self, list history):
+        """Return the recent ranking for the start of a visit, or None."""
+        cdef Url page = history[0]
+        cdef const Ranking *ranking = page.ranking
+        cdef int i
+        if len(history) > 1 or ranking == NULL or not ranking.count:
+            return None
+        if (fabs(self.urls.now_s - ranking.at_s) > REUSE_S
+                or page.views > REUSE_GROWTH * ranking.views):
+            return None
+        cdef NextPages result = NextPages.__new__(NextPages)
+        result.urls = [self.urls.get(ranking.ids[i]) for i in range(ranking.count)]
+        memcpy(result.rule, ranking.rule, sizeof(result.rule))
+        memcpy(result.probabilities, ranking.probabilities, sizeof(result.rule))
+        result.is_from_model = True
+        return None if None in result.urls else result
+
+    cdef NextPages find(self, list history):
+        """Return the candidates with the hand rule's probabilities."""
         cdef NextPages result = NextPages.__new__(NextPages)
         cdef int i
         self.page, self.count = history[0], 0
@@ -218,10 +260,6 @@ cdef class PageCandidates:
             self.consider(self.urls.get(self.page.site.popular[i]))
         result.urls = self.choose(result.rule)
         memcpy(result.probabilities, result.rule, sizeof(result.rule))
-        result.has_inputs = with_inputs and len(result.urls) > 0
-        if result.has_inputs:
-            self.describe(result, history)
-        self.page = None
         return result
 
     cdef Considered *consider(self, Url url, bint is_known_to_client=False) noexcept:
@@ -311,7 +349,8 @@ cdef class PageCandidates:
 
     cdef int add_neighbors(self) except -1:
         cdef list pages = self.urls.sorted_pages
-        cdef Py_ssize_t i, at = bisect_urls(pages, self.page), after = at + self.page.is_shared
+        cdef Py_ssize_t i, at = locate_url(pages, self.page, &self.page.page_place)
+        cdef Py_ssize_t after = at + self.page.is_shared
         cdef Considered *item
         for i in range(after, min(after + NEIGHBORS_AFTER, len(pages))):
             if (item := self.consider(pages[i])) != NULL:
@@ -362,8 +401,15 @@ cdef class PageCandidates:
         return [self.urls.get(self.items[i].id) for i in range(count)]
 
     cdef int describe(self, NextPages result, list history) except -1:
+        """Add GPT-2's inputs to the last result of `find`."""
         cdef float clicks = 1
         cdef Py_ssize_t i
+        if not result.urls:
+            return 0
+        result.has_inputs = True
+        if len(history) == 1 and self.page.views >= REUSE_VIEWS_MIN:
+            result.start = self.page
+            self.begin_ranking(self.page)
         for i in range(min(len(history), HISTORY)):
             describe_view(history, i, result.tokens[HISTORY - 1 - i])
         for i in range(len(result.urls)):
@@ -372,6 +418,15 @@ cdef class PageCandidates:
         for i in range(len(result.urls)):
             self.describe_candidate(result.urls[i], &self.items[i], previous, clicks,
                                     result.features[i])
+        return 0
+
+    cdef int begin_ranking(self, Url page) except -1:
+        if page.ranking == NULL:
+            page.ranking = <Ranking *>PyMem_Malloc(sizeof(Ranking))
+            if page.ranking == NULL:
+                raise MemoryError()
+            self.urls.size_bytes += sizeof(Ranking)
+        page.ranking.count, page.ranking.views, page.ranking.at_s = 0, page.views, self.urls.now_s
         return 0
 
     cdef void describe_candidate(self, Url url, const Considered *item, Url previous,

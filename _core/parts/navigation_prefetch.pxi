@@ -194,6 +194,16 @@ cdef class PrefetchCandidates:
                 each.record_request(session, url)
         return 0
 
+    cdef bint may_add_next_pages(self, Session session, NextPages pages) noexcept:
+        """Whether an uncached page is likely enough that GPT-2 might let it be prefetched."""
+        cdef int i
+        for i in range(len(pages.urls)):
+            if pages.rule[i] < self.probability_min / 4:
+                break
+            if not self.is_cached(session, pages.urls[i]):
+                return True
+        return False
+
     cdef int add_next_pages(self, NextPages pages) except -1:
         cdef Session session = pages.session
         cdef Sample sample
@@ -229,11 +239,13 @@ cdef class PrefetchCandidates:
         sample.features[6] = current.is_document
         sample.is_requested = False
         cdef Py_ssize_t found_before = len(self.found)
+        session.expects_only_hits = session.has_documents
         for i in range(self.count):
             item = &self.items[i]
             if item.share >= SHARE_MIN or item.scan_score or item.is_on_path:
                 url = self.urls.get(item.id)
                 if url is not current and not self.is_cached(session, url):
+                    session.expects_only_hits &= url.is_page
                     self.describe_successor(session, current, url, item, &sample)
                     self.offer(self.for_documents if url.is_document else self.for_subresources,
                                session, url, &sample, False)
@@ -273,7 +285,8 @@ cdef class PrefetchCandidates:
 
     cdef int expect_scan(self, Session session, Url current) except -1:
         cdef list urls = self.urls.sorted_urls
-        cdef Py_ssize_t i, at = bisect_urls(urls, current), after = at + current.is_shared
+        cdef Py_ssize_t i, at = locate_url(urls, current, &current.url_place)
+        cdef Py_ssize_t after = at + current.is_shared
         cdef int covered = 0
         for i in range(max(0, at - SCAN_REACH), at):
             covered += session.find_seen((<Url>urls[i]).id) > 0

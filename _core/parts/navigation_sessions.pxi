@@ -24,7 +24,7 @@ cdef float EXPECTED_WEIGHT = 0.3
 ctypedef struct Step:
     uint32_t id, position
     double at_s
-    bint is_counted
+    bint is_counted, is_expected
 
 
 @cython.final
@@ -37,6 +37,7 @@ cdef class Session:
     cdef readonly double first_s, last_s
     cdef uint32_t variant  # of the last page
     cdef bint has_documents, is_crawler
+    cdef bint expects_only_hits  # whether all subresources of the last prediction were cached
     cdef double minute_s
     cdef uint32_t minute_requests, minute_work
 
@@ -180,7 +181,7 @@ cdef Step count_request(UrlTable urls, Session session, Url url, double horizon_
     cdef Url previous = urls.get(session.steps[0].id)
     cdef bint is_expected = (previous is not None
                              and find_entry(&previous.relations[<int>SOON], 0, url.id) != NULL)
-    cdef Step step = Step(url.id, session.position + 1, now_s, False)
+    cdef Step step = Step(url.id, session.position + 1, now_s, False, is_expected)
     cdef const Step *before
     cdef int i
     if not seen_at and not session.is_bot:

@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 
 _NODE_PATH_PREFIX: Final = b"/.neurocache/"
 """Prefix of the paths that the node serves itself; they never reach an origin."""
+PUBLIC_KEYS_MAX: Final = 16_384
+PUBLIC_KEY_BYTES_MAX: Final = 256
+"""Limits on the keys for which the result of the site's rules is remembered."""
 UNFETCHABLE_S: Final = 10.0
 """Time for which a URL that must not be prefetched is assumed to stay so."""
 STALE_HIT_S: Final = 1.0
@@ -61,6 +64,8 @@ class PrefetchFetcher:
         self._excluded = excluded
         self._slab = slab
         self._clock = clock
+        self._sites: SiteTable | None = None
+        self._public: dict[bytes, Site] = {}  # Recent results of `_evaluate` for these sites.
 
     def find_origin(self, key: bytes) -> str | None:
         """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
@@ -109,6 +114,8 @@ class PrefetchFetcher:
 
     def find_public_site(self, key: bytes) -> Site | None:
         """Return a key's site if its rules allow prediction, and let any client use the cache."""
+        if self.get_sites() is self._sites and (site := self._public.get(key)) is not None:
+            return site if site.rules.config.prediction else None
         return self._find_site(make_anonymous_request(key))
 
     def pin_public_hit(self, key: bytes, headers: Headers) -> Object | None:
@@ -192,9 +199,22 @@ class PrefetchFetcher:
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
 
     def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:
+        """Return the site if anonymous clients may use its cache, and set the request's scheme."""
+        if (sites := self.get_sites()) is not self._sites or len(self._public) >= PUBLIC_KEYS_MAX:
+            self._sites, self._public = sites, {}
+        if (site := self._public.get(request.key)) is None:
+            if (site := self._evaluate(request)) is None:
+                return None
+            if len(request.key) <= PUBLIC_KEY_BYTES_MAX:
+                self._public[request.key] = site
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        return site if site.rules.config.prediction or not needs_prediction else None
+
+    def _evaluate(self, request: RequestInfo) -> Site | None:
         sites, target = self.get_sites(), request.target
         site = sites.find(request.authority)
-        if site is None or (needs_prediction and not site.rules.config.prediction):
+        if site is None:
             return None
         # No client request has such a key, so nothing could use the response.
         if remove_dot_segments(target) != target or sites.is_object_api(request.authority, target):

@@ -24,6 +24,7 @@ import asyncio
 import json
 import re
 import struct
+import time
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -70,9 +71,9 @@ PREFETCHES_MAX: Final = 16
 """Prefetches that are remembered per address."""
 VISITOR_BYTES: Final = 8_192
 """Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
-BATCH_S: Final = 0.04
-"""Shortest time between two batches of replies. One run of the model serves a whole batch."""
-BATCH_MAX: Final = 64
+BATCH_MAX: Final = 128
+"""Queries that share one run of the model. On a busy node, the engine sends them in batches."""
+MODEL_POLL_S: Final = 0.02
 MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
 
@@ -133,7 +134,7 @@ class SpeculationRules:
         self._replies: list[_Reply] = []
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
-        self._flushed_s = self._waits_until_s = 0.0
+        self._waits_until_s = 0.0
         self.counts: SpeculationHints = {
             "rules": 0,
             "prefetched": 0,
@@ -162,12 +163,12 @@ class SpeculationRules:
                     del records[next(iter(records))]
 
     def serve(self, query: Query) -> None:
-        """Reply to a query with the rules of its page: at once, or with the next batch."""
+        """Reply to a query with the rules of its page, together with those that arrive with it."""
         if self._is_stopped:
             query.reply(_NO_RULES)
         else:
             self._queries.append(query)
-            self._schedule(BATCH_S)
+            self._schedule(0)
 
     def forget_client(self, client: int) -> None:
         """Erase the visitors at an address."""
@@ -186,11 +187,10 @@ class SpeculationRules:
 
     def _schedule(self, pause_s: float) -> None:
         if self._timer is None:
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_at(max(loop.time(), self._flushed_s + pause_s), self._flush)
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._flush)
 
     def _flush(self) -> None:
-        self._timer, self._flushed_s = None, asyncio.get_running_loop().time()
+        self._timer = None
         queries, self._queries = self._queries[:BATCH_MAX], self._queries[BATCH_MAX:]
         replies, self._replies = self._replies, []
         if self._queries:
@@ -210,10 +210,10 @@ class SpeculationRules:
         """Run the model and send the rules, or keep the replies while the model is being loaded."""
         predictions = [each.next_pages for each in replies if each.next_pages is not None]
         if self._predictor.model.is_pending(predictions):
-            self._waits_until_s = self._waits_until_s or self._flushed_s + MODEL_WAIT_S
-            if self._flushed_s < self._waits_until_s:
+            self._waits_until_s = self._waits_until_s or time.monotonic() + MODEL_WAIT_S
+            if time.monotonic() < self._waits_until_s:
                 self._replies = replies
-                self._schedule(BATCH_S)
+                self._schedule(MODEL_POLL_S)
                 return
         self._predictor.model.predict(predictions)
         for reply in replies:
@@ -222,7 +222,7 @@ class SpeculationRules:
     def _prepare(self, query: Query, now_ms: int) -> _Reply | None:
         """Record a page view and find its candidates. Returns None if it gets no rules."""
         host, _, target = query.request.key.partition(RULES_PATH)
-        key, (client, visitor_id) = host + unquote_to_bytes(target), _QUERY.unpack(query.payload)
+        key, (client, visitor_id) = host + _unquote(target), _QUERY.unpack(query.payload)
         page = self._predictor.objects.find(key)
         allowance = self._cpu.get_allowance(
             is_protected=page is not None and page.site.is_protected
@@ -316,7 +316,7 @@ class SpeculationRules:
         They count with their full size, because the browser may not accept a delta.
         """
         predicted, left_bytes, minimums = list[str](), reply.left_bytes, reply.probabilities_min
-        for url, p in reply.next_pages.rank() if reply.next_pages else ():
+        for url, p in reply.next_pages.rank(minimums[0]) if reply.next_pages else ():
             if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
                 break
             is_allowed = url.size_bytes <= left_bytes and url.key.startswith(reply.host)
@@ -330,6 +330,12 @@ class SpeculationRules:
             if urls
         ]
         reply.query.reply(_encode({"prefetch": rules}).encode("ascii"))
+
+
+def _unquote(target: bytes) -> bytes:
+    """Decode a path. Most have no escapes except those of their slashes."""
+    plain = target.replace(b"%2F", b"/")
+    return unquote_to_bytes(target) if b"%" in plain else plain
 
 
 _encode: Final = json.JSONEncoder(separators=(",", ":")).encode

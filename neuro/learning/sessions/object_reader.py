@@ -27,7 +27,7 @@ _SUBRESOURCE: Final = re.compile(
     rb"\.(?:css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|xbm|woff2?|ttf|ts|m4[sav])$",
     re.IGNORECASE,
 )
-_HTML: Final = re.compile(rb"^content-type:\s*text/html", re.IGNORECASE | re.MULTILINE)
+_HTML: Final = re.compile(rb"\ncontent-type:\s*text/html")
 
 
 def is_page(url: bytes) -> bool:
@@ -37,7 +37,7 @@ def is_page(url: bytes) -> bool:
 
 def is_html(header_lines: bytes) -> bool:
     """Whether the stored headers of a response have the media type of HTML."""
-    return _HTML.search(header_lines) is not None
+    return _HTML.search(b"\n" + header_lines.lower()) is not None
 
 
 class ObjectReader:
@@ -85,22 +85,23 @@ class ObjectReader:
             return None
         try:
             key, headers, expires_s = primary_of(pinned.key), pinned.headers, pinned.expires
-            size_bytes, born_s = pinned.body_length or 0, pinned.born
-            meta = EntryMeta.from_bytes(pinned.meta)
+            size_bytes, born_s, is_document = pinned.body_length or 0, pinned.born, is_html(headers)
+            needs_meta = is_document or key != pinned.key
+            meta = EntryMeta.from_bytes(pinned.meta) if needs_meta else None
         except EntryMalformed:
             return None
         finally:
             pinned.release()
-        url = self.add(key, is_document=is_html(headers))
+        url = self.add(key, is_document=is_document)
         if not url.key:
             url.add_object(handle, 0, expires_s)
             return url
-        variant = self.variants.add(self._name_site(key), meta) if meta.vary_names else 0
+        variant = self.variants.add(self._name_site(key), meta) if meta and meta.vary_names else 0
         url.add_object(handle, variant, expires_s)
         if born_s < url.born_s:  # An older variant.
             return url
         url.size_bytes, url.ttl_s, url.born_s = size_bytes, expires_s - born_s, born_s
-        if url.is_document:
+        if is_document and meta:
             url.tags = array("I", map(crc32, meta.tags[:TAGS_MAX])) if meta.tags else None
         self.on_read(url, headers)
         return url

@@ -105,7 +105,14 @@ class Variants:
         own = [(name, value) for name, value in request if name.lower() in names]
         if sum(len(value) + len(name) for name, value in own) > HEADER_BYTES_MAX:
             return None
-        return self.get_headers(number).without(*names).extend(own)
+        return _combine(self.get_headers(number), frozenset(names), tuple(own))
+
+
+@lru_cache(256)
+def _combine(
+    headers: Headers, names: frozenset[bytes], own: tuple[tuple[bytes, bytes], ...]
+) -> Headers:
+    return headers.without(*names).extend(own)
 
 
 @lru_cache(256)

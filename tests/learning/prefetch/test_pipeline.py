@@ -17,7 +17,7 @@ from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.learning.gpt.model_store import ModelStore
 from tests.support.edge import poll_until
 from tests.support.models import make_model
-from tests.support.prefetch import AGENT, GENEROUS, OWN
+from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
@@ -98,14 +98,14 @@ async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
     for number in range(40):
         origin.gives(b"/article/%d" % number, b"<a href=/related/%d>" % number, *PAGE)
         origin.gives(b"/related/%d" % number, b"page", *PAGE)
+    origin.gives(b"/related/39", b"page", PAGE[0], b"Cache-Control: max-age=%d" % TTL_S)
     eager = replace(GENEROUS, parameters=replace(GENEROUS.parameters, origin_cost=0.05))
     async with start_edge(origin.url, prediction=eager, rules=read_site(SITE)) as edge:
         await view(edge, 100, "/related/39")
         for number in range(39):
             await view(edge, 101 + number, f"/related/{number}")
             await view(edge, 1 + number, f"/article/{number}", f"/related/{number}")
-        await edge.request(b"POST", b"/related/39")  # This invalidates the page.
-        await poll_until(lambda: edge.slab.acquire(b"http://site.test/related/39") is None)
+        await asyncio.sleep(TTL_S + 1)
         assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
         await poll_until(lambda: edge.service.prediction.describe()["from_model"]["fetched"])
     assert [each.target for each in list_prefetched(origin)] == [b"/related/39"]

@@ -118,7 +118,9 @@ fn serveRules(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     }
     const visitor = browser_prefetch.identifyVisitor(exchange, &miss.input.snapshot.request);
     const payload = std.mem.toBytes([_]u64{ exchange.client.hash, visitor });
-    try miss.sendQuery("speculation-rules", &payload, rules_timeout_ms, sendRules);
+    const id = miss.input.context.nextId();
+    const is_sent = control_plane.queryRoutine(&miss.input, "speculation-rules", id, &payload);
+    try miss.awaitReply(id, if (is_sent) rules_timeout_ms else 0, sendRules);
 }
 
 fn sendRules(miss: *Miss, scratch: *Scratch, rules: ?[]const u8) Error!void {

@@ -9,6 +9,7 @@ const abi_types = @import("../../shared/abi_types.zig");
 const message_budgets = @import("message_budgets.zig");
 const rate_limit = @import("../../rules/rate_limit.zig");
 const request_events = @import("../../proxy/request_events.zig");
+const report_batch = @import("../state/report_batch.zig");
 const Input = @import("../state/input.zig").Input;
 const Text = @import("../../proxy/head_writer.zig").Text;
 
@@ -27,7 +28,19 @@ pub fn notifyRoutine(input: *const Input, topic: []const u8, payload: []const u8
     const message = createMessage(input, topic, 0, &.{payload}) orelse return;
     const batch = &input.context.report_batch;
     if (batch.count == 0 and admit(input, &message_budgets.unbatched)) return post(input, message);
-    batch.add(input.loop(), message);
+    batch.add(input.loop(), message, report_batch.notification_interval_ms);
+}
+
+/// Like `send`, for a query whose reply is not urgent. On a busy node, it joins a batch.
+pub fn queryRoutine(input: *const Input, topic: []const u8, id: u64, payload: []const u8) bool {
+    if (!isResponsive(input)) return false;
+    const message = createMessage(input, topic, id, &.{payload}) orelse return false;
+    if (admit(input, &message_budgets.unbatched_queries)) {
+        post(input, message);
+    } else {
+        input.context.report_batch.add(input.loop(), message, report_batch.query_interval_ms);
+    }
+    return true;
 }
 
 /// Send a notification even if Python is far behind. The caller must bound their number, for

@@ -1,23 +1,30 @@
-//! One thread's routine notifications to Python, held back so that it handles many at a time.
+//! One thread's routine messages to Python, held back so that it handles many at a time.
 //!
-//! Most of the cost of a single notification is the wake-up of an interpreter whose code has left
-//! the CPU's caches. Batches end at multiples of `interval_ms` on the monotonic clock, so all
+//! Most of the cost of a single message is the wake-up of an interpreter whose code has left
+//! the CPU's caches. Batches end at multiples of an interval on the monotonic clock, so all
 //! threads share one wake-up with Python's periodic tasks (`sleep_until_tick`).
 
 const request_events = @import("../../proxy/request_events.zig");
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 
-const interval_ms = 500;
+pub const notification_interval_ms = 500;
+pub const query_interval_ms = 125;
 
 pub const ReportBatch = struct {
-    messages: [64]*request_events.Blob = undefined,
+    messages: [128]*request_events.Blob = undefined,
     count: usize = 0,
     due_ms: u64 = 0,
 
     /// Take ownership of a message, which may outlive its miss.
-    pub fn add(self: *ReportBatch, loop: *LoopContext, message: *request_events.Blob) void {
+    pub fn add(
+        self: *ReportBatch,
+        loop: *LoopContext,
+        message: *request_events.Blob,
+        interval_ms: u64,
+    ) void {
         if (self.count == self.messages.len) self.flush(loop);
-        if (self.count == 0) self.due_ms = (loop.now_ms / interval_ms + 1) * interval_ms;
+        const due_ms = (loop.now_ms / interval_ms + 1) * interval_ms;
+        self.due_ms = if (self.count == 0) due_ms else @min(self.due_ms, due_ms);
         message.moveTo(&loop.shared.buffer_budget.messages);
         self.messages[self.count] = message;
         self.count += 1;
