@@ -43,6 +43,8 @@ class Url:
     """When the newest of its cached objects was generated."""
     is_document: bool
     """Whether a response was HTML. It may be set only if `is_page`."""
+    checksum: int
+    """CRC-32 of the body that was parsed last."""
     needs_parsing: bool
     has_successor: bool
     """Whether a manifest or `rel=next` may name the URL that follows."""

@@ -295,16 +295,17 @@ cdef class Navigation:
         url.site.done_work += work
 
     cdef Session open_session(self, uint64_t client, bint is_remote):
-        cdef Session session = self.sessions.pop(client, None)
+        cdef Session session = self.sessions.get(client)
         if session is not None and fabs(self.urls.now_s - session.last_s) > GAP_S:
-            self.end_session(session)
+            self.end_session(self.sessions.pop(client))
             session = None
         if session is None:
-            session = Session.__new__(Session)
-            session.client, session.is_remote, session.first_s = client, is_remote, self.urls.now_s
             if len(self.sessions) >= self.sessions_max:
                 self.end_session(self.sessions.popitem(last=False)[1])
-        self.sessions[client] = session
+            session = self.sessions[client] = Session.__new__(Session)
+            session.client, session.is_remote, session.first_s = client, is_remote, self.urls.now_s
+        elif <int64_t>session.last_s != <int64_t>self.urls.now_s:
+            self.sessions.move_to_end(client)
         session.last_s = self.urls.now_s
         session.begin_minute(session.last_s)
         session.minute_requests += 1

@@ -188,16 +188,26 @@ cdef class Group:
 @cython.final
 @cython.no_gc
 cdef class Url:
+    # A prediction reads these fields of hundreds of URLs, so they share cache lines.
+    cdef uint32_t id
+    cdef int index  # among the candidates of the prediction with this `stamp`
+    cdef uint64_t stamp, host
+    cdef readonly bint is_page, is_shared
+    cdef public bint is_document
+    cdef bint is_navigated_to  # by two clients, from other pages of the site
+    cdef readonly uint32_t visits, variant
+    cdef uint32_t postponed_variant, postponed_round
+    cdef double postponed_s
+    cdef readonly Site site
+
     cdef readonly bytes key
     cdef readonly uint64_t key_hash
-    cdef readonly Site site
-    cdef readonly bint is_page, is_shared
-    cdef readonly uint32_t visits, variant, daily_clients
+    cdef readonly uint32_t daily_clients
     cdef public uint64_t size_bytes
+    cdef public uint32_t checksum
     cdef public double ttl_s, born_s
-    cdef public bint is_document, needs_parsing, has_successor, is_numbered
+    cdef public bint needs_parsing, has_successor, is_numbered
     cdef public object tags
-    cdef uint32_t id
     cdef Counts relations[<int>RELATION_COUNT]
 
     # Clients.
@@ -211,7 +221,6 @@ cdef class Url:
 
     # Page views. The last three are decayed until `clock`.
     cdef uint16_t last_viewer, last_clicker  # tags of clients
-    cdef bint is_navigated_to  # by two clients, from other pages of the site
     cdef float views, continued, repeats
     cdef float recent_views, recent_clicks, trend
     cdef uint64_t clock
@@ -221,7 +230,7 @@ cdef class Url:
 
     # The text of the URL.
     cdef int path_at, directory_end, depth
-    cdef uint64_t host, pattern
+    cdef uint64_t pattern
     cdef uint64_t words[2]
     cdef uint32_t shape
     cdef uint32_t url_place, page_place  # where it was last found in the sorted lists
@@ -231,12 +240,6 @@ cdef class Url:
     cdef nc_object handles[HANDLES_MAX]
     cdef uint32_t handle_variants[HANDLES_MAX]
     cdef double handle_expires_s[HANDLES_MAX]
-    cdef double postponed_s
-    cdef uint32_t postponed_variant, postponed_round
-
-    # Working memory of a prediction or of an export.
-    cdef uint64_t stamp
-    cdef int index
 
     def __dealloc__(self):
         cdef int i

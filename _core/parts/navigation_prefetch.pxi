@@ -101,6 +101,7 @@ cdef class Calibration:
         self.latest[key] = self.end
         self.end += 1
         session.sample_count += 1
+        session.awaited_bits |= <uint64_t>1 << url.id % 64
         return 0
 
     cdef int record_request(self, Session session, Url url) except -1:
@@ -191,7 +192,8 @@ cdef class PrefetchCandidates:
         for each in (self.for_subresources, self.for_documents, self.for_next_pages):
             if each.first < each.end:
                 each.learn(self.urls.now_s, self.horizon_s)
-                each.record_request(session, url)
+                if session.awaited_bits >> url.id % 64 & 1:
+                    each.record_request(session, url)
         return 0
 
     cdef bint may_add_next_pages(self, Session session, NextPages pages) noexcept:

@@ -53,6 +53,7 @@ cdef class Session:
     # and PATHS, and continued an alphabetical scan.
     cdef float document_score, known_score, path_score, scan_score
     cdef uint32_t sample_count  # estimates that it has contributed to the calibration
+    cdef uint64_t awaited_bits  # a Bloom filter of their URLs
     cdef uint32_t predicted_view  # the number of the view that these pages were predicted after
     cdef uint32_t model_top[TOP_COUNT]
     cdef uint32_t rule_top[TOP_COUNT]

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
 """Shortest tick interval when a log is replayed at high speed."""
-RECORDS_AT_ONCE: Final = 256
-"""Access records that are processed before yielding to the event loop, which take about 5 ms."""
+RECORDS_AT_ONCE: Final = 512
+"""Access records that are processed before yielding to the event loop, which take about 15 ms."""
 RECORDS_MAX: Final = 65_536
 """Access records that may wait."""
 _ADDRESS_BYTES: Final = 16
@@ -95,6 +95,7 @@ class Pipeline:
     def record_purge(self, purge: Purge) -> None:
         """Record a purge that has taken effect."""
         self._navigation.prefetch.reconsider_all()
+        self.speculation.forget_pages()
         self._purged.record_purge(purge, self._now_s())
 
     def describe(self) -> Prediction:
@@ -156,6 +157,7 @@ class Pipeline:
         await self.predictor.file.load()
         self._discard_unread()
         self.early_hints.forget(prefixes)
+        self.speculation.forget_pages()
         self.predictor.documents.forget(prefixes)
         return {"forgotten": await self.predictor.file.erase(prefixes)}
 

@@ -92,7 +92,7 @@ class PrefetchFetcher:
     def name_site(self, key: bytes) -> str:
         """Return the first host of the configured site that a primary key belongs to, or ""."""
         site = self.get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
-        return site.rules.config.hosts[0] if site and site.rules.config.hosts else ""
+        return name_of(site) if site else ""
 
     def needs_prefetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> bool:
         """Whether a client would wait for the origin, and the response is likely cacheable."""
@@ -239,6 +239,11 @@ class PrefetchFetcher:
             pinned.release()
         # A Vary marker may have replaced the response since the refresh was scheduled.
         return None if meta.is_marker or meta.must_validate else find_selecting_headers(meta)
+
+
+def name_of(site: Site) -> str:
+    """Return a site's first host, or "" for the default site."""
+    return site.rules.config.hosts[0] if site.rules.config.hosts else ""
 
 
 def _is_image(site: Site, request: RequestInfo) -> bool:

@@ -21,25 +21,26 @@ Source: HTML Standard section 7.6 (speculative loading).
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import struct
 import time
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from http import HTTPStatus
+from json.encoder import encode_basestring_ascii
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from neuro import native
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.learning.actions.cached_pages import CachedPages
+from neuro.learning.actions.fetcher import name_of
 from neuro.learning.candidates.html_references import to_reference
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.engine.cpu_budget import Allowance, CpuBudget
     from neuro.engine.http.headers import Headers
     from neuro.engine.queries import Query
     from neuro.learning.actions.fetcher import PrefetchFetcher
@@ -73,6 +74,12 @@ VISITOR_BYTES: Final = 8_192
 """Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
 BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
+BUSY_BATCH: Final = 8
+REUSE_S: Final = 10.0
+"""In batches of `BUSY_BATCH` queries or more, a page's links and its rules for the start of a visit
+are reused for this long. If a listed page has expired by then, its prefetch is declined.
+"""
+REUSED_MAX: Final = 4_096
 MODEL_POLL_S: Final = 0.02
 MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
@@ -95,15 +102,28 @@ class _Visitor:
     """Key hashes of the viewed pages, oldest first."""
 
 
+@dataclass(slots=True)
+class _PageRules:
+    """The part of a page's rules that is the same for all visitors with one variant."""
+
+    host: bytes
+    headers: Headers
+    probabilities_min: tuple[float, ...]
+    hover_rule: str
+    until_s: float
+    first_body: bytes = b""
+    """The rules for a visitor without history, if their pages fit into the byte budget."""
+    first_bytes: float = 0.0
+    """The total size of the predicted pages in `first_body`."""
+
+
 class _Reply(NamedTuple):
     """What is known about a query before the model has run."""
 
     query: Query
-    host: bytes
-    headers: Headers
+    rules: _PageRules
     left_bytes: float
-    probabilities_min: tuple[float, ...]
-    links: list[str]
+    is_first: bool
     next_pages: NextPages | None
 
 
@@ -119,7 +139,7 @@ class SpeculationRules:
         clock: Clock,
     ) -> None:
         self.catch_up: Callable[[], None] = lambda: None
-        """Called before each batch, to process the access records that have arrived."""
+        """Called before a small batch, to process the access records that have arrived."""
         self._slab = slab
         self._fetcher = fetcher
         self._predictor = predictor
@@ -130,6 +150,8 @@ class SpeculationRules:
         self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
         self._prefetches: OrderedDict[int, dict[bytes, bytes]] = OrderedDict()
         """Access records by address and by the hash of their URL, oldest first."""
+        self._reused: OrderedDict[tuple[bytes, int], _PageRules] = OrderedDict()
+        """By cache key and by the identity of their `headers`, oldest first."""
         self._queries: list[Query] = []
         self._replies: list[_Reply] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -176,6 +198,10 @@ class SpeculationRules:
         for visitor_id in [each for each in self._visitors if each >> 32 == client >> 32]:
             del self._visitors[visitor_id]
 
+    def forget_pages(self) -> None:
+        """Stop reusing rules, which may name a page that was purged or erased."""
+        self._reused.clear()
+
     def stop(self) -> None:
         """Send empty rules for the queries that are waiting, and for all later ones."""
         self._is_stopped = True
@@ -197,9 +223,13 @@ class SpeculationRules:
             self._schedule(0)
         try:
             with self._cpu:
-                self.catch_up()
-                now_ms = self._clock.wall_ms()
-                replies += filter(None, (self._prepare(query, now_ms) for query in queries))
+                now_ms, is_busy = self._clock.wall_ms(), len(queries) >= BUSY_BATCH
+                if not is_busy:
+                    self.catch_up()
+                allowances = [self._cpu.get_allowance(is_protected=each) for each in (False, True)]
+                for query in queries:
+                    if reply := self._prepare(query, now_ms, allowances, is_busy=is_busy):
+                        replies.append(reply)
                 self._complete(replies, now_ms / 1_000)
         finally:
             waiting = {each.query for each in self._replies}
@@ -219,43 +249,67 @@ class SpeculationRules:
         for reply in replies:
             self._send(reply, now_s)
 
-    def _prepare(self, query: Query, now_ms: int) -> _Reply | None:
-        """Record a page view and find its candidates. Returns None if it gets no rules."""
-        host, _, target = query.request.key.partition(RULES_PATH)
+    def _prepare(
+        self, query: Query, now_ms: int, allowances: list[Allowance], *, is_busy: bool
+    ) -> _Reply | None:
+        """Record a page view and find its candidates. Returns None if the model has nothing to add.
+
+        Args:
+            allowances: Those of the other sites and of the protected ones.
+        """
+        predictor, request, now_s = self._predictor, query.request, now_ms / 1_000
+        host, _, target = request.key.partition(RULES_PATH)
         key, (client, visitor_id) = host + _unquote(target), _QUERY.unpack(query.payload)
-        page = self._predictor.objects.find(key)
-        allowance = self._cpu.get_allowance(
-            is_protected=page is not None and page.site.is_protected
-        )
-        if not target.startswith(b"%2F") or not self._predictor.admit_query(
-            client, page, allowance
-        ):
+        page = predictor.objects.find(key)
+        allowance = allowances[page is not None and page.site.is_protected]
+        if not target.startswith(b"%2F") or not predictor.admit_query(client, page, allowance):
             return None
         visitor = self._record_view(client, visitor_id, key, now_ms * 1_000)
         site, left_bytes = self._fetcher.find_public_site(key), BUDGET_BYTES - visitor.spent_bytes
-        headers = self._predictor.objects.variants.predict_navigation(
-            self._fetcher.name_site(key), page.variant if page else 0, query.request.headers
-        )
-        if site is None or left_bytes <= 0 or headers is None:
+        if site is None or left_bytes <= 0:
             return None
-        page, links = self._find_links(key, page, headers, now_ms / 1_000, allowance.is_scarce)
-        next_pages = None
-        if page is not None and self._predictor.is_enabled:
-            if visitor_id == client:
-                visitor.history.clear()
-            if page.key_hash not in visitor.history[-1:]:
-                visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
-            navigation = self._predictor.navigation
-            next_pages = navigation.predict_pages(visitor.history, not allowance.is_scarce)
-        takes_deltas = site.rules.config.predictive_delivery
-        minimums = DELTA_PROBABILITIES_MIN if takes_deltas else PROBABILITIES_MIN
-        return _Reply(query, host + b"/", headers, left_bytes, minimums, links, next_pages)
+        variants, variant = predictor.objects.variants, page.variant if page else 0
+        if (
+            headers := variants.predict_navigation(name_of(site), variant, request.headers)
+        ) is None:
+            return None
+        rules = self._reused.get((key, id(headers))) if is_busy else None
+        if rules is None or not 0 < rules.until_s - now_s <= REUSE_S:
+            page, links = self._find_links(key, page, headers, now_s, allowance.is_scarce)
+            takes_deltas = site.rules.config.predictive_delivery
+            minimums = DELTA_PROBABILITIES_MIN if takes_deltas else PROBABILITIES_MIN
+            hover_rule = _encode_rule(links, "moderate")
+            rules = _PageRules(host + b"/", headers, minimums, hover_rule, now_s + REUSE_S)
+            if is_busy and page is not None:
+                self._remember(key, rules, now_s)
+        if page is None or not predictor.is_enabled:
+            return _Reply(query, rules, left_bytes, False, None)
+        if visitor_id == client:
+            visitor.history = [page.key_hash]
+        elif page.key_hash not in visitor.history[-1:]:
+            visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
+        is_first = len(visitor.history) == 1
+        if is_first and rules.first_body and rules.first_bytes <= left_bytes:
+            self.counts["rules"] += rules.first_bytes > 0
+            query.reply(rules.first_body)
+            return None
+        next_pages = predictor.navigation.predict_pages(visitor.history, not allowance.is_scarce)
+        return _Reply(query, rules, left_bytes, is_first, next_pages)
+
+    def _remember(self, key: bytes, rules: _PageRules, now_s: float) -> None:
+        reused = self._reused
+        reused.pop((key, id(rules.headers)), None)
+        reused[key, id(rules.headers)] = rules
+        while len(reused) > REUSED_MAX or next(iter(reused.values())).until_s < now_s:
+            reused.popitem(last=False)
 
     def _record_view(self, client: int, visitor_id: int, key: bytes, now_us: int) -> _Visitor:
         """Update a visitor's budget, and learn the view of a page that was prefetched."""
-        visitor = self._visitors[visitor_id] = self._visitors.pop(visitor_id, _Visitor())
-        records = self._prefetches[client >> 32] = self._prefetches.pop(client >> 32, {})
-        for table in (self._visitors, self._prefetches):
+        if (visitor := self._visitors.get(visitor_id)) is None:
+            visitor = self._visitors[visitor_id] = _Visitor()
+        records = self._prefetches.setdefault(client >> 32, {})
+        for table, newest in ((self._visitors, visitor_id), (self._prefetches, client >> 32)):
+            table.move_to_end(newest)
             if len(table) > self._visitors_max:
                 table.popitem(last=False)
         if records:
@@ -315,27 +369,32 @@ class SpeculationRules:
 
         They count with their full size, because the browser may not accept a delta.
         """
-        predicted, left_bytes, minimums = list[str](), reply.left_bytes, reply.probabilities_min
+        rules, predicted, size_bytes = reply.rules, list[str](), 0
+        minimums = rules.probabilities_min
         for url, p in reply.next_pages.rank(minimums[0]) if reply.next_pages else ():
             if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
                 break
-            is_allowed = url.size_bytes <= left_bytes and url.key.startswith(reply.host)
-            if is_allowed and self._cached.find(url.key, reply.headers, now_s):
+            is_allowed = size_bytes + url.size_bytes <= reply.left_bytes and url.key.startswith(
+                rules.host
+            )
+            if is_allowed and self._cached.find(url.key, rules.headers, now_s):
                 predicted.append(to_reference(url.key.decode("latin-1")))
-                left_bytes -= url.size_bytes
+                size_bytes += max(1, url.size_bytes)
         self.counts["rules"] += bool(predicted)
-        rules = [
-            {"tag": TAG, "urls": urls, "eagerness": eagerness}
-            for eagerness, urls in (("immediate", predicted), ("moderate", reply.links))
-            if urls
-        ]
-        reply.query.reply(_encode({"prefetch": rules}).encode("ascii"))
+        lists = filter(None, (_encode_rule(predicted, "immediate"), rules.hover_rule))
+        body = b'{"prefetch":[%b]}' % ",".join(lists).encode("ascii")
+        if reply.is_first and reply.left_bytes == BUDGET_BYTES:
+            rules.first_body, rules.first_bytes = body, size_bytes
+        reply.query.reply(body)
+
+
+def _encode_rule(urls: list[str], eagerness: str) -> str:
+    """Return a rule as JSON, or "" if it has no URLs."""
+    texts = ",".join(map(encode_basestring_ascii, urls))
+    return texts and f'{{"tag":"{TAG}","urls":[{texts}],"eagerness":"{eagerness}"}}'
 
 
 def _unquote(target: bytes) -> bytes:
     """Decode a path. Most have no escapes except those of their slashes."""
     plain = target.replace(b"%2F", b"/")
     return unquote_to_bytes(target) if b"%" in plain else plain
-
-
-_encode: Final = json.JSONEncoder(separators=(",", ":")).encode

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from itertools import islice
 from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.sensitive_urls import find_secret
@@ -41,6 +42,7 @@ LINKED_BYTES_MAX: Final = 256 << 10
 ANCHORS_MAX: Final = 256
 LINK_BYTES_MAX: Final = 1_024
 NEW_SUBRESOURCES_MAX: Final = 512
+KNOWN_VISITS: Final = 4
 LINK_MEMORY_SHARE: Final = 1 / 4
 """Memory for the links of recent pages as text, relative to that of the counts."""
 _LINK_OVERHEAD_BYTES: Final = 48
@@ -62,10 +64,11 @@ class PageReader:
         self._link_bytes = 0
 
     def classify(self, url: Url, header_lines: bytes) -> None:
-        """Mark what a newly cached object of a URL needs."""
+        """Mark what a newly cached object of a URL needs, before the URL is updated from it."""
         url.needs_parsing = is_html(header_lines) or is_manifest(url.key, header_lines)
-        url.is_numbered = is_numbered(url.key.decode("latin-1"))
-        url.has_successor |= is_segment(url.key)
+        if not url.born_s:
+            url.is_numbered = is_numbered(url.key.decode("latin-1"))
+            url.has_successor |= is_segment(url.key)
 
     def parse(self, url: Url, handle: int, *, was_served: bool = True) -> None:
         """Parse a cached page or manifest, unless it would have to be read from disk.
@@ -76,7 +79,11 @@ class PageReader:
         """
         if (document := self._read(handle)) is None:
             return
-        url.needs_parsing = not was_served
+        url.needs_parsing, checksum = not was_served, crc32(document[1])
+        # The counts know the subresources of a popular page that has not changed.
+        if checksum == url.checksum and url.visits >= KNOWN_VISITS and url.key in self._links:
+            return
+        url.checksum = checksum * was_served
         (headers, text), name = document, url.key.decode("latin-1")
         if not is_html(headers.to_bytes()):
             self._add_chains(url, read_manifest(name, text[:HTML_BYTES_MAX]))

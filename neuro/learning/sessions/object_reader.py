@@ -100,8 +100,8 @@ class ObjectReader:
         url.add_object(handle, variant, expires_s)
         if born_s < url.born_s:  # An older variant.
             return url
+        self.on_read(url, headers)
         url.size_bytes, url.ttl_s, url.born_s = size_bytes, expires_s - born_s, born_s
         if is_document and meta:
             url.tags = array("I", map(crc32, meta.tags[:TAGS_MAX])) if meta.tags else None
-        self.on_read(url, headers)
         return url

@@ -8,7 +8,7 @@ Source: RFC 9111 section 4.1.
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -31,6 +31,7 @@ BROWSER_HEADERS: Final = NAVIGATION_HEADERS.append(ENCODING, AS_BROWSERS)
 VARIANTS_MAX: Final = 4_096
 HEADER_BYTES_MAX: Final = 1_024
 NAMES_MAX: Final = 16
+_ALWAYS_VARIED: Final = frozenset({ENCODING})
 _AGENT: Final = b"user-agent"
 _DEVICE_AGENTS: Final = {b"mobile": b"NeuroCache (Mobile)", b"tablet": b"NeuroCache (Tablet)"}
 """User agents from which the engine derives each device class (zig/src/rules/cache_key.zig)."""
@@ -66,14 +67,15 @@ class Variants:
         self._numbers: dict[Headers, int] = {}
         self._headers: OrderedDict[int, Headers] = OrderedDict()
         self._last_number = 0
-        self._names: defaultdict[str, set[bytes]] = defaultdict(set)
+        self._names: dict[str, frozenset[bytes]] = {}
 
     def add(self, site_name: str, meta: EntryMeta) -> int:
         """Return the number of a cached response's variant."""
         if not meta.vary_names or (headers := find_selecting_headers(meta)) is None:
             return 0
-        if len(names := self._names[site_name]) < NAMES_MAX:
-            names.update(filter(None, map(_find_visitor_header, meta.vary_names)))
+        if len(names := self._names.get(site_name, _ALWAYS_VARIED)) < NAMES_MAX:
+            own = filter(None, map(_find_visitor_header, meta.vary_names))
+            self._names[site_name] = names.union(own)
         if (number := self._numbers.get(headers)) is not None:
             self._headers.move_to_end(number)
             return number
@@ -101,11 +103,11 @@ class Variants:
             number: A variant of the current page, for the headers that only navigations have.
             request: The headers of another request of that browser.
         """
-        names = self._names[site_name] | {ENCODING}
-        own = [(name, value) for name, value in request if name.lower() in names]
-        if sum(len(value) + len(name) for name, value in own) > HEADER_BYTES_MAX:
+        names = self._names.get(site_name, _ALWAYS_VARIED)
+        own = [line for line in request if line[0].lower() in names]
+        if own and sum(len(name) + len(value) for name, value in own) > HEADER_BYTES_MAX:
             return None
-        return _combine(self.get_headers(number), frozenset(names), tuple(own))
+        return _combine(self.get_headers(number), names, tuple(own))
 
 
 @lru_cache(256)
