@@ -59,9 +59,11 @@ cdef enum:
     PARSE_WORK = 30
     CLIENT_WORK_MAX = 1200  # per minute, without spare budget
     ENDED_MAX = 4096
+    BUSY_RECORDS = 64  # records in one batch from which the node is busy
     SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
 cdef double RECHECK_S = 120  # how long an object that was just served counts as cached
+cdef double REPEAT_S = 5  # A busy node looks for prefetches after the same URL this often.
 cdef double HORIZON_S_MIN = 2  # With a shorter TTL, a prefetch cannot arrive in time.
 cdef double HORIZON_STEP = 0.02  # relative change per request
 
@@ -99,6 +101,7 @@ cdef class Navigation:
     cdef list ended, page_views, sequence_steps, requests
     cdef double time_scale, horizon_s_max
     cdef Allowance general, protected
+    cdef bint is_busy
     cdef uint64_t verdicts[<int>VERDICT_COUNT]
 
     def __cinit__(self, int64_t bytes_max, double horizon_s=300, double time_scale=1):
@@ -134,8 +137,9 @@ cdef class Navigation:
     def read_records(self, bytes records not None, read_object, parse_object):
         cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
         cdef Verdict verdict
-        cdef Py_ssize_t i
-        for i in range(PyBytes_GET_SIZE(records) // <Py_ssize_t>sizeof(nc_access)):
+        cdef Py_ssize_t i, count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
+        self.is_busy = count >= BUSY_RECORDS
+        for i in range(count):
             verdict = classify_record(&record[i], self.with_cookies)
             if verdict == LEARNED:
                 verdict = self.read_record(&record[i], read_object, parse_object)
@@ -324,20 +328,23 @@ cdef class Navigation:
         cdef Step step = count_request(self.urls, session, url, self.prefetch.horizon_s)
         if step.is_counted:
             self.adapt_horizon(url.ttl_s * self.time_scale)
+        cdef bint is_due = not self.is_busy or fabs(self.urls.now_s - url.predicted_s) >= REPEAT_S
+        if is_due:
+            url.predicted_s = self.urls.now_s
         if self.predicts_requests:
             self.prefetch.record_request(session, url)
-            if url.is_page or not (step.is_expected and session.expects_only_hits):
+            if is_due and (url.is_page or not (step.is_expected and session.expects_only_hits)):
                 self.prefetch.add_successors(session, url)
         # In a session without HTML, such as that of a package manager, the extension decides.
         cdef bint is_view = url.is_document or (url.is_page and not session.has_documents)
         if url.is_page:
             session.is_crawler |= url.key.endswith(b"/robots.txt")
         if is_view and session.page_step.id != url.id:  # A reload is not a view.
-            self.learn_view(session, url, with_inputs)
+            self.learn_view(session, url, is_due, with_inputs)
             session.page_step = step
         return self.urls.make_room()
 
-    cdef int learn_view(self, Session session, Url page, bint with_inputs) except -1:
+    cdef int learn_view(self, Session session, Url page, bint is_due, bint with_inputs) except -1:
         cdef double now_s = self.urls.now_s
         cdef list history = session.list_history(self.urls, page.host)
         cdef int i
@@ -354,7 +361,7 @@ cdef class Navigation:
         if session.view_count <= COUNTED_VIEWS_MAX and not session.is_crawler:
             count_view(self.urls, page, history, <uint16_t>tag_client(session.client),
                        now_s - session.page_step.at_s < self.prefetch.horizon_s)
-        if not session.is_remote:
+        if not session.is_remote and (is_due or len(self.page_views) < SCORED_MIN):
             self.charge(session, page, VIEW_WORK)
             self.add_page_view(session, [page, *history[:PAGES_MAX - 1]], with_inputs)
         return 0

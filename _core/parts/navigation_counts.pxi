@@ -215,7 +215,7 @@ cdef class Url:
     cdef uint32_t voters[VOTERS_MAX]  # tags of the clients that were counted last, newest first
     cdef uint32_t day
     cdef uint32_t daily_tags[2]
-    cdef double requested_s, counted_s
+    cdef double requested_s, counted_s, predicted_s
     cdef float recent  # visits until `requested_s`, decayed over RATE_WINDOW_S
     cdef float gap_s  # mean time between counted visits
 

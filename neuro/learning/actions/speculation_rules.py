@@ -75,9 +75,11 @@ VISITOR_BYTES: Final = 8_192
 BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
 BUSY_BATCH: Final = 8
+BUSY_MS: Final = 1_000
+"""The node counts as busy for this long after a batch of that many queries."""
 REUSE_S: Final = 10.0
-"""In batches of `BUSY_BATCH` queries or more, a page's links and its rules for the start of a visit
-are reused for this long. If a listed page has expired by then, its prefetch is declined.
+"""A busy node reuses a page's links, and its rules for the start of a visit, for this long. If a
+listed page has expired by then, its prefetch is declined.
 """
 REUSED_MAX: Final = 4_096
 MODEL_POLL_S: Final = 0.02
@@ -139,7 +141,7 @@ class SpeculationRules:
         clock: Clock,
     ) -> None:
         self.catch_up: Callable[[], None] = lambda: None
-        """Called before a small batch, to process the access records that have arrived."""
+        """Called before a batch unless the node is busy, to process the new access records."""
         self._slab = slab
         self._fetcher = fetcher
         self._predictor = predictor
@@ -157,6 +159,7 @@ class SpeculationRules:
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
         self._waits_until_s = 0.0
+        self._busy_ms = 0
         self.counts: SpeculationHints = {
             "rules": 0,
             "prefetched": 0,
@@ -223,7 +226,10 @@ class SpeculationRules:
             self._schedule(0)
         try:
             with self._cpu:
-                now_ms, is_busy = self._clock.wall_ms(), len(queries) >= BUSY_BATCH
+                now_ms = self._clock.wall_ms()
+                if len(queries) >= BUSY_BATCH:
+                    self._busy_ms = now_ms
+                is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
                 if not is_busy:
                     self.catch_up()
                 allowances = [self._cpu.get_allowance(is_protected=each) for each in (False, True)]

@@ -9,7 +9,7 @@ const Limit = @import("../../rules/rate_limit.zig").Limit;
 
 /// Routine notifications and queries beyond these limits are sent in batches.
 pub const unbatched = perNode("unbatched", 2, 768);
-pub const unbatched_queries = perNode("unbatched queries", 8, 256);
+pub const unbatched_queries = perNode("unbatched queries", 2, 256);
 
 pub const fetches = perNode("fetches", 10, 400);
 /// Overload must be detected within a second.
