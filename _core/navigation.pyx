@@ -285,7 +285,7 @@ cdef class Navigation:
         if not session.is_bot:
             url.variant = url.handle_variants[at]
         if url.is_document and url.handle_variants[at]:
-            session.variant = url.handle_variants[at]
+            session.variant, session.variant_host = url.handle_variants[at], url.host
         self.prefetch.postpone(url, self.prefetch.choose_variant(session, url), self.time_scale
                                * min(url.handle_expires_s[at], record.time_us / 1e6 + RECHECK_S))
         self.learn(session, url, False, not is_scarce)
@@ -329,7 +329,7 @@ cdef class Navigation:
         if step.is_counted:
             self.adapt_horizon(url.ttl_s * self.time_scale)
         cdef bint is_due = not self.is_busy or fabs(self.urls.now_s - url.predicted_s) >= REPEAT_S
-        if is_due:
+        if is_due and not session.is_remote and not session.is_bot:
             url.predicted_s = self.urls.now_s
         if self.predicts_requests:
             self.prefetch.record_request(session, url)

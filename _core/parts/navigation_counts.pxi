@@ -458,7 +458,7 @@ cdef class UrlTable:
         self.size_bytes += (count - url.link_count) * <int>sizeof(uint64_t)
         url.links, url.link_count = links, count
         if url.ranking != NULL:
-            url.ranking.count = 0
+            url.ranking.views = 0  # Now it is outdated.
         for i in range(count):
             links[i] = key_hashes[i]
             slot = &site.link_sketch[links[i] % LINK_SKETCH_SLOTS]

@@ -340,7 +340,7 @@ cdef class PrefetchCandidates:
 
     cdef inline uint32_t choose_variant(self, Session session, Url url) noexcept:
         """Expect the client's own variant of a page, and the last one served of any other URL."""
-        return session.variant if url.is_document and session.variant else url.variant
+        return session.variant if url.is_document and session.variant_host == url.host else url.variant
 
     cdef inline bint is_cached(self, Session session, Url url) noexcept:
         return (0 < url.postponed_s - self.urls.now_s <= GAP_S and url.postponed_round == self.round

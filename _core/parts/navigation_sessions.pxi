@@ -36,6 +36,7 @@ cdef class Session:
     cdef public uint32_t published_count
     cdef readonly double first_s, last_s
     cdef uint32_t variant  # of the last page
+    cdef uint64_t variant_host
     cdef bint has_documents, is_crawler
     cdef bint expects_only_hits  # whether all subresources of the last prediction were cached
     cdef double minute_s

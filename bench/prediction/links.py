@@ -119,7 +119,8 @@ def generate_views(links: dict[str, list[str]], posts: list[str]) -> list[PageVi
 
 def measure(links: dict[str, list[str]], views: list[PageView]) -> list[str]:
     """Return a table of the clicks that the rules name, with and without the links."""
-    counts, is_new = Counter[str](), np.zeros(len(views), bool)
+    counts = Counter[str]()
+    is_new: np.ndarray = np.zeros(len(views), bool)
     for index, view in enumerate(views):
         counts[view.url] += 1
         is_new[index] = counts[view.url] <= NEW_VIEWS_MAX

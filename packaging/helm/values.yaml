@@ -64,7 +64,7 @@ serviceMonitor:
   labels: {}
 
 # The node sizes the in-memory part of its cache from the memory limit. It trains GPT-2 only while
-# JOBMEMORY MiB are available.
+# 415 MiB are available.
 resources:
   requests:
     cpu: 250m

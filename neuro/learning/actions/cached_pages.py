@@ -39,8 +39,8 @@ class CachedPages:
         primary.release()
         if headers is not self._headers:
             self._headers, self._variant = headers, hash(headers)
-            if (sites := self._fetcher.get_sites()) is not self._sites:
-                self._sites, self._results = sites, {}
+        if (sites := self._fetcher.get_sites()) is not self._sites:
+            self._sites, self._results = sites, {}
         handle, until_s = self._results.get((key, self._variant), (0, 0.0))
         if 0 < until_s - now_s <= REUSE_S and (pinned := self._slab.pin(handle)) is not None:
             is_live = pinned.state == "live"

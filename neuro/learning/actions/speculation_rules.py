@@ -160,6 +160,7 @@ class SpeculationRules:
         self._is_stopped = False
         self._waits_until_s = 0.0
         self._busy_ms = 0
+        self._sites: object = None
         self.counts: SpeculationHints = {
             "rules": 0,
             "prefetched": 0,
@@ -202,7 +203,7 @@ class SpeculationRules:
             del self._visitors[visitor_id]
 
     def forget_pages(self) -> None:
-        """Stop reusing rules, which may name a page that was purged or erased."""
+        """Stop reusing rules, which may name a page that was purged, erased or made private."""
         self._reused.clear()
 
     def stop(self) -> None:
@@ -226,6 +227,9 @@ class SpeculationRules:
             self._schedule(0)
         try:
             with self._cpu:
+                if (sites := self._fetcher.get_sites()) is not self._sites:
+                    self._sites = sites
+                    self.forget_pages()
                 now_ms = self._clock.wall_ms()
                 if len(queries) >= BUSY_BATCH:
                     self._busy_ms = now_ms

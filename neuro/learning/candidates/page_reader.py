@@ -79,17 +79,17 @@ class PageReader:
         """
         if (document := self._read(handle)) is None:
             return
-        url.needs_parsing, checksum = not was_served, crc32(document[1])
+        (headers, text), name = document, url.key.decode("latin-1")
+        links = [value.decode("latin-1") for value in headers.get_all(b"link")]
+        url.needs_parsing, checksum = not was_served, crc32(text, hash(tuple(links)) % 2**32)
         # The counts know the subresources of a popular page that has not changed.
         if checksum == url.checksum and url.visits >= KNOWN_VISITS and url.key in self._links:
             return
         url.checksum = checksum * was_served
-        (headers, text), name = document, url.key.decode("latin-1")
         if not is_html(headers.to_bytes()):
             self._add_chains(url, read_manifest(name, text[:HTML_BYTES_MAX]))
             return
         self._set_links(url, text)
-        links = [value.decode("latin-1") for value in headers.get_all(b"link")]
         if was_served and (following := find_next(name, links, text[:HTML_BYTES_MAX])):
             self._add_chains(url, [[name, following]])
         for subresource in find_subresources(name, links, text):

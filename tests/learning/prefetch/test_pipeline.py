@@ -14,6 +14,7 @@ import httpx
 import pytest
 
 from neuro.engine.cpu_budget import Allowance, CpuBudget
+from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
 from tests.support.edge import poll_until
 from tests.support.models import make_model
@@ -201,6 +202,26 @@ async def test_unused_prefetches_exhaust_only_their_visitors_budget(
                 # A shared budget gets no refund, which others could see.
                 if browser is not wasteful:
                     await browser.client.get("/.neurocache/next/%2Fb")
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_page_that_a_reload_makes_private_is_no_longer_named(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, is_busy: bool
+) -> None:
+    if is_busy:
+        monkeypatch.setattr(speculation_rules, "BUSY_BATCH", 1)
+    origin.gives(b"/a", b"<a href=/b>", *PAGE)
+    origin.gives(b"/b", b"page", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 9):
+            await view(edge, address, "/b", "/a", "/b")
+        edge.service.prediction.speculation.forget_pages()
+        assert await view(edge, 9, "/a") == ["/b"]
+        public = edge.service._settings
+        rules = read_site(f'{SITE}forward_auth = [{{ path = ["/b"], url = "{origin.url}/auth" }}]')
+        site = replace(public.sites[0], rules=rules, routes=public.sites[0].origin_sets)
+        await edge.service.reload(replace(public, sites=(site,)))
+        assert await view(edge, 10, "/a") == []
 
 
 async def test_links_of_a_personal_variant_are_not_used(origin: Any, start_edge: Any) -> None:
