@@ -165,7 +165,7 @@ def _model_metrics(accuracy: Accuracy) -> Iterator[Metric]:
         "neurocache_prediction_correct_clicks",
         "Clicks on one of the 4 likeliest pages, of the prediction in effect (`chosen`) and of the "
         "hand rule (`baseline`)",
-        labels=["policy"],
+        labels=["kind"],
     )
     predicted.add_metric(["chosen"], round(accuracy["recall"] * clicks))
     predicted.add_metric(["baseline"], round(accuracy["rule_recall"] * clicks))

@@ -55,9 +55,11 @@ class Node:
             self.clock.advance_ms(500)
             self.predictor.navigation.pop_page_views()
             for name, rate in (*rates.items(), ("flood", flood)):
-                records = (self._make_record(name, number) for number in range(rate // 2))
-                self.predictor.read_records(b"".join(records))
-                for view in self.predictor.navigation.pop_page_views():
+                views = []
+                for number in range(rate // 2):  # In a batch, the predictor would skip some views.
+                    self.predictor.read_records(self._make_record(name, number))
+                    views += self.predictor.navigation.pop_page_views()
+                for view in views:
                     self.cpu.charge(MODEL_COST_S if view.has_inputs else RULE_COST_S)
                     counts[name]["model" if view.has_inputs else "rule"] += tick >= 60
             self.predictor.maintain(self.clock.wall_ms() / 1_000)

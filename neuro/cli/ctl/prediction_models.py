@@ -218,4 +218,4 @@ def _print_report(name: str, report: dict[str, Any]) -> None:
     if "summary" in report:
         print(f"data        {report['page_views']:,} page views")
         print(f"accuracy    {report['summary']}")
-        print(f"result      {'better' if report['is_won'] else 'not better; do not activate it'}")
+        print(f"result      {'better' if report['is_won'] else 'not significantly better'}")

@@ -360,6 +360,9 @@ class SpeculationRules:
         """
         objects, documents = self._predictor.objects, self._predictor.documents
         links = None if page is None else documents.get_links(page)
+        if page is not None and links and not self._cached.has_any_variant(key):
+            documents.forget_links(page)  # The page may have been withdrawn.
+            return page, []
         if links is None and not is_scarce and (handle := self._cached.find(key, headers, now_s)):
             page = page or objects.read(handle)
             links = documents.read_links(page, handle) if page else None

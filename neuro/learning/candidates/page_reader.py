@@ -31,7 +31,7 @@ from neuro.learning.candidates.sequences import (
     read_manifest,
 )
 from neuro.learning.sessions.object_reader import is_html
-from neuro.learning.sessions.variants import find_selecting_headers
+from neuro.learning.sessions.variants import is_public_variant
 
 if TYPE_CHECKING:
     from neuro.learning.sessions.object_reader import ObjectReader
@@ -110,6 +110,11 @@ class PageReader:
         document = self._read(handle)
         return () if document is None or not document[0] else self._set_links(page, document[1])
 
+    def forget_links(self, page: Url) -> None:
+        """Stop predicting from the links of a page."""
+        self._urls.set_links(page, [])
+        self._drop_links(page.key)
+
     def pop_new_subresources(self) -> list[str]:
         """Return and clear the subresource URLs discovered since the last call."""
         found, self._new_subresources = self._new_subresources, []
@@ -128,8 +133,7 @@ class PageReader:
             if pinned.state != "live" or not is_resident(pinned, 0, LINKED_BYTES_MAX):
                 return None
             # What a variant for one client links to may describe that client.
-            meta = EntryMeta.from_bytes(pinned.meta)
-            if find_selecting_headers(meta) is None or b"referer" in meta.vary_names:
+            if not is_public_variant(EntryMeta.from_bytes(pinned.meta)):
                 return Headers(), b""
             headers, start = (
                 Headers.from_bytes(pinned.headers),

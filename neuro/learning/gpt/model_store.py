@@ -91,6 +91,10 @@ class ModelStore:
         """
         if name:
             decode_model(self.read(name))
+        self.select(name)
+
+    def select(self, name: str) -> None:
+        """Mark a model as active without verifying it. A node reports it if it is damaged."""
         if name != self.find_active():
             self._write(_ACTIVE, f"{name}\n".encode())
 

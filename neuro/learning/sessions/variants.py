@@ -8,6 +8,7 @@ Source: RFC 9111 section 4.1.
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
@@ -35,6 +36,11 @@ _ALWAYS_VARIED: Final = frozenset({ENCODING})
 _AGENT: Final = b"user-agent"
 _DEVICE_AGENTS: Final = {b"mobile": b"NeuroCache (Mobile)", b"tablet": b"NeuroCache (Tablet)"}
 """User agents from which the engine derives each device class (zig/src/rules/cache_key.zig)."""
+_CREDENTIAL: Final = re.compile(rb"auth|token|key|secret|session|passw|signature|jwt|x-user")
+_OF_BROWSER: Final = re.compile(
+    rb"accept(-.+)?|sec-.+|user-agent|host|origin|upgrade-insecure-requests|x-forwarded-proto|"
+    + re.escape(DEVICE_HEADER)
+)
 _SET_BY_NODE: Final = (b"host", b"via", b"cdn-loop")
 _SPECIFIC_TO_NAVIGATIONS: Final = (b"accept", b"origin", b"referer", b"upgrade-insecure-requests")
 
@@ -44,13 +50,26 @@ def find_selecting_headers(meta: EntryMeta) -> Headers | None:
     return _make_headers(meta.vary_names, meta.vary_values)
 
 
+def is_public_variant(meta: EntryMeta) -> bool:
+    """Whether a cached response was selected only by properties of the browser.
+
+    Any other header might be a credential, or might describe its client.
+    """
+    selecting = zip(meta.vary_names, meta.vary_values, strict=True)
+    return all(value is None or _OF_BROWSER.fullmatch(name) for name, value in selecting)
+
+
+def _is_personal(name: bytes) -> bool:
+    return identifies_client(name) or _CREDENTIAL.search(name) is not None
+
+
 @lru_cache(256)
 def _make_headers(names: tuple[bytes, ...], values: tuple[bytes | None, ...]) -> Headers | None:
     headers = BROWSER_HEADERS
     for name, value in zip(names, values, strict=True):
         if value is None:
             headers = headers.without(name)
-        elif identifies_client(name) or name.startswith(COOKIE_HEADER_PREFIX):
+        elif _is_personal(name) or name.startswith(COOKIE_HEADER_PREFIX):
             return None
         elif name == DEVICE_HEADER:
             if value in _DEVICE_AGENTS and _AGENT not in names:
@@ -122,6 +141,6 @@ def _find_visitor_header(name: bytes) -> bytes:
     """Return the header that decides `name` in all requests of a browser, or nothing."""
     if name in _SPECIFIC_TO_NAVIGATIONS or name.startswith((b"sec-fetch-", COOKIE_HEADER_PREFIX)):
         return b""
-    if name in _SET_BY_NODE or identifies_client(name):
+    if name in _SET_BY_NODE or _is_personal(name):
         return b""
     return _AGENT if name == DEVICE_HEADER else name

@@ -239,6 +239,9 @@ class ModelSync:
         try:
             if name and not await self._has(name):
                 data = await self._files.fetch(name, MODEL_BYTES_MAX)
+                if data is None and self._model_store.has(name):
+                    await asyncio.to_thread(self._model_store.select, name)
+                    return f"model `{name[:12]}` is corrupt, and no other node has a copy"
                 if data is None:
                     return f"cannot download model `{name[:12]}` from any node"
                 await asyncio.to_thread(self._model_store.add, data)

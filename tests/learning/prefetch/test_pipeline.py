@@ -7,6 +7,7 @@ import contextlib
 import json
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -16,6 +17,7 @@ import pytest
 from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
+from neuro.learning.sessions.variants import find_selecting_headers
 from tests.support.edge import poll_until
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
@@ -224,10 +226,32 @@ async def test_page_that_a_reload_makes_private_is_no_longer_named(
         assert await view(edge, 10, "/a") == []
 
 
-async def test_links_of_a_personal_variant_are_not_used(origin: Any, start_edge: Any) -> None:
+@pytest.mark.parametrize("name", ["Referer", "X-Api-Key", "X-Account"])
+async def test_links_of_a_personal_variant_are_not_used(
+    origin: Any, start_edge: Any, name: str
+) -> None:
     origin.gives(b"/seen", b"page", *PAGE)
-    origin.gives(b"/a", b"<a href=/seen>", *PAGE, b"Vary: Referer")
+    origin.gives(b"/a", b"<a href=/seen>", *PAGE, b"Vary: " + name.encode())
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         await view(edge, 1, "/seen")
-        await view(edge, 2, "/a", Referer="http://site.test/seen")
-        assert await view(edge, 3, "/a") == []
+        await view(edge, 2, "/a", **{name: "http://site.test/seen"})
+        async with open_browser(edge, 3) as browser:
+            assert "/seen" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+
+
+async def test_links_of_a_withdrawn_page_are_not_used(origin: Any, start_edge: Any) -> None:
+    origin.gives(b"/draft", b"page", *PAGE)
+    origin.gives(b"/a", b"<a href=/draft>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        await view(edge, 1, "/draft")
+        async with open_browser(edge, 2) as browser:
+            await browser.client.get("/a")
+            assert "/draft" in (await browser.client.get("/.neurocache/next/%2Fa")).text
+            edge.slab.delete(b"http://site.test/a")
+            assert "/draft" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+
+
+@pytest.mark.parametrize("name", [b"x-api-key", b"x-auth-token", b"x-user", b"authorization"])
+def test_prefetch_never_repeats_a_credential(name: bytes) -> None:
+    meta: Any = SimpleNamespace(vary_names=(name,), vary_values=(b"secret",))
+    assert find_selecting_headers(meta) is None

@@ -286,7 +286,8 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
     )
     protected = replace(public, sites=(site,))
     await edge.service.reload(protected)
-    assert [len(await get_rules(edge, 9, page)) for page in (b"/a", b"/page")] == [0, 0]
+    assert "/page" not in str(await get_rules(edge, 9, b"/a"))
+    assert await get_rules(edge, 9, b"/page") == {}
     for settings, hints in ((public, [b"/a.js"]), (protected, [])):
         await edge.service.reload(public)
         await edge.request(b"POST", b"/page")  # Only a miss gets hints.

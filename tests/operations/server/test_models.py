@@ -17,7 +17,7 @@ from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.train.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
 from neuro.telemetry.schemas.prediction import Forgotten
 from tests.support.models import make_model
-from tests.support.node_process import served
+from tests.support.node_process import served, wait_until
 
 
 class Files:
@@ -156,4 +156,12 @@ def test_ctl_activates_a_file_and_returns_to_an_earlier_model(
         old, new = activate(str(tmp_path / "old.model")), activate(str(tmp_path / "new.model"))
         assert list_active() == [new] != [old]
         assert [activate(old[:6])] == list_active() == [old]
-        assert (activate("none"), list_active()) == ("none", [])
+        assert (activate("pretrained"), list_active()) == ("pretrained", [])
+        next(tmp_path.rglob(f"{new}*.model")).write_bytes(b"damaged")
+        activate(new)
+
+        def read_model() -> Any:
+            return node.get_json("/api/v1/prediction")[1]["next"]["model"]
+
+        wait_until(lambda: "is corrupt" in read_model()["error"], "the damage is reported")
+        assert read_model()["name"] == "pretrained"
