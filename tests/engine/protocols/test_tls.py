@@ -60,6 +60,15 @@ def test_hits_are_those_of_https_and_any_size(
     assert clear.read_response().body == b"clear"
 
 
+def test_connection_starts_with_small_records(driver: EngineDriver) -> None:
+    driver.put(key=f"https://{HOST}/large".encode(), body=LARGE)
+    client = connect(driver)
+    client.get("/large")
+    sizes = [len(client.socket.recv(1 << 20)) for _ in range(20)]  # Each call reads one record.
+    assert max(sizes[:8]) == 4_096
+    assert max(sizes) == 16_384
+
+
 def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver) -> None:
     driver.origin.responses[b"/up"] = lambda request: request.respond(request.body)
     client = connect(driver)

@@ -22,6 +22,10 @@ const Pending = @import("../net/buffers.zig").Pending;
 
 /// Plaintext bytes in a full record (RFC 8446 section 5.1).
 const record_bytes = 16384;
+/// A client cannot decrypt a record until all of it has arrived. A connection therefore starts with
+/// small records, so that a browser finds a page's stylesheets while the rest is still in transit.
+const small_record_bytes = 4096;
+const small_records_total_bytes = 8 * small_record_bytes;
 /// Plaintext encrypted and sent per call, enough for a 64 KiB body with headers. It also bounds the
 /// output held for a client that does not read.
 const burst_bytes = 5 * record_bytes;
@@ -74,6 +78,8 @@ pub const Channel = struct {
     unread: []const u8 = "",
     /// Ciphertext that the kernel has not accepted yet.
     pending: Pending = .{},
+    /// Plaintext bytes that will still be sent in small records.
+    small_bytes_left: usize = small_records_total_bytes,
     is_established: bool = false,
     /// After a fatal error, BoringSSL allows only `SSL_free`.
     is_failed: bool = false,
@@ -247,6 +253,20 @@ pub const Channel = struct {
     }
 
     fn write(self: *Channel, plain: []const u8) bool {
+        var rest = plain;
+        while (rest.len > 0) {
+            const count = if (self.small_bytes_left > 0)
+                @min(rest.len, small_record_bytes)
+            else
+                rest.len;
+            if (!self.writeRecords(rest[0..count])) return false;
+            self.small_bytes_left -|= count;
+            rest = rest[count..];
+        }
+        return true;
+    }
+
+    fn writeRecords(self: *Channel, plain: []const u8) bool {
         if (self.is_failed) return false;
         if (c.SSL_write(self.ssl, plain.ptr, @intCast(plain.len)) == plain.len) return true;
         self.is_failed = true;
