@@ -146,7 +146,9 @@ def measure(links: dict[str, list[str]], views: list[PageView]) -> list[str]:
 
 
 def _is_followed(path: str) -> bool:
-    return is_page(path.encode()) and not any(part in path for part in ("?", ".php", "/feed"))
+    return is_page(path.encode()) and not any(
+        part in path for part in ("?", ".php", "/feed", "/wp-admin")
+    )
 
 
 def _to_key(path: str) -> bytes:

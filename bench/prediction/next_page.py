@@ -49,7 +49,8 @@ class Ranking(NamedTuple):
     @property
     def is_listed(self) -> np.ndarray:
         """Whether the rules would list each page: bool [views, NEXT_MAX]."""
-        return np.asarray(self.probabilities >= DELTA_PROBABILITIES_MIN)
+        is_listed: np.ndarray = self.probabilities >= DELTA_PROBABILITIES_MIN
+        return is_listed
 
     def count_named(self, page_count: int) -> int:
         """Return the clicks that are named if the likeliest `page_count` pages are listed."""
