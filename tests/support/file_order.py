@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
+from collections.abc import Generator
+
 import pytest
 
+from tests.support.repository import ROOT
+
+BUILD_LOCK = ROOT / "build" / "out" / "program.lock"
 LONGEST_FILES = (
     "tests/applications/differential/test_differential.py",
     "tests/operations/testbed/test_local_cluster.py",
@@ -27,6 +34,24 @@ LONGEST_FILES = (
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Move the longest files to the front, and keep the order of everything else."""
+    """Move the longest files to the front, and those that need the single binary to the end."""
     ranks = {file: rank for rank, file in enumerate(LONGEST_FILES)}
-    items.sort(key=lambda item: ranks.get(item.nodeid.partition("::")[0], len(ranks)))
+    items.sort(
+        key=lambda item: (
+            _needs_binary(item),
+            ranks.get(item.nodeid.partition("::")[0], len(ranks)),
+        )
+    )
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Wait while `make test-extended` builds the binary, before the test's timeout starts."""
+    if _needs_binary(item):
+        with contextlib.suppress(FileNotFoundError), BUILD_LOCK.open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH)
+    return (yield)
+
+
+def _needs_binary(item: pytest.Item) -> bool:
+    return hasattr(getattr(item, "module", None), "find_single_binary")

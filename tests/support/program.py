@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import os
 import sys
 from pathlib import Path
@@ -14,13 +12,12 @@ from tests.support.repository import ROOT
 
 SOURCES = (sys.executable, "-m", "neuro.cli.main")
 ONE_FILE = ROOT / "dist" / "neurocache"
-BUILD_LOCK = ROOT / "build" / "out" / "program.lock"
 
 
 def find_single_binary() -> Path:
-    """Return the single binary, or skip the test. Wait if `make test-extended` is building it."""
-    with contextlib.suppress(FileNotFoundError), BUILD_LOCK.open("rb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_SH)
+    """Return the single binary, or skip the test. A test file must import this function by name,
+    which makes `file_order` wait until the binary is built.
+    """
     if not ONE_FILE.exists():
         text = f"there is no `{ONE_FILE}`: run `make`"
         if os.environ.get("NEUROCACHE_REQUIRE_ALL") == "1":
