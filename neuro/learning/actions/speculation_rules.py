@@ -279,9 +279,8 @@ class SpeculationRules:
         if site is None or left_bytes <= 0:
             return None
         variants, variant = predictor.objects.variants, page.variant if page else 0
-        if (
-            headers := variants.predict_navigation(name_of(site), variant, request.headers)
-        ) is None:
+        headers = variants.predict_navigation(name_of(site), variant, request.headers)
+        if headers is None:
             return None
         rules = self._reused.get((key, id(headers))) if is_busy else None
         if rules is None or not 0 < rules.until_s - now_s <= REUSE_S:
