@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import subprocess
 import sys
@@ -35,6 +36,11 @@ def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
     assert said.endswith(RECIPES["django"].rules)
 
 
+def read_predicted_pages(edge: int, rules_path: str) -> list[str]:
+    rules = json.loads(processes.fetch(edge, rules_path, visitor=9).body)["prefetch"]
+    return [url for rule in rules if rule["eagerness"] == "immediate" for url in rule["urls"]]
+
+
 def test_demo_says_what_to_try_and_one_signal_ends_both_processes(tmp_path: Path) -> None:
     edge, admin = reserve_ports(2)
     demo = subprocess.Popen(
@@ -61,9 +67,8 @@ def test_demo_says_what_to_try_and_one_signal_ends_both_processes(tmp_path: Path
         after = int(processes.fetch(edge, "/api/count").body.split(b":")[1].strip(b" }\n"))
         assert after == before + 1, "the page came from the origin again"
         rules = processes.fetch(edge, "/tour/1.html", visitor=9).headers["Speculation-Rules"]
-        predicted = b'["/tour/2.html"],"eagerness":"immediate"'
         wait_until(
-            lambda: predicted in processes.fetch(edge, rules.strip('"'), visitor=9).body,
+            lambda: read_predicted_pages(edge, rules.strip('"'))[:1] == ["/tour/2.html"],
             "the node predicts the tour",
         )
         demo.send_signal(signal.SIGINT)

@@ -191,9 +191,11 @@ async def test_of_many_cookies_a_refresh_has_those_that_are_in_the_key(
     assert origin.requests[-1].get(b"cookie") == cookie
 
 
-@pytest.mark.parametrize("key", [KeyConfig(cookies=("Lang",)), KeyConfig(device=True)])
-async def test_client_dependent_response_is_not_refreshed_without_a_client(
-    start_edge: Any, origin: Any, key: KeyConfig
+@pytest.mark.parametrize(
+    ("key", "is_refreshed"), [(KeyConfig(cookies=("Lang",)), False), (KeyConfig(device=True), True)]
+)
+async def test_device_variant_is_refreshed_without_a_client_but_a_cookie_variant_is_not(
+    start_edge: Any, origin: Any, key: KeyConfig, is_refreshed: bool
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
@@ -202,7 +204,10 @@ async def test_client_dependent_response_is_not_refreshed_without_a_client(
         keys = [stored.key for stored in edge.service._store.scan()]
         (variant,) = set(keys) - {KEY}
         started = edge.service.prediction.fetcher.revalidate(variant)
-        assert started is None or (await started).outcome == FetchOutcome.SKIPPED
+        is_skipped = started is None or (await started).outcome == FetchOutcome.SKIPPED
+        assert is_skipped != is_refreshed
+        assert {stored.key for stored in edge.service._store.scan()} == set(keys)
+    assert origin.counts[b"/a"] == 1 + is_refreshed
 
 
 @pytest.mark.parametrize(
