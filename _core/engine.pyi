@@ -232,7 +232,7 @@ class RequestCountTable:
     """Request counts of stored objects, in a table of fixed size with 16 bytes per slot."""
 
     requests_min: int
-    """Requests from which an object is new. Above 1, `forget` lets it become new again."""
+    """Requests from which an object is new."""
 
     def __new__(cls, slot_count: int = ...) -> Self: ...
     def count(self, records: bytes, quota: ClientQuota) -> None:
@@ -251,11 +251,4 @@ class RequestCountTable:
     def take(self, handle: int) -> int:
         """Return and reset an object's request count."""
     def forget(self, handle: int) -> None:
-        """Stop tracking an object. Once its counter is evicted, it can be reported as new again."""
-
-def pick_objects(records: bytes, share: int, quota: ClientQuota) -> dict[int, list[int]]:
-    """Summarize the access records of `share` / 2**32 of the URLs, selected by their hash.
-
-    Returns:
-        By object handle: the number of requests, and how long the first waited for a fetch, in us.
-    """
+        """Stop tracking an object. A later request can report it as new again."""

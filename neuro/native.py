@@ -39,7 +39,6 @@ if TYPE_CHECKING:
         RequestCountTable,
         RequestEvent,
         WritableEvent,
-        pick_objects,
     )
     from neuro._core.frame import (
         DEPTH_MAX,
@@ -133,7 +132,7 @@ _MODULE_OF_NAME = {
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
         "WritableEvent "
-        "FetchEvent Origin OriginSet ClientQuota pick_objects"
+        "FetchEvent Origin OriginSet ClientQuota"
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",

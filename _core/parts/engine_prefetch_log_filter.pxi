@@ -24,24 +24,6 @@ cdef class ClientQuota:
         return True
 
 
-def pick_objects(bytes records not None, uint64_t share, ClientQuota quota not None):
-    cdef Py_ssize_t count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
-    cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
-    cdef dict picked = {}
-    cdef list known
-    cdef Py_ssize_t i
-    for i in range(count):
-        if record[i].object == 0 or record[i].hash[0] >> 32 >= share:
-            continue
-        known = picked.get(record[i].object)
-        if known is not None:
-            known[0] += 1
-        elif quota.take(record[i].client_hash):
-            has_waited = record[i].outcome in (NC_OUTCOME_MISS, NC_OUTCOME_REVALIDATED)
-            picked[record[i].object] = [1, record[i].duration_us if has_waited else 0]
-    return picked
-
-
 # -- Per-object request counts, computed from access records in C.
 #
 # The table has a fixed size, so hits cost Python nothing. neuro/learning/actions reads an object's
@@ -152,7 +134,7 @@ cdef class RequestCountTable:
     def forget(self, nc_object handle):
         cdef CounterSlot *slot = self.find(handle)
         if slot != NULL:
-            slot.state = COUNTER_NEW if self.requests_min > 1 else COUNTER_SEEN
+            slot.state = COUNTER_NEW
 
     cdef inline CounterSlot *bucket(self, nc_object handle) noexcept:
         # A handle is a slot number and a generation, so adjacent handles differ in few bits.

@@ -22,7 +22,6 @@ from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudge
 from neuro.learning.sessions.access_patterns import PatternPublisher
 from neuro.learning.train.gpt_task import GptTask
 from neuro.learning.train.model_sync import run_model_sync
-from neuro.learning.train.refresh.task import RefreshTask
 from neuro.learning.train.service import TrainingService
 from neuro.learning.tuning.service import TuningService
 from neuro.overload.metrics import OverloadCollector
@@ -306,10 +305,6 @@ class Node:
             training.register(gpt)
             gpt.start()
             stack.push_async_callback(gpt.stop)
-        training.register(
-            RefreshTask(edge.prediction.scheduler.refresh_policy, config.node.data_dir)
-        )
-        edge.prediction.scheduler.refresh_policy.may_train = training.may_train
         edge.describe_training = training.describe
         training.start()
         stack.push_async_callback(training.stop)

@@ -22,7 +22,6 @@ LONGEST_FILES = (
     "tests/operations/server/test_supervisor.py",
     "tests/applications/browser/test_browser_differential.py",
     "tests/cluster/backends/test_control_plane.py",
-    "tests/learning/train/test_refresh_end_to_end.py",
     "tests/operations/server/test_changes_during_restart.py",
     "tests/cluster/peers/test_object_histories.py",
     "tests/cluster/test_three_nodes.py",

@@ -20,8 +20,6 @@ _STEPS: Final = {
     "simulate": "simulating",
     "training": "training GPT-2",
     "evaluating": "testing GPT-2",
-    "train": "training PPO",
-    "evaluate": "testing PPO",
 }
 _CLIENTS_MIN: Final = 20
 """With fewer addresses, a log is probably from behind a proxy."""
@@ -60,7 +58,7 @@ def estimate(
     ] = "1/1000",
     should_train: Annotated[
         bool,
-        typer.Option("--train", help="Also train and evaluate GPT-2 and PPO, which takes minutes."),
+        typer.Option("--train", help="Also fine-tune and evaluate GPT-2, which takes minutes."),
     ] = False,
     output: Output,
 ) -> None:
@@ -111,6 +109,6 @@ def _describe(report: dict[str, Any]) -> Iterator[str]:
         yield f"\n{model['title']} would {'' if model['is_better'] else 'not '}be activated:"
         yield textwrap.indent(textwrap.fill(model["summary"], 78), "  ")
     if not report["models"]:
-        yield "Add `--train` to evaluate GPT-2 and PPO."
+        yield "Add `--train` to evaluate GPT-2."
     if report["clients"] < _CLIENTS_MIN:
         yield f"Prefetching needs the addresses of clients, and the log has {report['clients']}."

@@ -96,9 +96,6 @@ def describe(state: "Prediction") -> Iterator[str]:
             yield from _describe_outcomes(text, state[name])
     if "from_model" in state:
         yield from _describe_model(state["next"], state["from_model"])
-    if (policy := state.get("from_policy")) and policy["fetched"] + policy["kept"]:
-        yield from _describe_outcomes("refresh-ahead chosen by the PPO policy", policy)
-        yield f"  decisions to keep: {policy['kept']}, to evict: {policy['evicted']}"
     yield from _describe_training(state.get("training", []))
     if any((hints := state.get("hints", {})).values()):
         yield "browser hints"

@@ -30,8 +30,8 @@ class PredictionConfig:
     )
     training: bool = option(
         BOOLEAN,
-        "Train GPT-2 and the PPO refresh policy on recent traffic, and activate them if they beat "
-        "the baseline. If false, models that are already active stay in use",
+        "Fine-tune the shipped models on recent traffic, and activate new weights if they do "
+        "better. If false, models that are already active stay in use",
         reason="training has the lowest CPU priority, and starts only if enough memory is free",
         default=True,
     )

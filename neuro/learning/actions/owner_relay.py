@@ -169,8 +169,6 @@ class OwnerRelay:
         self._sending: dict[int, asyncio.Task[None]] = {}
         self._balance = self._balance_bytes = 0
         self._received: list[Offer] = []
-        self.on_hits: Callable[[int, int], None] = hit_counters.add
-        """Called with the handle of an object and the requests that a peer has served for it."""
         self.on_request: Callable[[RemoteRequest], None] = lambda _: None
         """Called with each request that a peer has learned from."""
 
@@ -302,7 +300,7 @@ class OwnerRelay:
             self._balance += requests
             self._balance_bytes += requests * size_bytes
             if handle := self._find_original(key):
-                self.on_hits(handle, requests)
+                self._hit_counters.add(handle, requests)
 
     def _find_original(self, key: bytes) -> int:
         """Return the handle of this node's object for the key of a peer's copy, or 0."""

@@ -4,9 +4,6 @@ For each tracked object, this module records the hits per freshness lifetime. Ne
 of observed rates gives the probability of another request, and `prefetch_budget` decides whether a
 refresh is worthwhile. The caller counts hits and performs the fetches.
 
-That is the baseline rule. A trained `refresh_policy` replaces it for the objects that it knows, and
-continues to decide after they have expired.
-
 A limited number of objects is tracked, with second-chance (CLOCK) eviction.
 """
 
@@ -18,12 +15,10 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from math import exp, inf, log2
 from random import Random
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 from neuro.learning.actions.prefetch_budget import Outcomes
-from neuro.learning.actions.refresh_policy import ObjectState, RefreshPolicy
-from neuro.learning.ppo.observation import IDLE_TTLS_MAX, STEP_TTLS, Action
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,8 +51,6 @@ spreads out objects that were stored together.
 """
 LEAD_S_LEAST: Final = 0.2
 """Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
-DECISIONS_MAX: Final = 256
-"""Decisions of the trained policy per `pop_due` (about 10 ms). The baseline makes the others."""
 _EXAMINED_MAX: Final = 8
 HITS_BUCKETS: Final = 8
 HISTORY_LIFETIMES: Final = 16
@@ -77,6 +70,19 @@ _PRIOR_WEIGHT: Final = 2.0
 """Weight of the prior, in observations."""
 
 
+class ObjectState(NamedTuple):
+    """Snapshot of a cached object's key, expiry time and refresh cost."""
+
+    key: bytes
+    expires_s: float
+    size_bytes: int
+    """Expected bytes transferred by a refresh; 0 if the origin will return 304."""
+    grace_s: float = 0.0
+    """The stale-while-revalidate window, during which no client waits."""
+    ttl_s: float = 0.0
+    is_page: bool = False
+
+
 class Objects(Protocol):
     """Cache interface for refresh-ahead. A handle is valid until replacement or eviction."""
 
@@ -93,15 +99,7 @@ class Objects(Protocol):
         ...
 
     def forget(self, handle: int) -> None:
-        """Stop counting an object's hits."""
-        ...
-
-    def set_retained(self, handle: int, *, is_retained: bool) -> None:
-        """Set whether an expired object competes for space like a fresh one."""
-        ...
-
-    def evict(self, handle: int, now_s: float) -> None:
-        """Remove an expired object, unless its response allows serving it stale."""
+        """Stop counting an object's hits. Its next request leads to `RefreshAhead.track` again."""
         ...
 
 
@@ -128,10 +126,6 @@ class TrackedObject:
     """Whether the next scheduled event is a usage check rather than the expiry."""
     is_fixed: bool = False
     """Whether the origin sets a fixed expiry time that revalidation does not extend."""
-    is_managed: bool = False
-    """Whether the trained policy made the last decision, and makes the next one while expired."""
-    unused: PrefetchRecord | None = None
-    """The trained policy's last prefetch, if it had no hit by the lead time but may yet get one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +137,6 @@ class DueRefresh:
     tracked: TrackedObject = field(repr=False)
     deadline_s: float
     """Time after which the refresh is no longer worth starting."""
-    outcomes: Outcomes
 
 
 class RefreshAhead:
@@ -163,14 +156,10 @@ class RefreshAhead:
         self._time_scale = time_scale
         self._objects_max = objects_max
         self.outcomes = Outcomes()
-        self.policy = RefreshPolicy(budget)
-        self.actions = dict.fromkeys(Action, 0)
-        """How often the trained policy has chosen each action."""
         self.hits_min = 0
         """Under load, the hits in a lifetime that the baseline requires for a refresh. Objects that
         expire without one are then dropped, so that the tracked set cannot keep growing.
         """
-        self._decisions_left = 0
         self.is_covered: Callable[[bytes], bool] = lambda _: False
         """Whether the staleness budget would serve this key without a wait.
         """
@@ -199,9 +188,13 @@ class RefreshAhead:
         very short or very long remaining TTL are ignored.
         """
         state = self._objects.inspect(handle)
-        if state is None or not LIFETIME_S_MIN <= state.expires_s - now_s <= LIFETIME_S_MAX:
+        if state is None or state.expires_s - now_s > LIFETIME_S_MAX:
             return
         known = self._tracked.get(state.key)
+        if state.expires_s - now_s < LIFETIME_S_MIN:
+            if known is None and state.ttl_s >= LIFETIME_S_MIN:
+                self._objects.forget(handle)  # A 304 response may extend it under the same handle.
+            return
         if known is not None:
             if known.handle != handle:
                 self._replace(known, handle, state, now_s)
@@ -212,23 +205,6 @@ class RefreshAhead:
             self._evict_one()
         self._tracked[state.key] = tracked = TrackedObject(state, handle, now_s, 0)
         self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
-
-    def record_requests(self, handle: int, count: int, latency_s: float, now_s: float) -> None:
-        """Pass requests that have just ended to the policy, which needs their times.
-
-        Args:
-            latency_s: The time that one of them waited for the origin, or 0.
-        """
-        if not self.policy.needs_requests:
-            return
-        state = self.policy.states.get(handle)
-        if state is None or state.expires_s <= now_s:
-            state = self._objects.inspect(handle) or state
-        if state is None or state.grace_s or not LIFETIME_S_MIN <= state.ttl_s <= LIFETIME_S_MAX:
-            return
-        is_visit = self.policy.record_requests(handle, state, count, latency_s, now_s)
-        if is_visit and state.key not in self._tracked:
-            self.track(handle, now_s)  # After a 304 response, the handle is not reported as new.
 
     def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
         """Track a prefetched object until it is known whether a client used it.
@@ -263,7 +239,6 @@ class RefreshAhead:
         0.5 s.
         """
         due: list[DueRefresh] = []
-        self._decisions_left = DECISIONS_MAX
         while self._order and self._order[0][0] <= now_s:
             due_s, _, tracked = heapq.heappop(self._order)
             if tracked.due_s != due_s or self._tracked.get(tracked.state.key) is not tracked:
@@ -273,15 +248,12 @@ class RefreshAhead:
                 self._begin_again(tracked, state, now_s)
                 if self.hits_min and tracked.record is None:
                     self._drop(tracked)
-            elif state is None or (tracked.is_over and (tracked.record or not tracked.is_managed)):
+            elif state is None or tracked.is_over:
                 self._drop(tracked)
             elif tracked.is_watched:
                 self._watch(tracked, now_s)
-            elif (self._revisit if tracked.is_over else self._end_lifetime)(tracked, now_s):
-                is_managed, step_s = tracked.is_managed, STEP_TTLS * state.ttl_s
-                deadline_s = now_s + step_s if is_managed else state.expires_s
-                outcomes = tracked.outcomes = self.policy.outcomes if is_managed else self.outcomes
-                due.append(DueRefresh(state.key, tracked.handle, tracked, deadline_s, outcomes))
+            elif self._end_lifetime(tracked, now_s):
+                due.append(DueRefresh(state.key, tracked.handle, tracked, state.expires_s))
         return due
 
     def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
@@ -303,8 +275,7 @@ class RefreshAhead:
     def record_failed(self, due: DueRefresh) -> None:
         """Record a refresh without a usable response, and charge its cost."""
         record, due.tracked.record = due.tracked.record, None
-        due.tracked.is_managed = False
-        due.outcomes.failed += 1
+        self.outcomes.failed += 1
         if record is not None:
             self._budget.settle(record)
 
@@ -343,10 +314,7 @@ class RefreshAhead:
         state = tracked.state
         lifetime_s = state.expires_s - tracked.begins_s
         would_expire_s = max(state.expires_s + state.grace_s, tracked.would_expire_s)
-        if tracked.record is not None and tracked.is_managed and not hits:
-            tracked.unused, tracked.record = tracked.record, None
-            would_expire_s = tracked.unused.would_expire_s
-        elif tracked.record is not None:
+        if tracked.record is not None:
             self._settle(tracked, hits, now_s)
             would_expire_s = tracked.would_expire_s
         activity, is_popular = self._update_activity(state, hits, state.ttl_s or lifetime_s)
@@ -357,9 +325,6 @@ class RefreshAhead:
         is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
         tracked.is_over = True
         self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
-        if is_ending and (action := self._decide(tracked, now_s)) is not None:
-            tracked.would_expire_s = would_expire_s
-            return self._act(tracked, action, self.table.probability(cell), now_s)
         if is_popular and hits >= self.hits_min and share and is_ending and not tracked.is_fixed:
             probability = self.table.probability(cell) * share
             if probability >= CERTAIN_PROBABILITY or not self.is_covered(state.key):
@@ -386,61 +351,7 @@ class RefreshAhead:
             self._activities.popitem(last=False)
         return activity, hits + round(activity) >= REQUESTS_MIN
 
-    def _revisit(self, tracked: TrackedObject, now_s: float) -> bool:
-        """Decide again on an object that was kept, and return whether a refresh was admitted."""
-        state, hits = tracked.state, self._pop_hits(tracked)
-        self._settle_unused(tracked, hits)
-        if hits:  # They came before the expiry, so no later refresh earns them.
-            self._learn(tracked, was_requested=True)
-        elif now_s + STEP_TTLS * state.ttl_s > state.expires_s + state.ttl_s:
-            self._learn(tracked, was_requested=False)
-        is_busy = not self._decisions_left or not self.policy.is_observed(state.key)
-        if is_busy and now_s < state.expires_s + IDLE_TTLS_MAX * state.ttl_s:
-            self._schedule(tracked, now_s + STEP_TTLS * state.ttl_s)
-            return False
-        if (action := self._decide(tracked, now_s)) is not None:
-            return self._act(tracked, action, 0, now_s)
-        self._objects.set_retained(tracked.handle, is_retained=self.is_covered(state.key))
-        self._drop(tracked)
-        return False
-
-    def _decide(self, tracked: TrackedObject, now_s: float) -> Action | None:
-        """Return the trained policy's action, or None if the baseline rule applies.
-
-        The policy is trained for objects that clients wait for, not for those served stale.
-        """
-        state, action = tracked.state, None
-        if self._decisions_left and state.ttl_s > 0 and not state.grace_s and not tracked.is_fixed:
-            action = self.policy.decide(state, now_s)
-            self._decisions_left -= action is not None
-        tracked.is_managed = action is not None and not self.is_covered(state.key)
-        return action if tracked.is_managed else None
-
-    def _act(self, tracked: TrackedObject, action: Action, p: float, now_s: float) -> bool:
-        """Carry out an action, and return whether a refresh was admitted.
-
-        Args:
-            p: The baseline's probability of a request, which sets the priority in the queue.
-        """
-        state = tracked.state
-        self.actions[action] += 1
-        if action is Action.EVICT:
-            self._objects.evict(tracked.handle, now_s)
-            self._drop(tracked)
-            return False
-        if action is Action.PREFETCH:
-            price = self._budget.compute_price(state.size_bytes, "refresh")
-            p = max(p, price / (1 + price))  # The policy expects at least to break even.
-            tracked.record = self._budget.try_charge(
-                p, state.size_bytes, tracked.would_expire_s, is_page=state.is_page
-            )
-        if tracked.record is None:
-            self._objects.set_retained(tracked.handle, is_retained=True)
-        self._schedule(tracked, now_s + state.ttl_s * (1 if tracked.record else STEP_TTLS))
-        return tracked.record is not None
-
     def _enter_lifetime(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
-        self._settle_unused(tracked, 0)
         tracked.state = state
         tracked.begins_s = now_s
         tracked.is_over = tracked.is_watched = False
@@ -490,17 +401,6 @@ class RefreshAhead:
         tracked.outcomes = None
         self._budget.settle(record)
 
-    def _settle_unused(self, tracked: TrackedObject, hits: int) -> None:
-        """Settle a prefetch with the hits during the lead time, which is much of a short TTL."""
-        record, tracked.unused, state = tracked.unused, None, tracked.state
-        if record is None:
-            return
-        if hits:
-            record.record_hit(state.expires_s - self._lead_s(state, tracked.begins_s), state.ttl_s)
-            tracked.would_expire_s = record.would_expire_s
-        self.policy.outcomes.record_end(record)
-        self._budget.settle(record)
-
     def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
         """Charge a client miss that would have been a hit without refresh-ahead."""
         self._budget.record_expiry(is_page=tracked.state.is_page, was_prefetched=False)
@@ -510,7 +410,9 @@ class RefreshAhead:
 
     def _lead_s(self, state: ObjectState, now_s: float) -> float:
         jitter = crc32(state.key) % 256 / 256
-        return compute_lead_s(state.expires_s - now_s, jitter, self._time_scale)
+        least_s = max(LEAD_S_LEAST, LEAD_S_MIN / self._time_scale)
+        lead_s = min(LEAD_S_MAX / self._time_scale, (state.expires_s - now_s) * LEAD_SHARE)
+        return least_s if lead_s <= least_s else lead_s * (1 + jitter)
 
     def _pop_hits(self, tracked: TrackedObject) -> int:
         hits = tracked.hits + self._objects.pop_hits(tracked.handle)
@@ -520,7 +422,6 @@ class RefreshAhead:
     def _drop(self, tracked: TrackedObject, *, keeps_handle: bool = False) -> None:
         hits = self._pop_hits(tracked)
         self._learn(tracked, was_requested=hits > 0)
-        self._settle_unused(tracked, 0)
         self._settle(tracked, hits, tracked.due_s)
         if not keeps_handle:
             self._objects.forget(tracked.handle)
@@ -538,13 +439,6 @@ class RefreshAhead:
             self._tracked.move_to_end(key)
             key, tracked = next(iter(self._tracked.items()))
         self._drop(tracked)
-
-
-def compute_lead_s(lifetime_s: float, jitter: float = 0.5, time_scale: int = 1) -> float:
-    """Return how long before its expiry an object is refreshed. `jitter` is from 0 to 1."""
-    least_s = max(LEAD_S_LEAST, LEAD_S_MIN / time_scale)
-    lead_s = min(LEAD_S_MAX / time_scale, lifetime_s * LEAD_SHARE)
-    return least_s if lead_s <= least_s else lead_s * (1 + jitter)
 
 
 # The probability of another request is learned from observation. It needs no client history and

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
 from neuro.engine.cache.key import OBJECT_PREFIX, primary_of
-from neuro.learning.actions.refresh_policy import ObjectState
+from neuro.learning.actions.refresh_ahead import ObjectState
 from neuro.learning.sessions.object_reader import is_page
 
 if TYPE_CHECKING:
@@ -69,21 +69,6 @@ class RefreshCandidates:
         """Stop counting an object's hits."""
         self._hit_counters.forget(handle)
 
-    def set_retained(self, handle: int, *, is_retained: bool) -> None:
-        """Set whether an expired object competes for space like a fresh one."""
-        if (pinned := self._slab.pin(handle)) is not None:
-            if pinned.state == "live":
-                pinned.set_retained(is_retained)
-            pinned.release()
-
-    def evict(self, handle: int, now_s: float) -> None:
-        """Remove an expired object, unless it is within its `stale-if-error` period."""
-        self.set_retained(handle, is_retained=False)
-        if (pinned := self._slab.pin(handle)) is not None:
-            if pinned.state == "live" and now_s >= pinned.expires + pinned.stale_if_error_s:
-                self._slab.delete(pinned.key)
-            pinned.release()
-
     def _describe(self, pinned: Object, key: bytes) -> ObjectState | None:
         size_bytes, status = pinned.body_length, pinned.status
         if pinned.flags & _NEVER or key.startswith(OBJECT_PREFIX) or size_bytes is None:
@@ -97,6 +82,5 @@ class RefreshCandidates:
             int(size_bytes * share),
             pinned.stale_while_revalidate_s,
             ttl_s=pinned.expires - pinned.born,
-            body_bytes=size_bytes,
             is_page=is_page(primary_of(key)),
         )

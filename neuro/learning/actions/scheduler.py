@@ -22,8 +22,6 @@ from neuro.learning.actions.prefetch_budget import Budgets, Outcomes, PrefetchBu
 from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.learning.actions.refresh_ahead import RefreshAhead
 from neuro.learning.actions.refresh_candidates import RefreshCandidates
-from neuro.learning.actions.refresh_policy_feed import RefreshPolicyFeed
-from neuro.learning.ppo.observation import Action
 from neuro.learning.sessions import object_reader
 
 if TYPE_CHECKING:
@@ -100,9 +98,6 @@ class PrefetchScheduler:
         )
         self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
         self._refresh_ahead.on_hit_count = learned.set_hit_count
-        self.refresh_policy = self._refresh_ahead.policy
-        self._policy_feed = RefreshPolicyFeed(self._refresh_ahead, store.slab, cpu)
-        self.relay.on_hits = self._count_peer_hits
         self._queue = PrefetchQueue(time_scale)
         self._jobs: dict[bytes, Job] = {}
         self._is_stopped = False
@@ -139,13 +134,8 @@ class PrefetchScheduler:
             "refresh": {
                 "followed": len(self._refresh_ahead),
                 "changed_share": round(self._objects.changed_share, 3),
-                **self._refresh_ahead.outcomes.describe(self.refresh_policy.outcomes),
+                **self._refresh_ahead.outcomes.describe(),
                 "probabilities": self._refresh_ahead.table.rows(),
-            },
-            "from_policy": {
-                **self.refresh_policy.outcomes.describe(),
-                "kept": self._refresh_ahead.actions[Action.KEEP],
-                "evicted": self._refresh_ahead.actions[Action.EVICT],
             },
             "queue": self._queue.describe(self._now_s()),
         }
@@ -173,7 +163,6 @@ class PrefetchScheduler:
         self._refresh_ahead.hits_min = requests_min if requests_min > 1 else 0
         objects_max = CLIENT_OBJECTS_MAX if has_spare else SCARCE_CLIENT_OBJECTS_MAX
         self._hit_counters.count(block, native.ClientQuota(objects_max))
-        self._policy_feed.record(block, native.ClientQuota(objects_max), self._now_s())
         self.relay.record_accesses(block)
 
     async def tick(self) -> None:
@@ -254,10 +243,6 @@ class PrefetchScheduler:
         return self._fetcher.find_covered_s(offer.key, offer.headers), size_bytes
 
     # ------------------------------------------------------------- requests
-
-    def _count_peer_hits(self, handle: int, count: int) -> None:
-        self._hit_counters.add(handle, count)
-        self._refresh_ahead.record_requests(handle, count, 0, self._now_s())
 
     def _refill_budget(self) -> None:
         requests, size_bytes = self.relay.balance(*self._hit_counters.take_totals())
@@ -375,7 +360,7 @@ class RefreshJob:
             return
         is_changed = result.outcome == FetchOutcome.STORED
         self._objects.record_revalidation(is_changed=is_changed)
-        outcomes, record = self._due.outcomes, self._due.tracked.record
+        outcomes, record = self._refresh_ahead.outcomes, self._due.tracked.record
         outcomes.record_response(record, result.body_bytes, was_waited_for=bool(result.was_awaited))
         if result.handle != self._due.handle:  # A 304 with new headers also replaces the object.
             self._refresh_ahead.track(result.handle, now_s)

@@ -14,9 +14,6 @@ from typing import Any, Final, NamedTuple
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train import gpt_job
 from neuro.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
-from neuro.learning.train.refresh import job as refresh_job
-from neuro.learning.train.refresh.evaluation import Prices
-from neuro.learning.train.refresh.task import RETURNS_MIN
 from neuro.learning.train.simulation.log_scenario import make_scenario, read_accesses
 from neuro.learning.train.simulation.scenario_simulation import (
     WINDOW,
@@ -89,7 +86,7 @@ def estimate(options: argparse.Namespace) -> dict[str, Any]:
         "duration_s": round(requests[-1].at_s - requests[0].at_s),
         "changes": sum(len(times or ()) for times in scenario.changes),
         "rows": rows,
-        "models": _train_models(scenario, options.logs, progress) if options.train else [],
+        "models": [_train_gpt(options.logs)] if options.train else [],
     }
 
 
@@ -110,35 +107,14 @@ def _simulate(scenario: Scenario, configuration: Configuration) -> dict[str, Any
     }
 
 
-def _train_models(
-    scenario: Scenario, logs: list[Path], progress: ProgressReporter
-) -> list[dict[str, Any]]:
-    """Run a node's training jobs, and return their evaluations on held-out requests."""
-
-    def train_gpt() -> tuple[bool, str]:
-        with tempfile.TemporaryDirectory(prefix="neurocache-estimate-") as directory:
-            options = argparse.Namespace(
-                models=Path(directory), active=None, links=None, seed=0, logs=logs
-            )
-            report = gpt_job.run(options)["report"]
-        return report["is_won"], report["summary"]
-
-    def train_ppo() -> tuple[bool, str]:
-        simulation = Simulation(scenario, Features(stale=False))
-        for _ in range(scenario.window_count):
-            simulation.step()
-        recording = simulation.cache.refresh_ahead.policy.recording
-        if recording.returns < RETURNS_MIN:
-            raise NotEnoughData(f"only {recording.returns} of {RETURNS_MIN:,} repeat visits")
-        prices = Prices(simulation.cache.prefetch_budget.floor)
-        result = refresh_job.run(recording.encode(), prices, progress.step)
-        return result["is_better"], result["summary"]
-
-    models = []
-    for title, train in (("GPT-2", train_gpt), ("PPO refresh policy", train_ppo)):
+def _train_gpt(logs: list[Path]) -> dict[str, Any]:
+    """Run a node's fine-tuning job, and return its evaluation on held-out requests."""
+    with tempfile.TemporaryDirectory(prefix="neurocache-estimate-") as directory:
+        options = argparse.Namespace(
+            models=Path(directory), active=None, links=None, seed=0, logs=logs
+        )
         try:
-            is_better, summary = train()
+            report = gpt_job.run(options)["report"]
         except NotEnoughData as error:
-            is_better, summary = False, error.message
-        models.append({"title": title, "is_better": is_better, "summary": summary})
-    return models
+            return {"title": "GPT-2", "is_better": False, "summary": error.message}
+    return {"title": "GPT-2", "is_better": report["is_won"], "summary": report["summary"]}

@@ -10,23 +10,18 @@ hyperparameters follow CleanRL's `ppo.py` (Huang et al., JMLR 2022).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import torch
 from torch import Tensor, nn
 from torch.distributions import Categorical
 
-from neuro.learning.ppo.actor import FORMAT, HIDDEN
-from neuro.learning.ppo.environment import STATE_COUNT
-from neuro.learning.ppo.observation import FEATURE_COUNT, Action
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.learning.ppo.environment import ReplayEnvironment
+    from numpy.typing import NDArray
 
 ITERATIONS: Final = 40
-ENVIRONMENTS: Final = 1_024
 STEPS: Final = 32
 """Steps per environment and iteration."""
 EPOCHS: Final = 3
@@ -41,6 +36,18 @@ GRADIENT_NORM_MAX: Final = 0.5
 CRITIC_HIDDEN: Final = 32
 
 
+class Environment(Protocol):
+    """Episodes that run in parallel. One that ends is replaced at once."""
+
+    def observe(self) -> tuple[NDArray[Any], NDArray[Any]]:
+        """Return the states, float32 [env, features], and allowed actions, bool [env, actions]."""
+        ...
+
+    def step(self, action: NDArray[Any]) -> tuple[NDArray[Any], NDArray[Any]]:
+        """Apply one action per episode. Return the rewards, and whether each episode has ended."""
+        ...
+
+
 def make_layer(inputs: int, outputs: int, gain: float = 2**0.5) -> nn.Linear:
     """Return a linear layer with orthogonal weights and zero bias."""
     layer = nn.Linear(inputs, outputs)
@@ -52,15 +59,15 @@ def make_layer(inputs: int, outputs: int, gain: float = 2**0.5) -> nn.Linear:
 class Agent(nn.Module):
     """The actor and the critic, which share no parameters."""
 
-    def __init__(self) -> None:
+    def __init__(self, feature_count: int, hidden: int, action_count: int) -> None:
         super().__init__()
         self.actor = nn.Sequential(
-            make_layer(FEATURE_COUNT, HIDDEN, gain=0.5),
+            make_layer(feature_count, hidden, gain=0.5),
             nn.Tanh(),
-            make_layer(HIDDEN, len(Action), gain=0.01),
+            make_layer(hidden, action_count, gain=0.01),
         )
         self.critic = nn.Sequential(
-            make_layer(STATE_COUNT, CRITIC_HIDDEN),
+            make_layer(feature_count, CRITIC_HIDDEN),
             nn.Tanh(),
             make_layer(CRITIC_HIDDEN, CRITIC_HIDDEN),
             nn.Tanh(),
@@ -69,24 +76,15 @@ class Agent(nn.Module):
 
     def forward(self, state: Tensor, allowed: Tensor) -> tuple[Categorical, Tensor]:
         """Return the distribution over the allowed actions, and the state's value [batch]."""
-        logits = self.actor(state[:, :FEATURE_COUNT]).masked_fill(~allowed, -1e8)
+        logits = self.actor(state).masked_fill(~allowed, -1e8)
         return Categorical(logits=logits, validate_args=False), self.critic(state).squeeze(-1)
-
-    def export_actor(self) -> dict[str, Any]:
-        """Return the actor as JSON data for `neuro.learning.ppo.actor.Actor`."""
-        hidden, hidden_bias, output, output_bias = self.actor.parameters()
-        return {
-            "format": FORMAT,
-            "hidden": torch.column_stack([hidden, hidden_bias]).tolist(),
-            "output": torch.column_stack([output, output_bias]).tolist(),
-        }
 
 
 class Batch(NamedTuple):
     """Steps that the policy has taken. Fields are [batch] unless noted."""
 
     state: Tensor
-    """float32 [batch, STATE_COUNT]"""
+    """float32 [batch, features]"""
     allowed: Tensor
     """bool [batch, actions]"""
     action: Tensor
@@ -95,7 +93,7 @@ class Batch(NamedTuple):
     value_target: Tensor
 
 
-def collect(agent: Agent, environment: ReplayEnvironment) -> Batch:
+def collect(agent: Agent, environment: Environment) -> Batch:
     """Run the policy for `STEPS` steps in every environment, sampling its actions."""
     steps = []
     for _ in range(STEPS):
@@ -139,10 +137,8 @@ def compute_loss(agent: Agent, batch: Batch) -> Tensor:
     return loss
 
 
-def train(environment: ReplayEnvironment, seed: int, report: Callable[[float], None]) -> Agent:
-    """Train a new agent. `report` receives the completed share after each iteration."""
-    torch.manual_seed(seed)
-    agent = Agent()
+def train(agent: Agent, environment: Environment, report: Callable[[float], None]) -> None:
+    """Train an agent in place. `report` receives the completed share after each iteration."""
     optimizer = torch.optim.Adam(agent.parameters(), LEARNING_RATE, eps=1e-5)
     for iteration in range(ITERATIONS):
         optimizer.param_groups[0]["lr"] = LEARNING_RATE * (1 - iteration / ITERATIONS)
@@ -156,4 +152,3 @@ def train(environment: ReplayEnvironment, seed: int, report: Callable[[float], N
                 nn.utils.clip_grad_norm_(agent.parameters(), GRADIENT_NORM_MAX)
                 optimizer.step()
         report((iteration + 1) / ITERATIONS)
-    return agent

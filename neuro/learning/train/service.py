@@ -129,7 +129,6 @@ class TrainingService:
             time_scale: Speedup factor of replayed traffic, which shortens the delays between jobs.
         """
         self._time_scale = time_scale
-        self.may_train = is_enabled and not missing
         self._missing = missing
         self._file = data_dir / FILE_NAME
         self._directory = data_dir.absolute() / DIRECTORY_NAME
@@ -148,7 +147,7 @@ class TrainingService:
 
     def start(self) -> None:
         """Start running the jobs that are due."""
-        if self.may_train:
+        if self._is_enabled and not self._missing:
             self._loop = keep_running(self._run, "training")
 
     async def stop(self) -> None:

@@ -60,7 +60,7 @@ class TuningService:
         edge.stale_budget.on_latency = self._latencies.record
         if edge.prediction is not None:
             edge.prediction.scheduler.set_ledger(self._controller.reward)
-        self._set_learning(is_on=config.policy.online_learning)
+        edge.agent.set_learning(is_on=config.policy.online_learning)
         self._task: asyncio.Task[None] | None = None
         self._apply_knobs()
 
@@ -78,7 +78,7 @@ class TuningService:
     def configure(self, config: Config) -> None:
         """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
         self._eviction_policy = config.cache.eviction_policy
-        self._set_learning(is_on=config.policy.online_learning)
+        self._edge.agent.set_learning(is_on=config.policy.online_learning)
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
 
@@ -96,11 +96,6 @@ class TuningService:
             self._apply_knobs()
 
     # ------------------------------------------------------------- helpers
-
-    def _set_learning(self, *, is_on: bool) -> None:
-        self._edge.agent.set_learning(is_on=is_on)
-        if self._edge.prediction is not None:
-            self._edge.prediction.scheduler.refresh_policy.is_enabled = is_on
 
     def _now_s(self) -> float:
         return self._clock.wall_ms() / _MS_PER_S

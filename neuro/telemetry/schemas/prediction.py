@@ -26,13 +26,6 @@ class Outcomes(TypedDict):
     wasted_bytes: int
 
 
-class RefreshPolicyOutcomes(Outcomes):
-    """Results of the refresh policy that PPO has trained."""
-
-    kept: Annotated[int, "Decisions to keep an object without prefetching it"]
-    evicted: Annotated[int, "Decisions to evict an expired object from a full cache"]
-
-
 class Refresh(Outcomes):
     """Results of refresh-ahead, which revalidates popular objects before they expire."""
 
@@ -156,9 +149,6 @@ class Prediction(TypedDict):
     ]
     budgets: NotRequired[Annotated[dict[str, float], "Remaining share of each budget, 0 to 1"]]
     refresh: NotRequired[Refresh]
-    from_policy: NotRequired[
-        Annotated[RefreshPolicyOutcomes, "The part of `refresh` that the PPO policy chose"]
-    ]
     next: NotRequired[Next]
     from_model: NotRequired[
         Annotated[Outcomes, "The part of `next` to which GPT-2 gave the highest probability"]

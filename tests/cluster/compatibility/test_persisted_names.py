@@ -59,8 +59,6 @@ CONSTANTS = {
     "origins.health_store:FILE_NAME": "origin-health",
     "overload.admission_registry:FILE_NAME": "baseline-latency",
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
-    "learning.ppo.actor:FORMAT": "neurocache-actor-1",
-    "learning.train.refresh.task:FILE_NAME": "refresh-policy.json",
     "learning.train.service:FILE_NAME": "training.json",
     "learning.ppo.agent:FILE_NAME": "policy.json",
     "learning.ppo.agent:FORMAT": "neurocache-policy-1",

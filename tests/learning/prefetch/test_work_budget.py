@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-from collections import Counter
 from random import Random
 from typing import Any
 
@@ -16,7 +14,6 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine import work_budget
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.work_budget import WorkBudget
-from neuro.learning.actions.refresh_policy_feed import SHARE_ALL
 from tests.support.manual_clock import ManualClock
 from tests.support.prefetch import GENEROUS, request_many
 from tests.support.waiting import wait_for
@@ -47,13 +44,15 @@ def test_weighted_sample_estimates_the_total(clock: ManualClock) -> None:
     assert budget.event_count < total / 50
 
 
-def test_sampled_objects_keep_all_their_requests() -> None:
-    handles = Random(0).choices(range(1, 200), k=2_000)
-    block = b"".join(itertools.starmap(record, enumerate(handles)))
-    picked = native.pick_objects(block, SHARE_ALL // 4, native.ClientQuota(64))
-    assert {handle: count for handle, (count, _) in picked.items()} == Counter(
-        handle for handle in handles if handle * SPREAD % 2**64 < 2**62
-    )
+def test_forgotten_object_is_reported_again_at_its_next_request() -> None:
+    table, quota = native.RequestCountTable(), native.ClientQuota(9)
+    for is_forgotten in (True, False):
+        table.count(record(1, 10), quota)
+        assert table.take_new() == [10]
+        if is_forgotten:
+            table.forget(10)
+    table.count(record(1, 10), quota)
+    assert table.take_new() == []
 
 
 def test_only_popular_objects_are_reported_and_one_client_reports_few() -> None:

@@ -985,8 +985,6 @@ export interface Prediction {
   /** Remaining share of each budget, 0 to 1 */
   budgets?: Record<string, number>;
   refresh?: Refresh;
-  /** The part of `refresh` that the PPO policy chose */
-  from_policy?: RefreshPolicyOutcomes;
   next?: Next;
   /** The part of `next` to which GPT-2 gave the highest probability */
   from_model?: Outcomes;
@@ -1133,28 +1131,6 @@ export interface Refresh {
   changed_share: number;
   /** Probability that an object is requested again, by its number of requests in the current TTL period and by how many earlier periods had requests */
   probabilities: number[][];
-}
-
-/** Results of the refresh policy that PPO has trained. */
-export interface RefreshPolicyOutcomes {
-  fetched: number;
-  /** Fetches to which the origin responded with 304 */
-  confirmed: number;
-  /** Fetches still in progress when a client requested the object */
-  late: number;
-  failed: number;
-  used: number;
-  /** Fetches that were never used */
-  wasted: number;
-  /** Misses avoided */
-  saved: number;
-  fetched_bytes: number;
-  used_bytes: number;
-  wasted_bytes: number;
-  /** Decisions to keep an object without prefetching it */
-  kept: number;
-  /** Decisions to evict an expired object from a full cache */
-  evicted: number;
 }
 
 /** The result of a configuration reload or of its dry run. */

@@ -1,5 +1,5 @@
-// The Learning page: the misses that prefetching and the staleness budget avoid, and the shares of
-// GPT-2 and PPO in them. The headline number is always the sum of the table below it.
+// The Learning page: the misses that prefetching and the staleness budget avoid, and the share of
+// GPT-2 in them. The headline number is always the sum of the table below it.
 
 import type { LiveEvent, Outcomes, Policy, Stale } from "../logic/api_types.ts";
 import { bytes, count, NONE, percent, rate, signed } from "../logic/format.ts";
@@ -51,10 +51,9 @@ function subtract(all?: Outcomes, part?: Outcomes): Outcomes | undefined {
   ) as unknown as Outcomes;
 }
 
-function listSources({ prediction: { refresh, from_policy, next, from_model, subresources, sequences, purged } }: LiveEvent, policy: Policy | null): Source[] {
+function listSources({ prediction: { refresh, next, from_model, subresources, sequences, purged } }: LiveEvent, policy: Policy | null): Source[] {
   const kinds: [string, string, Outcomes | undefined][] = [
-    ["Refresh-ahead", "Revalidates popular objects before they expire", subtract(refresh, from_policy)],
-    ["Refresh-ahead, PPO", "Fetches the objects again that the trained policy chooses", from_policy],
+    ["Refresh-ahead", "Revalidates popular objects before they expire", refresh],
     ["Next page, statistical", "Fetches the URLs that clients usually request next", subtract(next, from_model)],
     ["Next page, GPT-2", "Fetches the URLs that GPT-2 predicts", from_model],
     ["Subresources", "Fetches the scripts, stylesheets and images of a page", subresources],
@@ -75,7 +74,6 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
   const avoided = sources.reduce((sum, source) => sum + source.avoided, 0);
   const { lookups } = live.status.cache;
   const model = live.prediction.next?.model.name;
-  const hasActor = live.prediction.training?.some(({ name, is_active }) => name === "refresh" && is_active);
   const extra = policy?.reward?.extra ?? 0;
   const most = Math.max(1, ...sources.map((source) => source.avoided));
   return (
@@ -84,7 +82,6 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
         tiles={[
           ["Misses avoided", formatNet(avoided), lookups ? `${percent(Math.max(0, avoided) / lookups)} of all cache lookups` : "no requests yet"],
           ["Of these, by GPT-2", count(live.prediction.from_model?.saved ?? 0), model ? `the ${model === "pretrained" ? model : "fine-tuned"} model is active` : "the hand rule predicts instead"],
-          ["Of these, by PPO", count(live.prediction.from_policy?.saved ?? 0), hasActor ? "a trained policy is active" : "no trained policy is active"],
           ["Extra origin requests", count(extra), `${rate(100 * (ratio(extra, lookups) ?? 0))} per 100 cache lookups`],
         ]}
       />

@@ -13,8 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
-from neuro.learning.actions.refresh_ahead import RefreshAhead
-from neuro.learning.actions.refresh_policy import ObjectState
+from neuro.learning.actions.refresh_ahead import ObjectState, RefreshAhead
 from neuro.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
@@ -90,8 +89,6 @@ class SimulatedCache:
         self.refresh_ahead = RefreshAhead(self, self.prefetch_budget)
         self.refresh_ahead.is_covered = self._is_covered
         self.predicted = Outcomes()
-        self.latencies_s: dict[int, float] = {}
-        """The origin latency that the refresh policy sees for each object, if they differ."""
         self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
         self._stored: dict[int, _Stored] = {}
         self._handles: dict[int, _Stored] = {}
@@ -143,7 +140,6 @@ class SimulatedCache:
             cached.expires_s,
             self._estimate_transfer_bytes(number),
             ttl_s=self._lifetimes_s[number],
-            body_bytes=cached.size_bytes,
             is_page=cached.kind == PAGE,
         )
 
@@ -160,13 +156,6 @@ class SimulatedCache:
 
     def forget(self, handle: int) -> None:
         """Do nothing, because the simulation always counts hits."""
-
-    def set_retained(self, handle: int, *, is_retained: bool) -> None:
-        """Do nothing, because the capacity is unlimited."""
-
-    def evict(self, handle: int, now_s: float) -> None:  # noqa: ARG002
-        """Remove an object."""
-        del self._stored[self._handles[handle].number]
 
     # ------------------------------------------------------------- helpers
 
@@ -186,9 +175,6 @@ class SimulatedCache:
         if not stored.is_tracked:
             stored.is_tracked = True
             self.refresh_ahead.track(stored.handle, now_s)
-        self.refresh_ahead.record_requests(
-            stored.handle, count, self.latencies_s.get(stored.number, 0), now_s
-        )
 
     def _may_serve_stale(self, stored: _Stored, at_s: float) -> bool:
         return self.budget.is_active and self.budget.may_serve_stale(stored.cached, at_s)
@@ -272,7 +258,7 @@ class SimulatedCache:
         if fetch.due is not None:
             self._changed_share += (is_changed - self._changed_share) * _CHANGED_WEIGHT
             record = fetch.due.tracked.record
-            fetch.due.outcomes.record_response(record, size_bytes, was_waited_for=False)
+            self.refresh_ahead.outcomes.record_response(record, size_bytes, was_waited_for=False)
             self.refresh_ahead.track(stored.handle, now_s)
         elif fetch.record is not None:
             self.predicted.record_response(

@@ -5,8 +5,7 @@ from __future__ import annotations
 import random
 
 from neuro.learning.actions.prefetch_budget import Budgets, PrefetchBudget
-from neuro.learning.actions.refresh_ahead import DueRefresh, RefreshAhead
-from neuro.learning.actions.refresh_policy import ObjectState
+from neuro.learning.actions.refresh_ahead import DueRefresh, ObjectState, RefreshAhead
 
 TTL_S = 60.0
 
@@ -36,12 +35,6 @@ class Site:
 
     def forget(self, handle: int) -> None:
         self.seen.discard(handle)
-
-    def set_retained(self, handle: int, *, is_retained: bool) -> None:
-        pass
-
-    def evict(self, handle: int, now_s: float) -> None:
-        del self.stored[handle]
 
     def request(self, key: bytes) -> bool:
         """Simulate a client request and return whether it was a hit."""

@@ -10,10 +10,10 @@ from neuro.learning.actions.prefetch_budget import Budgets, Outcomes
 from neuro.learning.actions.refresh_ahead import (
     OBJECTS_MAX,
     SEEN_MAX,
+    ObjectState,
     RefreshTable,
     cell_of,
 )
-from neuro.learning.actions.refresh_policy import ObjectState
 from tests.learning.prefetch.predictors.simulated_site import TTL_S, Site
 
 
@@ -88,6 +88,16 @@ def test_objects_are_bounded_and_the_popular_stay() -> None:
         site.request(b"%d" % index)
     assert len(site.lifetimes) <= OBJECTS_MAX
     assert b"popular" in site.lifetimes._tracked
+
+
+@pytest.mark.parametrize(("hits_min", "is_refreshed"), [(0, True), (4, True), (400, False)])
+def test_node_under_load_refreshes_only_objects_with_enough_hits(
+    hits_min: int, is_refreshed: bool
+) -> None:
+    site = Site()
+    site.lifetimes.hits_min = hits_min
+    site.run(300, {b"popular": 1.0})
+    assert bool(site.own) == is_refreshed
 
 
 def test_request_rate_is_known_at_expiry() -> None:
