@@ -229,7 +229,7 @@ class ClientQuota:
 
 @final
 class RequestCountTable:
-    """Request counts of stored objects, in a table of fixed size with 16 bytes per slot."""
+    """Request counts of stored objects, in a table of fixed size with 24 bytes per slot."""
 
     requests_min: int
     """Requests from which an object is new."""
@@ -250,5 +250,7 @@ class RequestCountTable:
         """Protect an object's counter from eviction until `forget`. Returns False if full."""
     def take(self, handle: int) -> int:
         """Return and reset an object's request count."""
+    def get_requested_s(self, handle: int) -> float:
+        """Return the Unix time of an object's last request or `add`, or 0 if there is none."""
     def forget(self, handle: int) -> None:
         """Stop tracking an object. A later request can report it as new again."""

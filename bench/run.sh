@@ -37,6 +37,9 @@ live) # replay an access log against 1 node, 3 nodes and nginx (20 minutes); BEN
 prediction) # simulate refresh-ahead, prefetch and both on public logs (4 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.run ${BENCH_ARGS:-}
     ;;
+refresh) # simulate refresh-ahead with PPO and with the baseline rule (3 minutes); BENCH_ARGS="--traces DIR"
+    $python -m bench.prediction.refresh ${BENCH_ARGS:-}
+    ;;
 next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.next_page ${BENCH_ARGS:-}
     ;;

@@ -1,5 +1,6 @@
 # Counts access records for refresh-ahead in C, because Python needs only a few of them.
 
+from cpython.time cimport time as read_wall_s
 from libc.stdlib cimport calloc, free
 
 cdef enum:
@@ -30,7 +31,7 @@ cdef class ClientQuota:
 # count when the object is about to expire.
 
 cdef enum:
-    BUCKET_SLOTS = 8 # slots per bucket: two cache lines
+    BUCKET_SLOTS = 8 # slots per bucket: three cache lines
     NEW_HANDLES_MAX = 4096 # new handles per batch; each costs the event loop about 10 microseconds
 
 cdef enum CounterState:
@@ -38,6 +39,7 @@ cdef enum CounterState:
 
 ctypedef struct CounterSlot:
     nc_object object
+    double requested_s
     uint32_t count
     uint32_t state
 
@@ -79,21 +81,22 @@ cdef class RequestCountTable:
             self.requests += 1
             self.sent_bytes += record[i].body_bytes
             if record[i].object != 0:
-                slot = self.increase(record[i].object, 1)
+                slot = self.increase(record[i].object, 1, record[i].time_us / 1e6)
                 if self.is_due(slot) and quota.take(record[i].client_hash):
                     self.report(slot)
 
     def add(self, nc_object handle, uint32_t count):
-        cdef CounterSlot *slot = self.increase(handle, count)
+        cdef CounterSlot *slot = self.increase(handle, count, read_wall_s())
         if self.is_due(slot):
             self.report(slot)
 
-    cdef CounterSlot *increase(self, nc_object handle, uint32_t count) noexcept:
+    cdef CounterSlot *increase(self, nc_object handle, uint32_t count, double at_s) noexcept:
         cdef CounterSlot *slot = self.find(handle)
         if slot == NULL:
             slot = self.insert(handle)
         if slot != NULL:
             slot.count += min(count, <uint32_t>0xffffffff - slot.count)
+            slot.requested_s = at_s
         return slot
 
     cdef inline bint is_due(self, const CounterSlot *slot) noexcept:
@@ -130,6 +133,10 @@ cdef class RequestCountTable:
             return 0
         count, slot.count = slot.count, 0
         return count
+
+    def get_requested_s(self, nc_object handle):
+        cdef CounterSlot *slot = self.find(handle)
+        return slot.requested_s if slot != NULL else 0.0
 
     def forget(self, nc_object handle):
         cdef CounterSlot *slot = self.find(handle)
@@ -169,5 +176,6 @@ cdef class RequestCountTable:
             return NULL
         best.object = handle
         best.count = 0
+        best.requested_s = 0
         best.state = COUNTER_NEW
         return best

@@ -272,14 +272,15 @@ def learning_metrics(decisions: Iterable[LearnedDecision]) -> Iterator[Metric]:
     """Yield the metrics that compare each decision's learned policy with its baseline policy."""
     active = GaugeMetricFamily(
         "neurocache_policy_learned_active",
-        "1 if the learned policy makes the decision (`duration`), 0 if the baseline policy does",
+        "1 if the learned policy makes the decision (`refresh` or `duration`), 0 if the baseline "
+        "policy does",
         labels=["decision"],
     )
     reward = GaugeMetricFamily(
         "neurocache_policy_reward",
         "Client waits avoided minus their cost since the node started, for the `learned` and the "
-        "`baseline` policy on the same outcomes, and for the one in effect (`chosen`). It is a "
-        "projection without a staleness budget",
+        "`baseline` policy on the same outcomes, and for the one in effect (`chosen`). For "
+        "`duration`, it is a projection without a staleness budget",
         labels=["decision", "policy"],
     )
     outcomes = CounterMetricFamily(

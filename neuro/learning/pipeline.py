@@ -10,6 +10,7 @@ from neuro.engine.cache.key import both_schemes
 from neuro.explain.query_parser import ExplainInvalid
 from neuro.learning.actions.early_hints import EarlyHints
 from neuro.learning.actions.owner_relay import Offer, RemoteRequest
+from neuro.learning.actions.refresh_history import REFRESH
 from neuro.learning.actions.scheduler import PrefetchScheduler
 from neuro.learning.actions.speculation_rules import SpeculationRules
 from neuro.learning.candidates.purged_pages import PurgedPages
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.explain.query_parser import ExplainQuery
     from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.learning.ppo.agent import Agent
     from neuro.native import Url
     from neuro.telemetry.schemas.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.util.clock import Clock
@@ -52,10 +54,13 @@ class Pipeline:
         fetcher: PrefetchFetcher,
         clock: Clock,
         learned: LearnedValues,
+        agent: Agent,
     ) -> None:
         self.fetcher = fetcher
         self.predictor = Predictor(settings, store.slab, feed.cpu, fetcher.name_site)
-        self.scheduler = PrefetchScheduler(settings, store, fetcher, feed.cpu, clock, learned)
+        self.scheduler = PrefetchScheduler(
+            settings, store, fetcher, feed.cpu, clock, learned, agent.learner(REFRESH)
+        )
         self.speculation = SpeculationRules(store.slab, fetcher, self.predictor, feed.cpu, clock)
         self.early_hints = EarlyHints(store.slab, fetcher, learned, settings.patterns.exclude or ())
         self.predictor.objects.on_read = self._record_object

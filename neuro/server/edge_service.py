@@ -119,7 +119,6 @@ class EdgeService:
         data_dir: Path | None = None,
         inherited: Mapping[Address, Sequence[int]] | None = None,
     ) -> None:
-        self.agent = Agent(data_dir)
         self.describe_training: Callable[[], list[Training]] = list
         self._settings = settings
         self._clock = clock
@@ -173,6 +172,7 @@ class EdgeService:
         self._text_every = settings.access_text_every
         self._checked, self.compiled_site_count = self._handler.sites, 0
         self.access = AccessFeed(self._engine.poll_access)
+        self.agent = Agent(data_dir, self.access.cpu)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.stale_budget = self._make_stale_registry()
         self.prediction = self._make_prediction()
@@ -498,6 +498,7 @@ class EdgeService:
             self.make_background_fetcher(settings.patterns.exclude or ()),
             self._clock,
             LearnedValues(self._engine),
+            self.agent,
         )
 
     def _find_owner(self, key: bytes) -> int | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bench import many_sites
-from bench.prediction import log_formats, run
+from bench.prediction import log_formats, refresh, run
 from neuro.learning.train.simulation.prediction_annotated_trace import Access, annotate
 
 pytestmark = pytest.mark.release
@@ -24,3 +24,8 @@ def test_prediction_pays_within_its_budget() -> None:
 def test_many_sites_are_started_and_reloaded(capsys: pytest.CaptureFixture[str]) -> None:
     assert many_sites.main(["--tiny", "--only", "node"]) == 0
     assert "reload of one certificate: " in capsys.readouterr().out
+
+
+def test_refresh_decisions_are_compared(capsys: pytest.CaptureFixture[str]) -> None:
+    assert refresh.main([]) == 0
+    assert "| polling |" in capsys.readouterr().out

@@ -35,6 +35,17 @@ def test_untrained_learner_follows_the_baseline_and_its_network_follows_the_prio
     assert not Learner(DECISION).decide((1, -1), 99, inf, baseline_acts=False).learned_acts
 
 
+@pytest.mark.parametrize(
+    ("prior", "baseline_acts", "acts"),
+    [(0.9, False, False), (1.1, False, True), (-1.9, True, True), (-2.1, True, False)],
+)
+def test_network_overrules_the_baseline_only_beyond_the_margin(
+    prior: float, baseline_acts: bool, acts: bool
+) -> None:
+    learner = Learner(Decision("refresh", 1, 1, 1, tolerance=1, margin=1))
+    assert learner.decide([0], prior, 1, baseline_acts=baseline_acts).acts == acts
+
+
 def test_learned_policy_takes_effect_while_it_is_better() -> None:
     learner = Learner(DECISION)
     run(learner, 2_000)

@@ -63,8 +63,13 @@ def _describe_learning(learning: "Learning") -> Iterator[str]:
             gains = " ".join(f"{gain:+.1f}" for gain in _compute_gains(each["curve"]))
             yield f"    learning curve (gain per 100 outcomes, oldest first): {gains}"
     yield "  The node uses the better policy for each decision; no action is needed."
+    yield "  refresh: revalidate an object before a client requests it, or let it expire"
     yield "  duration: serve an expired object stale, or wait for the origin"
-    yield "  For sites without a staleness budget, the rewards are projections."
+    yield "  For sites without a staleness budget, the rewards of `duration` are projections."
+    yield "waiting time saved by PPO, compared with the baseline"
+    for row in learning.get("savings", ()):
+        note = f" ({row['note']})" if row["note"] else ""
+        yield f"  {row['name']}: {row['saved_s']:+,.1f} s in {row['decisions']:,} decisions{note}"
 
 
 def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:

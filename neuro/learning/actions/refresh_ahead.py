@@ -1,8 +1,10 @@
 """Refresh-ahead: selects popular objects to revalidate shortly before they expire.
 
 For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
-of observed rates gives the probability of another request, and `prefetch_budget` decides whether a
-refresh is worthwhile. The caller counts hits and performs the fetches.
+of observed rates gives the probability of another request. The baseline policy refreshes the object
+if those odds reach the price that `prefetch_budget` sets. The PPO agent corrects the odds from the
+object's `refresh_history`. If the requests are periodic, it gets a second decision for the expired
+object, shortly before the next one is due. The caller counts hits and performs the fetches.
 
 A limited number of objects is tracked, with second-chance (CLOCK) eviction.
 """
@@ -13,17 +15,21 @@ import heapq
 from bisect import bisect
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from math import exp, inf, log2
+from math import inf, log, log2
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 from neuro.learning.actions.prefetch_budget import Outcomes
+from neuro.learning.actions.refresh_history import REFRESH, REPEATS_MAX, RequestHistory
+from neuro.learning.ppo.learner import Learner
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
+    from neuro.learning.actions.refresh_history import ObjectState
+    from neuro.learning.ppo.learner import Choice
 
 OBJECTS_MAX: Final = 16_384
 """Objects tracked by default (about 8 MB). A node derives the number from its memory."""
@@ -31,10 +37,6 @@ LIFETIME_S_MIN: Final = 1.5
 """Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
 LIFETIME_S_MAX: Final = 86_400.0
 """Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
-REQUESTS_MIN: Final = 2
-"""Minimum of recent requests. Refreshing objects that were requested once gains nothing on public
-logs.
-"""
 USAGE_CHECK_S: Final = 5.0
 """A prefetched object is checked for use after this time, then at growing intervals. Until its
 use is known, it counts as wasted and ties up budget.
@@ -52,35 +54,16 @@ spreads out objects that were stored together.
 LEAD_S_LEAST: Final = 0.2
 """Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
 _EXAMINED_MAX: Final = 8
+_LATENCY_WEIGHT: Final = 0.02
 HITS_BUCKETS: Final = 8
-HISTORY_LIFETIMES: Final = 16
-"""Time constant of an object's *activity*: the decayed count of its lifetimes that had requests."""
 ACTIVITY_BOUNDS: Final = (0.5, 1.5, 3.0, 5.0, 8.0, 12.0)
 BEFORE_BUCKETS: Final = len(ACTIVITY_BOUNDS) + 1
-STEADY_ACTIVITY: Final = 3.0
-IDLE_LIFETIMES_MAX: Final = 3
-"""From `STEADY_ACTIVITY`, an object may be refreshed after this many lifetimes without a request.
-The front page of a quiet site often has such a pause.
-"""
-BUSY_HITS: Final = 16
-"""Hits in a lifetime after which a pause is not chance, but the end of the demand."""
+EXPIRY_CELLS: Final = HITS_BUCKETS * BEFORE_BUCKETS
+"""Table cells for decisions at expiry. One cell for each number of repeated gaps follows."""
 SEEN_MAX: Final = 4_096
 """Observations per table cell at which its counts are halved, so that it follows changes."""
 _PRIOR_WEIGHT: Final = 2.0
 """Weight of the prior, in observations."""
-
-
-class ObjectState(NamedTuple):
-    """Snapshot of a cached object's key, expiry time and refresh cost."""
-
-    key: bytes
-    expires_s: float
-    size_bytes: int
-    """Expected bytes transferred by a refresh; 0 if the origin will return 304."""
-    grace_s: float = 0.0
-    """The stale-while-revalidate window, during which no client waits."""
-    ttl_s: float = 0.0
-    is_page: bool = False
 
 
 class Objects(Protocol):
@@ -94,6 +77,14 @@ class Objects(Protocol):
         """Return and reset an object's hit count."""
         ...
 
+    def get_requested_s(self, handle: int) -> float:
+        """Return the time of an object's last request, or 0 if it is not known."""
+        ...
+
+    def retain(self, handle: int) -> None:
+        """Let an object compete for space like a fresh one after it has expired."""
+        ...
+
     def track(self, handle: int) -> bool:
         """Start counting an object's hits. Return False if the counter table is full."""
         ...
@@ -101,6 +92,15 @@ class Objects(Protocol):
     def forget(self, handle: int) -> None:
         """Stop counting an object's hits. Its next request leads to `RefreshAhead.track` again."""
         ...
+
+
+class _Forecast(NamedTuple):
+    """An estimate of whether an object is requested until `until_s`, whose outcome is not known."""
+
+    cell: int
+    until_s: float
+    choice: Choice | None = None
+    benefit: float = 1.0
 
 
 @dataclass(slots=True, eq=False)
@@ -113,8 +113,7 @@ class TrackedObject:
     due_s: float
     hits: int = 0
     """Hits already collected from the caller's counters."""
-    cell: int | None = None
-    """Table cell of the previous lifetime, until its outcome is known."""
+    forecasts: tuple[_Forecast, ...] = ()
     would_expire_s: float = 0.0
     """Time until which clients would have had hits without refresh-ahead."""
     record: PrefetchRecord | None = None
@@ -126,6 +125,8 @@ class TrackedObject:
     """Whether the next scheduled event is a usage check rather than the expiry."""
     is_fixed: bool = False
     """Whether the origin sets a fixed expiry time that revalidation does not extend."""
+    periodic_s: float = 0.0
+    """Time of the decision before the next periodic request, or 0 if none is planned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,13 +147,14 @@ class RefreshAhead:
         self,
         objects: Objects,
         budget: PrefetchBudget,
-        table: RefreshTable | None = None,
+        learner: Learner | None = None,
         *,
         time_scale: int = 1,
         objects_max: int = OBJECTS_MAX,
     ) -> None:
         """Create an empty tracker. `time_scale` is the speedup factor when a log is replayed."""
-        self.table = table or RefreshTable()
+        self.table = RefreshTable()
+        self.learner = learner or Learner(REFRESH)
         self._time_scale = time_scale
         self._objects_max = objects_max
         self.outcomes = Outcomes()
@@ -172,8 +174,9 @@ class RefreshAhead:
         self._budget = budget
         self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
         self._order: list[tuple[float, int, TrackedObject]] = []
-        self._activities: OrderedDict[int, tuple[float, float, int]] = OrderedDict()
-        """By key hash: the activity, the time of its last rise, and the recent peak of hits."""
+        self._histories: OrderedDict[int, RequestHistory] = OrderedDict()
+        """By key hash. They outlast the tracking of an object."""
+        self._mean_latency_s = 0.0
         self._entered = 0
         self._random = Random(0)
 
@@ -248,10 +251,14 @@ class RefreshAhead:
                 self._begin_again(tracked, state, now_s)
                 if self.hits_min and tracked.record is None:
                     self._drop(tracked)
-            elif state is None or tracked.is_over:
+            elif state is None or (tracked.is_over and not tracked.periodic_s):
                 self._drop(tracked)
             elif tracked.is_watched:
                 self._watch(tracked, now_s)
+            elif tracked.is_over:
+                if self._await_period(tracked, now_s):
+                    deadline_s = now_s + state.ttl_s / 2
+                    due.append(DueRefresh(state.key, tracked.handle, tracked, deadline_s))
             elif self._end_lifetime(tracked, now_s):
                 due.append(DueRefresh(state.key, tracked.handle, tracked, state.expires_s))
         return due
@@ -271,6 +278,13 @@ class RefreshAhead:
         else:
             tracked.is_fixed = True
             self.record_failed(due)
+
+    def record_latency(self, key: bytes, latency_s: float) -> None:
+        """Record the duration of a refresh, for which a client would otherwise have waited."""
+        weight = _LATENCY_WEIGHT if self._mean_latency_s else 1
+        self._mean_latency_s += (latency_s - self._mean_latency_s) * weight
+        if (history := self._histories.get(hash(key))) is not None:
+            history.latency_s = latency_s
 
     def record_failed(self, due: DueRefresh) -> None:
         """Record a refresh without a usable response, and charge its cost."""
@@ -309,58 +323,116 @@ class RefreshAhead:
 
     def _end_lifetime(self, tracked: TrackedObject, now_s: float) -> bool:
         """Close the current lifetime, and return whether a refresh was admitted."""
-        hits = self._pop_hits(tracked)
-        self._learn(tracked, was_requested=hits > 0)
-        state = tracked.state
-        lifetime_s = state.expires_s - tracked.begins_s
+        state, hits = tracked.state, self._pop_hits(tracked)
+        requested_s = self._find_requested_s(tracked, hits)
+        self._learn(tracked, requested_s)
         would_expire_s = max(state.expires_s + state.grace_s, tracked.would_expire_s)
         if tracked.record is not None:
             self._settle(tracked, hits, now_s)
             would_expire_s = tracked.would_expire_s
-        activity, is_popular = self._update_activity(state, hits, state.ttl_s or lifetime_s)
-        cell = tracked.cell = cell_of(hits, activity)
-        # Requests within the stale window would not wait, so they add no benefit.
-        share = max(0.0, 1 - state.grace_s / lifetime_s)
-        record = None
-        is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
+        history = self._histories.get(hash(state.key)) or RequestHistory()
+        activity = history.compute_activity(state)
+        is_popular = history.is_popular(state, hits, activity)
+        if hits:
+            history.add_lifetime(state, hits, requested_s)
+            self._store_history(state.key, history)
         tracked.is_over = True
         self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
-        if is_popular and hits >= self.hits_min and share and is_ending and not tracked.is_fixed:
-            probability = self.table.probability(cell) * share
-            if probability >= CERTAIN_PROBABILITY or not self.is_covered(state.key):
-                record = self._budget.try_admit(
-                    probability, state.size_bytes, would_expire_s, is_page=state.is_page
-                )
-        tracked.record = record
+        # Requests within the stale window would not wait, so they add no benefit.
+        share = max(0.0, 1 - state.grace_s / (state.expires_s - tracked.begins_s))
+        forecast = _Forecast(cell_of(hits, activity), state.expires_s + state.ttl_s, None, share)
+        is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
+        may_refresh = hits >= self.hits_min and share and is_ending and not tracked.is_fixed
+        if may_refresh and is_popular:
+            features = history.describe(state, hits, now_s)
+            forecast = self._decide(tracked, forecast, features, would_expire_s)
+        tracked.forecasts = (forecast,)
         # One lifetime later, it is known whether the object was requested again.
-        self._schedule(tracked, state.expires_s + lifetime_s - 2 * self._lead_s(state, now_s))
-        return record is not None
+        due_s = forecast.until_s - 2 * self._lead_s(state, now_s)
+        if may_refresh and history.repeats and tracked.record is None:
+            self._plan_period(tracked, history, forecast.choice, now_s)
+        self._schedule(tracked, min(due_s, tracked.periodic_s or inf))
+        return tracked.record is not None
 
-    def _update_activity(self, state: ObjectState, hits: int, ttl_s: float) -> tuple[float, bool]:
-        """Count an ending lifetime. Return the activity before it, and if the object is popular."""
-        slot = hash(state.key)
-        activity, at_s, last_hits = self._activities.get(slot, (0.0, 0.0, 0))
-        lifetimes = abs(state.expires_s - at_s) / ttl_s
-        activity *= exp(-lifetimes / HISTORY_LIFETIMES)
-        if not hits:
-            is_pause = lifetimes <= IDLE_LIFETIMES_MAX and last_hits < BUSY_HITS
-            return activity, is_pause and activity >= STEADY_ACTIVITY
-        self._activities[slot] = activity + 1, state.expires_s, max(hits, last_hits // 2)
-        self._activities.move_to_end(slot)
-        if len(self._activities) > self._objects_max:
-            self._activities.popitem(last=False)
-        return activity, hits + round(activity) >= REQUESTS_MIN
+    def _plan_period(
+        self, tracked: TrackedObject, history: RequestHistory, choice: Choice | None, now_s: float
+    ) -> None:
+        """Plan a decision, so that the next periodic request comes in the middle of a new TTL."""
+        state = tracked.state
+        expected_s = history.requested_s + history.gap * state.ttl_s
+        at_s = expected_s - (state.ttl_s - self._lead_s(state, now_s)) / 2
+        is_decided = choice is not None and (choice.learned_acts or at_s <= now_s)
+        is_after_expiry = expected_s > state.expires_s + state.grace_s
+        if is_after_expiry and not is_decided and self.learner.mode != "baseline":
+            tracked.periodic_s = at_s
+            self._objects.retain(tracked.handle)
+
+    def _await_period(self, tracked: TrackedObject, now_s: float) -> bool:
+        """Make the planned decision once it is due, and return whether a refresh was admitted."""
+        state = tracked.state
+        if now_s < tracked.periodic_s:
+            # A client's revalidation keeps the handle, and only a check reveals it.
+            self._schedule(tracked, min(tracked.periodic_s, now_s + state.ttl_s / 2))
+            return False
+        tracked.periodic_s = 0
+        history = self._histories.get(hash(state.key))
+        if history is not None and history.repeats and not self.hits_min:
+            forecast = _Forecast(EXPIRY_CELLS + history.repeats - 1, now_s + state.ttl_s)
+            would_expire_s = max(state.expires_s + state.grace_s, tracked.would_expire_s)
+            features = history.describe(state, 0, now_s)
+            tracked.forecasts += (self._decide(tracked, forecast, features, would_expire_s),)
+        self._schedule(tracked, now_s + state.ttl_s)
+        return tracked.record is not None
+
+    def _decide(
+        self,
+        tracked: TrackedObject,
+        forecast: _Forecast,
+        features: Sequence[float],
+        would_expire_s: float,
+    ) -> _Forecast:
+        """Let the policy in effect decide, and set `tracked.record` if the budget admits a refresh.
+
+        Returns:
+            `forecast`, with the choice if there was one.
+        """
+        state, p = tracked.state, self.table.probability(forecast.cell) * forecast.benefit
+        price = self._budget.compute_price(state.size_bytes, "refresh", is_page=state.is_page)
+        if price == inf or (p < CERTAIN_PROBABILITY and self.is_covered(state.key)):
+            return forecast
+        odds = p / (1 - p)
+        baseline_acts = forecast.cell < EXPIRY_CELLS and odds >= price
+        choice = self.learner.decide(features, log(odds), price, baseline_acts=baseline_acts)
+        if choice.acts:
+            p = max(p, price / (1 + price))  # The policy expects at least to break even.
+            tracked.record = self._budget.try_charge(
+                p, state.size_bytes, would_expire_s, is_page=state.is_page
+            )
+            if tracked.record is None:  # The budget would have stopped the other policy too.
+                choice = choice._replace(baseline_acts=False, learned_acts=False, acts=False)
+        return _Forecast(forecast.cell, forecast.until_s, choice, forecast.benefit)
+
+    def _store_history(self, key: bytes, history: RequestHistory) -> None:
+        self._histories[hash(key)] = history
+        self._histories.move_to_end(hash(key))
+        if len(self._histories) > self._objects_max:
+            self._histories.popitem(last=False)
+
+    def _find_requested_s(self, tracked: TrackedObject, hits: int) -> float:
+        """Return the time of the last of an object's `hits`, or infinity if there were none."""
+        return (self._objects.get_requested_s(tracked.handle) or tracked.begins_s) if hits else inf
 
     def _enter_lifetime(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
         tracked.state = state
         tracked.begins_s = now_s
         tracked.is_over = tracked.is_watched = False
+        tracked.periodic_s = 0
         self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
 
     def _begin_again(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
         """Start a new lifetime after a client request or a peer revalidated the object."""
         if tracked.is_over:
-            self._learn(tracked, was_requested=True)
+            self._learn(tracked, state.expires_s - state.ttl_s)
             self._record_miss(tracked, now_s)
         self._enter_lifetime(tracked, state, now_s)
 
@@ -371,8 +443,7 @@ class RefreshAhead:
         old, tracked.handle = tracked.handle, handle
         is_late = tracked.is_over and tracked.record is None
         if is_late:
-            lifetime_s = tracked.state.expires_s - tracked.begins_s
-            self._learn(tracked, was_requested=now_s - tracked.state.expires_s <= lifetime_s)
+            self._learn(tracked, now_s)
             self._record_miss(tracked, now_s)
         self._objects.forget(old)
         if self._objects.track(handle):
@@ -380,10 +451,15 @@ class RefreshAhead:
         else:
             self._drop(tracked)
 
-    def _learn(self, tracked: TrackedObject, *, was_requested: bool) -> None:
-        if tracked.cell is not None:
-            self.table.record_outcome(tracked.cell, was_requested=was_requested)
-            tracked.cell = None
+    def _learn(self, tracked: TrackedObject, requested_s: float) -> None:
+        """Resolve an object's forecasts with the time of a request, or infinity for none."""
+        for cell, until_s, choice, benefit in tracked.forecasts:
+            self.table.record_outcome(cell, was_requested=requested_s <= until_s)
+            if choice is not None:
+                history = self._histories.get(hash(tracked.state.key))
+                latency_s = (history and history.latency_s) or self._mean_latency_s
+                self.learner.observe(choice, benefit * (requested_s <= until_s), latency_s)
+        tracked.forecasts = ()
 
     def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
         """Settle the current prefetch, assuming that its hits came at random times."""
@@ -421,7 +497,7 @@ class RefreshAhead:
 
     def _drop(self, tracked: TrackedObject, *, keeps_handle: bool = False) -> None:
         hits = self._pop_hits(tracked)
-        self._learn(tracked, was_requested=hits > 0)
+        self._learn(tracked, self._find_requested_s(tracked, hits))
         self._settle(tracked, hits, tracked.due_s)
         if not keeps_handle:
             self._objects.forget(tracked.handle)
@@ -462,13 +538,14 @@ def cell_of(hits: int, activity: float) -> int:
 class RefreshTable:
     """Learned probabilities that an expiring object is requested within its next lifetime.
 
-    The 56 cells are indexed by past hit counts. Call `probability` at expiry and
-    `settle` once the outcome is known, whether or not the object was refreshed.
+    56 cells are indexed by past hit counts, and 4 by how often a gap has repeated. Call
+    `probability` at a decision and `record_outcome` once the outcome is known, whether or not the
+    object was refreshed.
     """
 
     def __init__(self) -> None:
-        self._seen = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
-        self._requested = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
+        self._seen = [0.0] * (EXPIRY_CELLS + REPEATS_MAX)
+        self._requested = [0.0] * (EXPIRY_CELLS + REPEATS_MAX)
 
     def probability(self, cell: int) -> float:
         """Estimate the probability that an expiring object is requested again within one more TTL.
@@ -478,7 +555,7 @@ class RefreshTable:
         """
         # The prior: one request is weak evidence, and requests in many lifetimes are strong.
         row, column = divmod(cell, BEFORE_BUCKETS)
-        odds = 2 ** (row / 1.5) * (1 + column) / 4
+        odds = 2 ** (row / 1.5) * (1 + column) / 4 if cell < EXPIRY_CELLS else 3**column / 2
         prior = odds / (odds + 1)
         return (self._requested[cell] + prior * _PRIOR_WEIGHT) / (self._seen[cell] + _PRIOR_WEIGHT)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
 from neuro.engine.cache.key import OBJECT_PREFIX, primary_of
-from neuro.learning.actions.refresh_ahead import ObjectState
+from neuro.learning.actions.refresh_history import ObjectState
 from neuro.learning.sessions.object_reader import is_page
 
 if TYPE_CHECKING:
@@ -61,6 +61,17 @@ class RefreshCandidates:
         """Return and reset an object's hit count."""
         return self._hit_counters.take(handle)
 
+    def get_requested_s(self, handle: int) -> float:
+        """Return the Unix time of an object's last request, or 0 if it is not known."""
+        return self._hit_counters.get_requested_s(handle)
+
+    def retain(self, handle: int) -> None:
+        """Let an object compete for space like a fresh one after it has expired."""
+        if (pinned := self._slab.pin(handle)) is not None:
+            if pinned.state == "live":
+                pinned.set_retained(True)
+            pinned.release()
+
     def track(self, handle: int) -> bool:
         """Start counting an object's hits. Return False if the counter table is full."""
         return self._hit_counters.track(handle)
@@ -75,12 +86,14 @@ class RefreshCandidates:
             return None
         if status >= _ERRORS_FROM or status == _PARTIAL or self._relay.find_owner(key):
             return None
+        if pinned.expires <= pinned.born:
+            return None
         share = self.changed_share if pinned.etag or pinned.last_modified else 1
         return ObjectState(
             key,
             pinned.expires,
             int(size_bytes * share),
-            pinned.stale_while_revalidate_s,
             ttl_s=pinned.expires - pinned.born,
+            grace_s=pinned.stale_while_revalidate_s,
             is_page=is_page(primary_of(key)),
         )

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.actions.prefetch_budget import Ledger, PrefetchRecord
     from neuro.learning.actions.refresh_ahead import DueRefresh
+    from neuro.learning.ppo.learner import Learner
     from neuro.telemetry.schemas.prediction import Prediction
     from neuro.util.clock import Clock
 
@@ -75,6 +76,7 @@ class PrefetchScheduler:
         cpu: CpuBudget,
         clock: Clock,
         learned: LearnedValues,
+        learner: Learner,
     ) -> None:
         objects_max, time_scale = (
             settings.table_bytes // TRACKED_OBJECT_BYTES,
@@ -94,7 +96,7 @@ class PrefetchScheduler:
         self._objects = RefreshCandidates(store, self._hit_counters, self.relay)
         self._budget = PrefetchBudget()
         self._refresh_ahead = RefreshAhead(
-            self._objects, self._budget, time_scale=time_scale, objects_max=objects_max
+            self._objects, self._budget, learner, time_scale=time_scale, objects_max=objects_max
         )
         self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
         self._refresh_ahead.on_hit_count = learned.set_hit_count
@@ -360,6 +362,7 @@ class RefreshJob:
             return
         is_changed = result.outcome == FetchOutcome.STORED
         self._objects.record_revalidation(is_changed=is_changed)
+        self._refresh_ahead.record_latency(self._due.key, result.first_byte_us / _US_PER_S)
         outcomes, record = self._refresh_ahead.outcomes, self._due.tracked.record
         outcomes.record_response(record, result.body_bytes, was_waited_for=bool(result.was_awaited))
         if result.handle != self._due.handle:  # A 304 with new headers also replaces the object.

@@ -2,6 +2,8 @@
 
 `ppo` is the complete algorithm, with a critic, for a training process.
 
-The duration policy decides whether to serve an expired object. That is a one-step problem, which
-the node learns online: `learner` learns it, `agent` saves it, and `reference` states it in torch.
+Two decisions are one-step problems, which the node learns online: whether to refresh an object
+(`neuro.learning.actions.refresh_history`), and whether to serve an expired one (the duration
+policy, `neuro.learning.stale.change_history`). `learner` learns them, `agent` saves them, and
+`reference` states the update in torch.
 """

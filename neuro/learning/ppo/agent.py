@@ -1,7 +1,7 @@
 """A node's PPO agent: one learner per decision, saved in one file in the data directory.
 
 The file holds weights and scores, but no URLs or samples. If it is missing or unusable, the agent
-starts untrained and the baseline policies decide.
+starts untrained.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.engine.cpu_budget import CpuBudget
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.learning.ppo.learner import Learner
 from neuro.util.tasks import finish_in_thread, keep_running
@@ -20,7 +21,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.learning.ppo.learner import Decision, LearnerStatus, Mode, Score
-    from neuro.telemetry.schemas.tuning import LearnedDecision, Learning, PolicyScore
+    from neuro.telemetry.schemas.tuning import (
+        DecisionSavings,
+        LearnedDecision,
+        Learning,
+        PolicyScore,
+    )
 
 _log = logging.getLogger("neuro.learning")
 
@@ -56,7 +62,8 @@ def decode_weights(data: bytes) -> dict[str, Any]:
 class Agent:
     """The learners of a node. Without a data directory, nothing is saved."""
 
-    def __init__(self, data_dir: Path | None) -> None:
+    def __init__(self, data_dir: Path | None, cpu: CpuBudget | None = None) -> None:
+        self._cpu = cpu or CpuBudget()
         self._file = None if data_dir is None else data_dir / FILE_NAME
         self._learners: dict[str, Learner] = {}
         self._mode: Mode = "auto"
@@ -68,6 +75,7 @@ class Agent:
         """Return the learner of a decision. The first call creates it from the saved weights."""
         if decision.name not in self._learners:
             learner = self._learners[decision.name] = Learner(decision, mode=self._mode)
+            learner.has_spare_cpu = lambda: self._cpu.get_allowance().has_spare
             if decision.name in self._saved:
                 try:
                     learner.restore(self._saved[decision.name])
@@ -88,7 +96,11 @@ class Agent:
     def describe(self) -> Learning:
         """Return the status of each learner as JSON data."""
         decisions = [_describe_learner(status) for status in self.status()]
-        return {"is_on": self._mode == "auto", "decisions": decisions}
+        return {
+            "is_on": self._mode == "auto",
+            "decisions": decisions,
+            "savings": [*map(_describe_savings, self._learners.values())],
+        }
 
     def start(self) -> None:
         """Start saving the weights once a minute."""
@@ -154,6 +166,19 @@ def _describe_learner(status: LearnerStatus) -> LearnedDecision:
             {"samples": point.samples, "baseline": point.baseline, "learned": point.learned}
             for point in status.curve
         ],
+    }
+
+
+def _describe_savings(learner: Learner) -> DecisionSavings:
+    status = learner.status()
+    return {
+        "name": status.name,
+        "title": learner.decision.title,
+        "baseline": learner.decision.baseline,
+        "decisions": status.samples,
+        "saved_s": round(status.chosen.saved_s - status.baseline.saved_s, 3),
+        "is_active": learner.is_learned_active and not learner.unused_reason,
+        "note": learner.unused_reason,
     }
 
 

@@ -6,7 +6,7 @@ caller sets from the state of its budget. The learned policy acts if its odds of
 price. Training draws the prices at random, so one network serves every state of the budget.
 
 Both policies are scored on every outcome, with the actions that they chose before it was known.
-The learned policy is in effect while its recent reward is the higher one.
+The learned policy is in effect while its recent reward, plus the decision's tolerance, is higher.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from neuro import native
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
 UPDATE_SAMPLES: Final = 64
 """Outcomes between two PPO updates. An update takes about 1 ms."""
@@ -43,6 +43,17 @@ class Decision(NamedTuple):
     """Range of the prices that the policy is trained for, in client waits."""
     version: int = 1
     """Incremented when the meaning of the features changes, which discards saved weights."""
+    title: str = ""
+    baseline: str = ""
+    """Names of the decision and of its baseline policy, for display."""
+    tolerance: float = 0.0
+    """Recent reward by which the learned policy may trail the baseline and stay in effect. Above
+    0, it is in effect from the start.
+    """
+    margin: float = 0.0
+    """Distance from the price, in log odds, that the network needs to act against the baseline.
+    To prevent the baseline's action, which may cause a wait, it needs twice as much.
+    """
 
 
 class Choice(NamedTuple):
@@ -65,12 +76,15 @@ class Score:
     failures: int = 0
     """Outcomes for which the policy chose to act, by result."""
     reward: float = 0.0
+    saved_s: float = 0.0
+    """Waiting time that its successes avoided."""
 
-    def add(self, reward: float) -> None:
+    def add(self, reward: float, latency_s: float) -> None:
         """Count an outcome for which the policy chose to act."""
         self.successes += reward > 0
         self.failures += reward <= 0
         self.reward += reward
+        self.saved_s += latency_s * (reward > 0)
 
 
 class CurvePoint(NamedTuple):
@@ -112,6 +126,10 @@ class Learner:
     def __init__(self, decision: Decision, seed: int = 0, mode: Mode = "auto") -> None:
         self.decision = decision
         self.mode = mode
+        self.has_spare_cpu: Callable[[], bool] = lambda: True
+        """Whether an update that is due may run. If not, it is skipped."""
+        self.unused_reason = ""
+        """Why the decisions have no effect on this node, if so."""
         self.network = native.PolicyNetwork(
             decision.feature_count, decision.price_min, decision.price_max, seed
         )
@@ -124,7 +142,9 @@ class Learner:
     @property
     def is_learned_active(self) -> bool:
         """Whether the learned policy is in effect."""
-        return self._gain > 0 if self.mode == "auto" else self.mode != "baseline"
+        if self.mode == "auto":
+            return self._gain + self.decision.tolerance > 0
+        return self.mode != "baseline"
 
     def decide(
         self, features: Sequence[float], prior: float, price: float, *, baseline_acts: bool
@@ -136,11 +156,12 @@ class Learner:
             price: Cost of acting in vain, in client waits. Positive; infinity forbids acting.
             baseline_acts: The baseline policy's action.
         """
-        learned_acts = self.network.log_odds(features, prior) > log(price)
+        margin = self.decision.margin * (-2 if baseline_acts else 1)
+        learned_acts = self.network.log_odds(features, prior) > log(price) + margin
         acts = learned_acts if self.is_learned_active else baseline_acts
         return Choice(features, prior, price, baseline_acts, learned_acts, acts)
 
-    def observe(self, choice: Choice, benefit: float) -> None:
+    def observe(self, choice: Choice, benefit: float, latency_s: float = 0.0) -> None:
         """Score both policies on the outcome of a choice, and learn from it.
 
         Call this whichever action was taken.
@@ -148,14 +169,15 @@ class Learner:
         Args:
             benefit: Waits that acting avoided or would have avoided, in units of the typical origin
                 latency. 0 if acting failed or would have failed.
+            latency_s: The waiting time that a success avoids.
         """
         reward = benefit if benefit > 0 else -min(choice.price, self.decision.price_max)
         if choice.baseline_acts:
-            self._baseline.add(reward)
+            self._baseline.add(reward, latency_s)
         if choice.learned_acts:
-            self._learned.add(reward)
+            self._learned.add(reward, latency_s)
         if choice.acts:
-            self._chosen.add(reward)
+            self._chosen.add(reward, latency_s)
         self._samples += 1
         self._learned_samples += self.is_learned_active
         self._gain += reward * (choice.learned_acts - choice.baseline_acts)
@@ -164,7 +186,8 @@ class Learner:
         if self._samples % self._curve_step == 0:
             self._extend_curve()
         self.network.add_sample(choice.features, choice.prior, benefit)
-        if self._samples % UPDATE_SAMPLES == 0 and self.mode in ("auto", "learned"):
+        is_due = self._samples % UPDATE_SAMPLES == 0 and self.mode in ("auto", "learned")
+        if is_due and self.has_spare_cpu():
             self._update()
 
     def status(self) -> LearnerStatus:

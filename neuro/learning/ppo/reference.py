@@ -1,4 +1,4 @@
-"""The one-step form of PPO that learns the duration decision, in torch.
+"""The one-step form of PPO that learns the refresh and duration decisions, in torch.
 
 This is the reference for the update that a node computes in `_core/policy_network.pyx`. It differs
 from `ppo.py` in two ways, both because of the problem:

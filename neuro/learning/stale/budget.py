@@ -312,7 +312,11 @@ class StalenessBudget:
         benefit = self._node.weigh_latency(latency_s)
         # The score uses the price at a full budget. Higher prices only ration the budget, and would
         # let a single outdated response decide which policy is in effect.
-        learner.observe(choice._replace(price=1 / self.risk_max), 0.0 if is_changed else benefit)
+        learner.observe(
+            choice._replace(price=1 / self.risk_max),
+            0.0 if is_changed else benefit,
+            latency_s * self.is_active,
+        )
         self._history.record(cached, now_s, prior, is_changed=is_changed)
 
     def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:

@@ -20,7 +20,14 @@ from neuro.learning.ppo.learner import Decision
 KINDS: Final = ("page", "code", "media", "data")
 """Content kinds: documents; styles, scripts and fonts; images, audio and video; the rest."""
 PAGE, CODE, MEDIA, DATA = range(len(KINDS))
-DURATION: Final = Decision("duration", feature_count=27, price_min=1, price_max=150)
+DURATION: Final = Decision(
+    "duration",
+    feature_count=27,
+    price_min=1,
+    price_max=150,
+    title="Cache duration",
+    baseline="Threshold on the change rate",
+)
 """Whether to serve an expired object stale. It succeeds if the object is unchanged."""
 PATTERNS_MAX: Final = 4_096
 OBJECTS_MAX: Final = 32_768

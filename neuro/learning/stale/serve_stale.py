@@ -175,6 +175,8 @@ class StaleRegistry:
     def retain(self, titles: set[str]) -> None:
         """Drop the budgets of all sites except those with these titles."""
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
+        is_used = any(each.is_active for site in self._budgets.values() for each in site.values())
+        self.staleness.learner.unused_reason = "" if is_used else "No site has a staleness budget"
 
     def find_site(self, key: bytes) -> SiteStaleness | None:
         """Return the staleness budget handler of the site that a cache key belongs to, if any."""

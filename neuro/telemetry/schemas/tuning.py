@@ -120,7 +120,7 @@ class LearningCurvePoint(TypedDict):
 class LearnedDecision(TypedDict):
     """The learned and the baseline policy of one decision, scored on the same outcomes."""
 
-    name: Annotated[str, "`duration`"]
+    name: Annotated[str, "`refresh` or `duration`"]
     policy: Annotated[Literal["baseline", "learned"], "The policy in effect"]
     samples: Annotated[int, "Outcomes observed since the node started"]
     learned_samples: Annotated[int, "Outcomes observed while the learned policy was in effect"]
@@ -132,11 +132,28 @@ class LearnedDecision(TypedDict):
     curve: Annotated[list[LearningCurvePoint], "Up to 64 evenly spaced points, oldest first"]
 
 
+class DecisionSavings(TypedDict):
+    """The waiting time that one of PPO's decisions has saved, compared with its baseline policy."""
+
+    name: str
+    title: Annotated[str, "Name of the decision, for display"]
+    baseline: Annotated[str, "Name of the baseline policy, for display"]
+    decisions: Annotated[int, "Decisions that were evaluated since the node started"]
+    saved_s: Annotated[
+        float,
+        "Estimated waiting time of clients under the baseline policy, minus that under the policy "
+        "in effect, since the node started. Negative if the baseline would have done better",
+    ]
+    is_active: Annotated[bool, "Whether the learned policy makes the decision now"]
+    note: Annotated[str, "Remark on the state, such as why the decision has no effect; or empty"]
+
+
 class Learning(TypedDict):
-    """The policy that the node learns online: whether to serve an expired object."""
+    """The policies that the node learns with PPO."""
 
     is_on: Annotated[bool, "The value of `policy.online_learning`"]
-    decisions: list[LearnedDecision]
+    decisions: Annotated[list[LearnedDecision], "The decisions that are learned online"]
+    savings: Annotated[list[DecisionSavings], "One entry for each kind of decision"]
 
 
 class KnobState(TypedDict):

@@ -87,6 +87,28 @@ async def test_popular_page_is_refreshed_before_it_expires(origin: Any, start_ed
 
 
 @pytest.mark.slow
+async def test_polled_feeds_are_refreshed_after_they_have_expired(
+    origin: Any, start_edge: Any
+) -> None:
+    validated, plain = ([b"/%b/%d" % (kind, n) for n in range(4)] for kind in (b"etag", b"plain"))
+    serve_pages(origin, *validated)
+    for target in plain:
+        origin.gives(target, b"feed", b"Cache-Control: max-age=%d" % TTL_S)
+    waiting = {*validated, *plain}
+    async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
+        for _ in range(12):
+            for target in (*validated, *plain):
+                if is_prefetched(await edge.get(target)):
+                    waiting.discard(target)
+            if not waiting.issuperset(validated) and not waiting.issuperset(plain):
+                break
+            await asyncio.sleep(2.4 * TTL_S)  # Beyond the reach of a refresh at expiry.
+        else:
+            pytest.fail(f"never refreshed in time: {waiting}")
+        await wait_for(lambda: edge.service.agent.describe()["savings"][1]["saved_s"] > 0)
+
+
+@pytest.mark.slow
 async def test_a_page_that_has_changed_is_there_before_its_next_client(
     origin: Any, start_edge: Any
 ) -> None:

@@ -1,4 +1,4 @@
-// The decision that is learned online: the learned policy compared with the baseline policy, as a
+// The decisions that are learned online: each learned policy compared with its baseline policy, as a
 // table and as a learning curve.
 
 import type { Learning, Policy } from "../logic/api_types.ts";
@@ -8,12 +8,13 @@ import { Chart } from "./chart.tsx";
 import { Table } from "./table.tsx";
 
 const DESCRIPTIONS: Record<string, string> = {
+  refresh: "Revalidate an object before its next request, or let it expire?",
   duration: "Serve an expired object at once, or wait for the origin?",
 };
 
 /** Whether the decision's reward is hypothetical, because it needs a staleness budget and there is none. */
-function isProjected(policy: Policy): boolean {
-  return !policy.stale?.active.requests;
+function isProjected(name: string, policy: Policy): boolean {
+  return name === "duration" && !policy.stale?.active.requests;
 }
 
 export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { learning: Learning; policy: Policy }) {
@@ -24,7 +25,7 @@ export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { le
   return (
     <>
       <Table
-        caption="Learned duration policy compared with the baseline" textColumns={[1]} wideColumns={[2, 3, 4, 5]} isProse empty="None"
+        caption="Rewards of the policies that are learned online" textColumns={[1]} wideColumns={[2, 3, 4, 5]} isProse empty="None"
         columns={["Decision", "In effect", "Outcomes", "Learned in effect", "Baseline reward", "Learned reward", "Reward gained"]}
         rows={decisions.map((row) => ({
           key: row.name,
@@ -32,14 +33,14 @@ export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { le
             <>{capitalize(row.name)}<span className="muted block">{DESCRIPTIONS[row.name]}</span></>,
             row.policy, count(row.samples), percent(ratio(row.learned_samples, row.samples)),
             signed(row.baseline.reward), signed(row.learned.reward),
-            <><b>{signed(row.chosen.reward - row.baseline.reward)}</b>{isProjected(policy) && <span className="muted block">projected</span>}</>,
+            <><b>{signed(row.chosen.reward - row.baseline.reward)}</b>{isProjected(row.name, policy) && <span className="muted block">projected</span>}</>,
           ],
         }))}
         footer={
           <>
             Reward is client waits avoided, minus their cost. Both policies are scored on the same outcomes.{" "}
-            {is_on ? "The one with the higher recent reward decides." : "The baseline decides, because policy.online_learning is off."}{" "}
-            Without a staleness budget, the rewards are a projection.
+            {is_on ? "The recent reward determines which one decides." : "The baseline decides, because policy.online_learning is off."}{" "}
+            Without a staleness budget, the rewards of the duration decision are a projection.
           </>
         }
       />

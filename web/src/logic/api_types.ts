@@ -207,6 +207,23 @@ export interface Decision {
   forward?: string | null;
 }
 
+/** The waiting time that one of PPO's decisions has saved, compared with its baseline policy. */
+export interface DecisionSavings {
+  name: string;
+  /** Name of the decision, for display */
+  title: string;
+  /** Name of the baseline policy, for display */
+  baseline: string;
+  /** Decisions that were evaluated since the node started */
+  decisions: number;
+  /** Estimated waiting time of clients under the baseline policy, minus that under the policy in effect, since the node started. Negative if the baseline would have done better */
+  saved_s: number;
+  /** Whether the learned policy makes the decision now */
+  is_active: boolean;
+  /** Remark on the state, such as why the decision has no effect; or empty */
+  note: string;
+}
+
 /** The differences between two revisions. */
 export interface Difference {
   old: number;
@@ -549,7 +566,7 @@ export interface Leader {
 
 /** The learned and the baseline policy of one decision, scored on the same outcomes. */
 export interface LearnedDecision {
-  /** `duration` */
+  /** `refresh` or `duration` */
   name: string;
   /** The policy in effect */
   policy: "baseline" | "learned";
@@ -569,11 +586,14 @@ export interface LearnedDecision {
   curve: LearningCurvePoint[];
 }
 
-/** The policy that the node learns online: whether to serve an expired object. */
+/** The policies that the node learns with PPO. */
 export interface Learning {
   /** The value of `policy.online_learning` */
   is_on: boolean;
+  /** The decisions that are learned online */
   decisions: LearnedDecision[];
+  /** One entry for each kind of decision */
+  savings: DecisionSavings[];
 }
 
 /** The CPU budget that all learning on a node shares. */

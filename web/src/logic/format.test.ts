@@ -26,6 +26,7 @@ test("numbers have three significant digits and a unit", () => {
   assert.equal(bytes(1536), "1.50 KiB");
   assert.equal(latency(0.0000535), "53.5 µs");
   assert.equal(latency(1.5), "1.50 s");
+  assert.deepEqual([-0.25, 0, 90].map(plain(format.signedSeconds)), ["−250 ms", "0 s", "+1 min"]);
   assert.equal(age(3_725), "1 h 2 min");
   assert.equal(tick("1.00 ms"), "1 ms");
   assert.equal(tick("100 ms"), "100 ms");

@@ -69,6 +69,11 @@ export function latency(seconds: number): string {
   return seconds < 60 ? `${threeDigits(seconds)}${NBSP}s` : age(seconds);
 }
 
+/** Format a difference of durations with its sign. */
+export function signedSeconds(seconds: number): string {
+  return seconds === 0 ? `0${NBSP}s` : `${seconds < 0 ? "−" : "+"}${latency(Math.abs(seconds))}`;
+}
+
 /** Format an elapsed time in at most two units. */
 export function age(seconds: number): string {
   const totalSeconds = Math.max(0, Math.floor(seconds));

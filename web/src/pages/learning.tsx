@@ -1,10 +1,11 @@
-// The Learning page: the misses that prefetching and the staleness budget avoid, and the share of
-// GPT-2 in them. The headline number is always the sum of the table below it.
+// The Learning page: the misses that prefetching and the staleness budget avoid, and what GPT-2
+// and PPO contribute. The headline number is always the sum of the table below it.
 
 import type { LiveEvent, Outcomes, Policy, Stale } from "../logic/api_types.ts";
 import { bytes, count, NONE, percent, rate, signed } from "../logic/format.ts";
 import { ratio } from "../logic/time_series.ts";
 import { Command } from "../components/cli_command.tsx";
+import { DecisionSavingsTable } from "../components/decision_savings.tsx";
 import { Folded } from "../components/folded.tsx";
 import { LearnedPolicies } from "../components/learned_policies.tsx";
 import { PolicyDetails, PredictionDetails } from "../components/learning_details.tsx";
@@ -34,6 +35,7 @@ export function Learning({ live, query }: PageProps) {
         </p>
       )}
       <Gain live={live} policy={policy} />
+      {policy?.learning && <DecisionSavingsTable savings={policy.learning.savings} />}
       <PredictiveDelivery live={live} />
       {policy?.stale && <StalenessAdvice stale={policy.stale} />}
       {prediction.training && <TrainingTable tasks={prediction.training} />}
@@ -53,7 +55,7 @@ function subtract(all?: Outcomes, part?: Outcomes): Outcomes | undefined {
 
 function listSources({ prediction: { refresh, next, from_model, subresources, sequences, purged } }: LiveEvent, policy: Policy | null): Source[] {
   const kinds: [string, string, Outcomes | undefined][] = [
-    ["Refresh-ahead", "Revalidates popular objects before they expire", refresh],
+    ["Refresh-ahead", "Revalidates popular objects before they expire, and polled ones before their next request", refresh],
     ["Next page, statistical", "Fetches the URLs that clients usually request next", subtract(next, from_model)],
     ["Next page, GPT-2", "Fetches the URLs that GPT-2 predicts", from_model],
     ["Subresources", "Fetches the scripts, stylesheets and images of a page", subresources],

@@ -13,7 +13,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
-from neuro.learning.actions.refresh_ahead import ObjectState, RefreshAhead
+from neuro.learning.actions.refresh_ahead import RefreshAhead
+from neuro.learning.actions.refresh_history import ObjectState
 from neuro.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
@@ -55,6 +56,7 @@ class _Stored:
     cached: CachedCopy
     handle: int
     hits: int = 0
+    requested_s: float = 0.0
     is_tracked: bool = False
 
 
@@ -149,6 +151,13 @@ class SimulatedCache:
         hits, stored.hits = stored.hits, 0
         return hits
 
+    def get_requested_s(self, handle: int) -> float:
+        """Return the time of an object's last request."""
+        return self._handles[handle].requested_s
+
+    def retain(self, handle: int) -> None:
+        """Do nothing, because the capacity is unlimited."""
+
     def track(self, handle: int) -> bool:
         """Mark an object as tracked by refresh-ahead. Always succeeds."""
         self._handles[handle].is_tracked = True
@@ -172,6 +181,7 @@ class SimulatedCache:
 
     def _count(self, stored: _Stored, now_s: float, count: int = 1) -> None:
         stored.hits += count
+        stored.requested_s = now_s
         if not stored.is_tracked:
             stored.is_tracked = True
             self.refresh_ahead.track(stored.handle, now_s)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 
 from neuro.learning.actions.prefetch_budget import Budgets, PrefetchBudget
-from neuro.learning.actions.refresh_ahead import DueRefresh, ObjectState, RefreshAhead
+from neuro.learning.actions.refresh_ahead import DueRefresh, RefreshAhead
+from neuro.learning.actions.refresh_history import ObjectState
 
 TTL_S = 60.0
 
@@ -19,6 +20,7 @@ class Site:
         self.stored: dict[int, ObjectState] = {}
         self.handles: dict[bytes, int] = {}
         self.counts: dict[int, int] = {}
+        self.requested_s: dict[int, float] = {}
         self.seen: set[int] = set()
         self.grace_s = grace_s
         self.now_s = 0.0
@@ -29,6 +31,12 @@ class Site:
 
     def pop_hits(self, handle: int) -> int:
         return self.counts.pop(handle, 0)
+
+    def get_requested_s(self, handle: int) -> float:
+        return self.requested_s.get(handle, 0)
+
+    def retain(self, handle: int) -> None:
+        pass
 
     def track(self, handle: int) -> bool:
         return True
@@ -44,10 +52,11 @@ class Site:
         if not is_hit:
             self.stored.pop(handle, None)
             handle = self.handles[key] = len(self.handles) + 1_000_000 + self.misses
-            self.stored[handle] = ObjectState(key, self.now_s + TTL_S, 100, self.grace_s)
+            self.stored[handle] = ObjectState(key, self.now_s + TTL_S, 100, TTL_S, self.grace_s)
         self.hits += is_hit
         self.misses += not is_hit
         self.counts[handle] = self.counts.get(handle, 0) + 1
+        self.requested_s[handle] = self.now_s
         self.price.record_requests(1, 100, not is_hit, self.now_s)
         if handle not in self.seen:
             self.seen.add(handle)

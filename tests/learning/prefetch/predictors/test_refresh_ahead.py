@@ -10,10 +10,10 @@ from neuro.learning.actions.prefetch_budget import Budgets, Outcomes
 from neuro.learning.actions.refresh_ahead import (
     OBJECTS_MAX,
     SEEN_MAX,
-    ObjectState,
     RefreshTable,
     cell_of,
 )
+from neuro.learning.actions.refresh_history import ObjectState
 from tests.learning.prefetch.predictors.simulated_site import TTL_S, Site
 
 
@@ -151,7 +151,7 @@ def test_the_table_follows_a_site_that_changes() -> None:
 def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     site, outcomes = Site(), Outcomes()
     site.price.record_requests(1_000, 1_000, 1_000, 0)
-    site.stored[7] = ObjectState(b"segment", site.now_s + 7 * 86_400, 1)
+    site.stored[7] = ObjectState(b"segment", site.now_s + 7 * 86_400, 1, 7 * 86_400)
     copy = site.price.try_admit(0.9, 1, 0, "prefetch")
     assert copy is not None
     assert site.lifetimes.adopt(7, copy, outcomes, site.now_s)
