@@ -181,17 +181,10 @@ class EdgeConfig:
         minimum=1,
         maximum=16_384,
     )
-    request_line_bytes_max: int = option(
-        SIZE,
-        "Maximum length of the request line. Longer requests get a 414",
-        reason="RFC 9112 section 3 recommends at least 8000 bytes",
-        default=8_192,
-        minimum=256,
-        maximum=65_536,
-    )
     header_bytes_max: int = option(
         SIZE,
-        "Maximum total size of the request line and headers. Larger requests get a 431",
+        "Maximum total size of the request line and headers. Larger requests get a 431. The "
+        "request line may take 25% of this, up to 64 KiB; a longer one gets a 414",
         reason="allows large cookies and bounds the memory that a slow client can hold",
         default=32_768,
         minimum=1_024,
@@ -300,16 +293,6 @@ class OriginConfig:
         "client gets a 504",
         reason="allows slow responses; clients rarely wait longer",
         default=60_000,
-        minimum=10,
-        maximum=_HOUR_MS,
-    )
-    between_bytes_timeout_ms: int = option(
-        DURATION,
-        "Maximum time without receiving any data of a response body. After that, a response "
-        "without `Content-Length` is no longer cached or shared, but continues as a stream within "
-        "`edge.tunnel_idle_timeout`",
-        reason="a stalled origin must not block the clients that wait for it",
-        default=30_000,
         minimum=10,
         maximum=_HOUR_MS,
     )

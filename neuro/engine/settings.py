@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 MIB = 1 << 20
+BETWEEN_BYTES_MS = 30_000
+"""Default of `site.timeouts.between_bytes`. A stalled origin must not block waiting clients."""
 _ORIGIN_DEFAULTS = OriginConfig()
 
 
@@ -42,7 +44,7 @@ class UpstreamTimeouts:
 
     connect_ms: int = _ORIGIN_DEFAULTS.connect_timeout_ms
     first_byte_ms: int = _ORIGIN_DEFAULTS.first_byte_timeout_ms
-    between_bytes_ms: int = _ORIGIN_DEFAULTS.between_bytes_timeout_ms
+    between_bytes_ms: int = BETWEEN_BYTES_MS
     idle_ms: int = 55_000  # Below the common origin keep-alive timeouts of 60 s and 75 s.
     total_ms: int = 0  # From the request to the last response byte; 0 means no limit.
     queue_ms: int = 0  # Wait for a free connection; 0 means the same as `connect_ms`.
@@ -260,6 +262,11 @@ class ListenSettings(EdgeConfig):
     def port(self) -> int:
         """Port of the main listener; 0 selects a free port."""
         return self.bind.port
+
+    @property
+    def request_line_bytes_max(self) -> int:
+        """Limit on the request line: 8 KiB by default, as RFC 9112 section 3 recommends."""
+        return min(self.header_bytes_max // 4, 65_536)
 
     @property
     def thread_count(self) -> int:

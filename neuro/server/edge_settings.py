@@ -20,6 +20,7 @@ from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
 from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
+    BETWEEN_BYTES_MS,
     EdgeSettings,
     ListenSettings,
     ObjectApiSettings,
@@ -258,7 +259,7 @@ def _make_origin(
         timeouts=UpstreamTimeouts(
             connect_ms=site_value.connect_ms or origin.connect_timeout_ms,
             first_byte_ms=first_byte_ms,
-            between_bytes_ms=site_value.between_bytes_ms or origin.between_bytes_timeout_ms,
+            between_bytes_ms=site_value.between_bytes_ms or BETWEEN_BYTES_MS,
             total_ms=site_value.total_ms or 0,
             queue_ms=first_byte_ms,
         ),

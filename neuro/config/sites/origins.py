@@ -75,7 +75,7 @@ class TimeoutsConfig:
         DURATION,
         "Maximum time without receiving any data of a response body. A response without "
         "`Content-Length` then continues as a stream within `edge.tunnel_idle_timeout`",
-        default_text=_INHERITED,
+        default_text="`30s`",
         minimum=10,
         maximum=_HOUR_MS,
     )
