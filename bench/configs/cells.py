@@ -114,7 +114,7 @@ class Cell:
 
     def _fill_cache(self) -> list[str]:
         targets = self.make_targets(self.column.urls)
-        # In a cluster, a node keeps its own copy from the second request on.
+        # In a cluster, a node may proxy a peer's object before it keeps its own copy.
         rounds = 1 if self.row.nodes == 1 else 3
         first = self.send(targets * rounds, self._make_headers(self.column.first_headers))[-1]
         if self.column.status == 304:

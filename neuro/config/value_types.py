@@ -25,6 +25,7 @@ CLIENT_PORT_BASE = 3_000
 _PORT_MAX = 65_535
 _SOCKET_PATH_BYTES_MAX = 107  # See unix(7).
 _PLAIN_ORIGIN = re.compile(r"https?://[a-z0-9._-]+(:[1-9][0-9]{0,3})?")
+_PUBLIC_URL_BYTES_MAX = 100  # It counts toward `overhead_bytes_max` in proxy/head_writer.zig.
 _HTTPS_PORT = 443
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True}
 _BOOLEANS |= {"false": False, "no": False, "off": False, "0": False}
@@ -168,6 +169,18 @@ def _parse_origin_url(text: str) -> str:
     if re.fullmatch(r"[A-Za-z0-9.:\[\]_-]+", parts.netloc, re.ASCII) is None:
         raise error
     return f"{parts.scheme}://{parts.netloc.lower()}"
+
+
+def _parse_public_url(text: str) -> str:
+    pattern = r"(https?://(?:[\w-]+(?:\.[\w-]+)*|\[[0-9a-f:.]+\])(?::([1-9]\d{0,4}))?)/?"
+    match = re.fullmatch(pattern, text.lower(), re.ASCII)
+    if match is None or int(match[2] or 0) > _PORT_MAX or len(text) > _PUBLIC_URL_BYTES_MAX:
+        raise UnitError(
+            f"invalid public URL `{text}`: expected `http://HOST[:PORT]` or `https://HOST[:PORT]` "
+            f"without a path, in at most {_PUBLIC_URL_BYTES_MAX} characters",
+            text=text,
+        )
+    return match[1]
 
 
 def _parse_server_name(text: str) -> str:
@@ -322,6 +335,7 @@ ADDRESSES = ValueType(
 )
 PATH = ValueType("path", "a path", "PATH", _parse_path, str, is_path=True)
 ORIGIN_URL = ValueType("URL", "`http://HOST[:PORT]` or `unix:/PATH`", "URL", _parse_origin_url, str)
+PUBLIC_URL = ValueType("URL", "`https://HOST[:PORT]`", "URL", _parse_public_url, str)
 SERVER_NAME = ValueType("host name", "a name like `example.org`", "NAME", _parse_server_name, str)
 HOST_HEADER = ValueType("host", "`HOST` or `HOST:PORT`", "HOST", _parse_host_header, str)
 PEERS = ValueType(

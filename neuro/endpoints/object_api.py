@@ -65,6 +65,8 @@ _FORWARDED_HEADERS: Final = (
     b"if-modified-since",
 )
 _PEER_HOP_HEADERS: Final = (b"connection", b"content-length", b"cache-status", b"neurocache-peer")
+_REDIRECT_MARKER: Final = b"neurocache-redirected"
+"""The query parameter that prevents a second redirect; see zig/src/rules/peer_redirect.zig."""
 
 ALLOW: Final = b"GET, HEAD, PUT, DELETE, OPTIONS"
 
@@ -180,20 +182,33 @@ class ObjectApi:
             self._send_text(exchange, status, "", (POSITION_HEADER, b"%d" % replica.position))
 
     async def _read_anywhere(self, exchange: ClientExchange, cluster: ObjectCluster) -> None:
-        key, method = exchange.request.key, exchange.request.method
+        key = exchange.request.key
         values = ((name, exchange.headers.combined(name)) for name in _FORWARDED_HEADERS)
         lines = [(name, value) for name, value in values if value is not None]
         for _ in range(READ_ATTEMPTS_MAX):
             record = cluster.find_record(key)
             if await self._send_copy(exchange, cluster.replica.acquire(key, is_access=True)):
                 return
-            if (found := await cluster.read(key, method, lines)) is not None:
-                await _relay(exchange, *found)
+            if (found := await cluster.read(exchange, lines)) is not None:
+                if found.redirect_url:
+                    found.response.close()
+                    self._redirect(exchange, found.redirect_url)
+                else:
+                    await _relay(exchange, found.node, found.response)
                 return
             if cluster.find_record(key) == record:
                 self._send_text(exchange, 404, _NOT_FOUND)
                 return
         raise ObjectUnavailable("The object is being replaced too often")
+
+    def _redirect(self, exchange: ClientExchange, public_url: bytes) -> None:
+        """Send the client to a holder. The redirect is not cacheable, because objects move."""
+        target = exchange.request.target
+        location = public_url + target + (b"&" if b"?" in target else b"?") + _REDIRECT_MARKER
+        exchange.reason = "peer-redirect"
+        status = CacheStatus(detail=exchange.reason.encode("ascii"))
+        headers = text_headers(self._clock.wall_s(), status, [(b"Location", location)])
+        exchange.send_bytes(307, headers, b"", outcome=Outcome.OBJECT_API)
 
     async def _send_copy(self, exchange: ClientExchange, found: Object | None) -> bool:
         """Respond from a pinned copy, and release it. Returns False if there is no usable one."""

@@ -35,7 +35,8 @@ from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError, SlabError, UpstreamError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
-from neuro.peers.node_requests import PEER_HEADER, parse_peer_header
+from neuro.peers.node_requests import PEER_HEADER, parse_peer_header, parse_result
+from neuro.peers.settings import Handling
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from neuro.endpoints.object_replica import ObjectReplica
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.http.headers import Header
+    from neuro.engine.settings import ObjectApiSettings
     from neuro.engine.storage import ObjectStore
     from neuro.native import Fill
     from neuro.origins.client import UpstreamResponse
@@ -63,7 +65,7 @@ _TIMES_HEADER: Final = b"NeuroCache-Times"
 _STORED: Final = b"stored"
 HEARTBEAT_S: Final = 1.0
 BACKGROUND_MAX: Final = 16
-"""Popular objects that are being copied at once."""
+"""Objects that are being copied at once because clients have read them."""
 
 
 class Written(NamedTuple):
@@ -73,6 +75,16 @@ class Written(NamedTuple):
     """A `WriteOutcome`."""
     pending: Sequence[int] = ()
     """The nodes that have not confirmed the write, and may serve an older version for now."""
+
+
+class PeerObject(NamedTuple):
+    """A holder's response to a read."""
+
+    node: int
+    response: UpstreamResponse
+    """The receiver must close it."""
+    redirect_url: bytes = b""
+    """The holder's public URL, if the client is sent there instead of getting `response`."""
 
 
 class ObjectCluster:
@@ -85,14 +97,15 @@ class ObjectCluster:
         log: ObjectLog,
         peers: PeerService,
         clock: Clock,
-        copies: int,
+        settings: ObjectApiSettings,
     ) -> None:
         self.replica = replica
         self._store = store
         self._log = log
         self._peers = peers
         self._clock = clock
-        self._copies = copies
+        self._copies = settings.config.copies
+        self._object_bytes_max = settings.object_bytes_max
         self._background: dict[bytes, asyncio.Task[bool]] = {}  # By version.
         peers.handlers[DOWNLOAD_PATH] = self._send_version
         peers.handlers[STORE_PATH] = self._store_for_peer
@@ -111,16 +124,15 @@ class ObjectCluster:
 
     # ------------------------------------------------------------- reading
 
-    async def read(
-        self, key: bytes, method: bytes, headers: Sequence[Header]
-    ) -> tuple[int, UpstreamResponse] | None:
-        """Return a holder and its response, which the caller must close.
+    async def read(self, exchange: ClientExchange, headers: Sequence[Header]) -> PeerObject | None:
+        """Send a client's GET or HEAD to a holder, with `headers`, and return its response.
 
         Returns None if the object does not exist, or its record has changed in the meantime.
 
         Raises:
             ObjectUnavailable: The object may exist, but no holder can send it.
         """
+        key, method = exchange.request.key, exchange.request.method
         record, position = self.find_record(key), self.replica.position
         if record is None:
             if self._store.slab.is_revalidating:
@@ -133,9 +145,7 @@ class ObjectCluster:
             if response is None or response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 is_missing = False
             elif response.status != HTTPStatus.NOT_FOUND:
-                if method == b"GET" and self._peers.should_copy(key, record.size_bytes, node):
-                    self._copy_in_background(key, record)
-                return node, response
+                return self._choose_handling(exchange, record, node, response)
             if response is not None:
                 response.close()
                 await self._catch_up_with(response)
@@ -144,6 +154,22 @@ class ObjectCluster:
         if not is_missing:
             raise ObjectUnavailable("No node that has this object is reachable")
         return None
+
+    def _choose_handling(
+        self, exchange: ClientExchange, record: ObjectRecord, node: int, response: UpstreamResponse
+    ) -> PeerObject:
+        """Start a copy of the object or choose a redirect, if the rules for peers' objects do."""
+        if exchange.request.method != b"GET":
+            return PeerObject(node, response)
+        fits = record.size_bytes <= self._object_bytes_max
+        handling = self._peers.choose_handling(
+            exchange, node, response, size_bytes=record.size_bytes, fits=fits
+        )
+        if handling == Handling.REDIRECT:
+            return PeerObject(node, response, parse_result(response.headers)[1])
+        if handling == Handling.COPY:
+            self._copy_in_background(exchange.request.key, record)
+        return PeerObject(node, response)
 
     async def _catch_up_with(self, response: UpstreamResponse) -> None:
         """Wait for the writes that a peer has applied, because one may have moved the object."""

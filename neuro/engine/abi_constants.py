@@ -49,7 +49,7 @@ Control = IntEnum(
         "READ_PEER_COUNTER",
         "SET_OBJECTS_END",
         "SET_INVALIDATION_BATCH",
-        "SHOULD_COPY",
+        "CHOOSE_HANDLING",
         "FIND_FILL",
         "COUNT_FILLS",
         "PREPARE_DRY_RUN",

@@ -321,6 +321,11 @@ _DENIAL: Final = (
         "site.rewrite",
         "a route, rewrite, redirect or authentication request would contain a `..` path segment",
     ),
+    Rule(
+        "peer-redirect",
+        "sharing.public_url",
+        "the object is large, so the client was redirected to the node that has it",
+    ),
     Rule("https-redirect", "https.redirect", "the site redirects HTTP to HTTPS"),
     Rule(
         "not-encoded",

@@ -77,6 +77,7 @@ class PeerListener:
             control.company,
             None if tls is None else (tls.files.ca, tls.files.certificate, tls.files.key),
             SharingRules(learned_bytes_max=LEARNED_BYTES_MAX * self._config.prediction.enabled),
+            self._config.sharing.public_url or "",
         )
 
     def close(self) -> None:

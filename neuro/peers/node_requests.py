@@ -36,3 +36,9 @@ def parse_peer_header(headers: Headers) -> Sender:
     """Return the sender of a request on the peer port, whose header the engine has validated."""
     _, node, position, *_ = headers.get_all(PEER_HEADER.lower())[0].split()
     return Sender(int(node), int(position))
+
+
+def parse_result(headers: Headers) -> tuple[bytes, bytes]:
+    """Return the result of a peer's response, and the peer's public URL, which may be empty."""
+    result, _, public_url = (headers.get_single(PEER_HEADER.lower()) or b"").partition(b" ")
+    return result, public_url

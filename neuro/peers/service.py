@@ -25,8 +25,9 @@ from neuro.peers.node_requests import (
     PEER_HEADER,
     POPULAR_KEYS_PATH,
     format_peer_header,
+    parse_result,
 )
-from neuro.peers.settings import SharingRules
+from neuro.peers.settings import Handling, SharingRules
 from neuro.telemetry.miss_causes import list_causes
 from neuro.util.tasks import keep_running, sleep_until_tick
 
@@ -52,7 +53,7 @@ _log = logging.getLogger("neuro.edge")
 
 BACKLOG: Final = 1_024
 POLL_S: Final = 0.25
-"""Interval at which the certificate files are checked for changes."""
+"""Interval at which the certificate files and the node's readiness are checked for changes."""
 _POSITION_UNKNOWN: Final = 2**64 - 1
 
 
@@ -73,6 +74,8 @@ class PeerServiceParts:
     tls_files: Sequence[Path] | None = None
     """The cluster's CA, this node's certificate and its key."""
     rules: SharingRules = field(default_factory=SharingRules)
+    public_url: str = ""
+    """The URL to which peers may redirect clients for this node's large objects, if any."""
 
 
 class PeerService:
@@ -102,11 +105,13 @@ class PeerService:
         self._published = b""
         self._tls_stamps: object = None
         self._is_running = False
+        self._accepts_redirects = False
         self._cleanups = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
         self._log_streams: set[ClientExchange] = set()
         self.port: int = parts.listener.getsockname()[1]
         self.is_alone = parts.is_alone
+        self.get_unready_reasons: Callable[[], Sequence[str]] = tuple
         self.list_popular_keys: Callable[[], bytes] = bytes
         """Returns the recently hit keys, for the cache warming of a peer."""
         self.log_sources: dict[bytes, Callable[[bytes], AsyncGenerator[bytes, None]]] = {}
@@ -133,6 +138,8 @@ class PeerService:
         if self._parts.tls_files is not None:
             self._load_tls()
             self._tasks.append(keep_running(self._watch_tls, "watch peer certificates"))
+        if self._parts.public_url:
+            self._tasks.append(keep_running(self._watch_readiness, "offer peer redirects"))
         if (has_peers := self._parts.has_peers) is None or has_peers.is_set():
             self._listen()
         else:
@@ -196,10 +203,28 @@ class PeerService:
         others = rank_nodes(key, [node for node in nodes if node != self._parts.node])
         return sorted(others, key=lambda node: distances.get(node, -1))
 
-    def should_copy(self, key: bytes, size_bytes: int, node: int) -> bool:
-        """Count a read of a peer's object, and return whether `SharingRules` call for a copy."""
+    def choose_handling(
+        self,
+        exchange: ClientExchange,
+        node: int,
+        response: UpstreamResponse,
+        *,
+        size_bytes: int,
+        fits: bool,
+    ) -> Handling:
+        """Count a client's GET of an uploaded object that a peer has, and decide what to do.
+
+        Args:
+            response: The response of the peer `node`, which may be only a range of the object.
+            fits: Whether this node can store an object of `size_bytes`.
+        """
+        request, headers = exchange.request, exchange.headers
         is_far = node in self._topology.route((), is_cluster_wide=False).far
-        return self._engine.control(Control.SHOULD_COPY, encode((key, size_bytes, is_far))) > 0
+        url = request.scheme, request.authority, request.target
+        client = (*url, list(headers), b"cookie" in headers, True)
+        response_bytes, public_url = response.content_length or 0, parse_result(response.headers)[1]
+        read = (request.key, size_bytes, response_bytes, fits, is_far, public_url, client)
+        return Handling(max(0, self._engine.control(Control.CHOOSE_HANDLING, encode(read))))
 
     # ---------------------------------------------------------- publishing
 
@@ -218,6 +243,8 @@ class PeerService:
             parts.node,
             parts.tls_files is not None,
             astuple(parts.rules),
+            parts.public_url,
+            self._accepts_redirects,
             [(pool.node, pool.origin_set.number) for pool in pools],
             list(self._certificates.nodes.items()),
             default,
@@ -226,6 +253,14 @@ class PeerService:
         if (encoded := encode(view)) != self._published:
             self._published = encoded
             self._engine.control(Control.SET_CLUSTER, encoded)
+
+    async def _watch_readiness(self) -> None:
+        """Keep peers from redirecting clients to this node while it is drained or not ready."""
+        while True:
+            if (is_ready := not self.get_unready_reasons()) != self._accepts_redirects:
+                self._accepts_redirects = is_ready
+                self._publish()
+            await sleep_until_tick(POLL_S)
 
     def _list_routes(self, origins: list[OriginsSettings]) -> tuple[object, ...]:
         """Return the routes for both peer scopes, as the engine reads them."""
@@ -366,7 +401,7 @@ class PeerService:
                 "peer request failed", extra={"peer": node, "reason": str(error) or "timeout"}
             )
             return None
-        if response.headers.get_single(PEER_HEADER.lower()) == b"plain":
+        if parse_result(response.headers)[0] == b"plain":
             return response
         response.close()
         return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import Final
 
 MIB: Final = 1 << 20
@@ -12,19 +13,27 @@ stored. It covers pages, subresources and most video segments.
 """
 
 
+class Handling(IntEnum):
+    """What a node does with a peer's object. Mirrored in zig/src/shared/cluster.zig."""
+
+    PROXY = 0
+    COPY = 1
+    REDIRECT = 2
+
+
 @dataclass(frozen=True, slots=True)
 class SharingRules:
-    """Thresholds for storing copies of peers' objects, and timeouts for peer requests.
+    """Size thresholds for peers' objects, and timeouts for peer requests.
 
-    Counts are this node's recent misses for the key. Mirrored in zig/src/shared/cluster.zig.
+    Mirrored in zig/src/shared/cluster.zig, where `Rules.decide` applies the thresholds.
     """
 
-    copy_bytes_max: int = 50 * MIB  # Larger objects are copied only if popular.
-    popular_bytes_max: int = 100 * MIB  # Larger ones would evict thousands of small ones.
+    copy_bytes_max: int = 50 * MIB
+    """Larger objects are copied only if they are popular."""
+    proxy_bytes_max: int = 100 * MIB
+    """For larger objects that are not copied, the client is redirected to the peer if possible."""
     learned_bytes_max: int = 0
-    """Size below which a browser's first request stores a copy; see `LEARNED_BYTES_MAX`."""
-    copy_after: int = 2  # An object requested once is stored only at its owner.
-    popular_after: int = 8  # From here, a full copy saves more bytes than it costs.
+    """Size below which a browser's request copies even a cold object; see `LEARNED_BYTES_MAX`."""
     directory_timeout_ms: int = 250
     """How long a miss for a listed key waits for this node's own object directory."""
     connect_timeout_ms: int = 750

@@ -50,7 +50,7 @@ class PeerRoute:
     fallbacks: tuple[int, ...] = ()
     """Peers that can fetch if this node cannot connect to the origin, nearest first."""
     far: frozenset[int] = frozenset()
-    """Peers whose responses are stored at the first request."""
+    """Peers whose small responses are stored even if they are cold."""
     slow: frozenset[int] = frozenset()
     """Peers that are not worth querying even if they have the object: the origin is nearer."""
     is_origin_unreachable: bool = False

@@ -206,6 +206,10 @@ class EdgeService:
         """Serve readiness checks on the edge port, using a callback that lists unready reasons."""
         self._handler.get_unready_reasons = find_unready_reasons
 
+    def _get_unready_reasons(self) -> Sequence[str]:
+        get_reasons = self._handler.get_unready_reasons
+        return () if get_reasons is None else get_reasons()
+
     def watch_responses(self, listener: Callable[[RequestEvent, int], None]) -> None:
         """Register a callback for the request and outcome of each miss that the engine samples."""
         self._engine_fetches.on_response = listener
@@ -224,6 +228,7 @@ class EdgeService:
             list_origins=self._origins.values,
             clock=self._clock,
         )
+        self.peers.get_unready_reasons = self._get_unready_reasons
         self._handler.handle_peer_request = self.peers.handle
         self.explainer.find_peers = self.peers.find_holders
         self.explainer.find_owner = self._find_owner
@@ -235,7 +240,7 @@ class EdgeService:
         assert self.peers is not None
         store, peers, copies = self._store, self.peers, self._settings.object_api.config.copies
         replica = ObjectReplica(store, self._engine, log, is_alone=peers.is_alone, copies=copies)
-        cluster = ObjectCluster(store, replica, log, peers, self._clock, copies)
+        cluster = ObjectCluster(store, replica, log, peers, self._clock, self._settings.object_api)
         self._object_api.cluster = cluster
         self._cluster_work["check objects"] = replica.run_checks
         self._cluster_work["move staged objects"] = replica.run_moves

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from neuro.engine.internal_request_info import AnyRequest
 
 # The bits of `Flag` in zig/src/rules/site_table.zig.
+_REDIRECTS_DOWNLOADS: Final = 32
 _X_CACHE: Final = 64
 _RESPECTS_DIRECTIVES: Final = 128
 _PREDICTIVE_DELIVERY: Final = 256
@@ -75,6 +76,7 @@ class SiteRules:
         """Names in an origin's `Vary` that the key settings or the CORS rules stand in for."""
         self._classify_request_headers()
         flags = (_X_CACHE * self.x_cache) | (_RESPECTS_DIRECTIVES * obeys_directives)
+        flags |= _REDIRECTS_DOWNLOADS * config.redirect_downloads
         flags |= _PREDICTIVE_DELIVERY * config.predictive_delivery
         flags |= _SPECULATION_RULES * config.sends_speculation_rules
         flags |= sum(

@@ -135,7 +135,7 @@ class SiteTable:
         return None if site is None else site.handler or self._open(site)
 
     def is_object_api(self, authority: bytes, target: bytes) -> bool:
-        """Whether a URL belongs to the object API, as `Table.isObjectApi` decides in the engine."""
+        """Whether a URL is for the object API, as the engine's `Table.isObjectPath` decides."""
         return target.startswith(OBJECT_PATH) and (
             self._hosts.find(authority) is None or bool(self._object_host_table.find(authority))
         )

@@ -263,6 +263,7 @@ class LocalCluster:
                 f"admin.purge_token_file={self.location.directory / 'purge.token'}",
                 "--local-writes",
             ),
+            *("--set", f"sharing.public_url=http://{host}:{node.edge}"),
             *("--set", f"cluster.name=test-{self.state.name}", "--peers", peers),
         ]
         if node.content != node.raft + CONTENT_PORT_OFFSET:

@@ -12,7 +12,7 @@ import socket
 import ssl
 from collections import UserDict
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +34,7 @@ PATIENT = SharingRules(
     silent_timeout_ms=20_000,
 )
 """Timeouts that do not expire on a busy machine."""
+COPIES_ONLY_POPULAR = replace(PATIENT, copy_bytes_max=0)
 
 
 def directory_counter(key_hash: bytes) -> ctypes.c_uint8:
@@ -200,6 +201,7 @@ async def run_cluster(
     rules: SharingRules = PATIENT,
     identify: Callable[[int], Callable[[asyncio.Transport], int]] | None = None,
     tls: Callable[[int], Sequence[Path]] | None = None,
+    public_url: Callable[[int], str] = lambda _: "",
     own_options: Mapping[int, dict[str, Any]] | None = None,
     **options: Any,
 ) -> AsyncIterator[PeerCluster]:
@@ -218,6 +220,7 @@ async def run_cluster(
                 identify(node) if identify is not None else lambda _transport: 0,
                 tls_files=None if tls is None else tls(node),
                 rules=rules,
+                public_url=public_url(node),
             )
             url = origin_url if isinstance(origin_url, str) else origin_url(node)
             own = {"cdn_id": f"node-{node}", **options, **(own_options or {}).get(node, {})}

@@ -62,7 +62,7 @@ def wait_until_listed(cluster: Cluster, count: int, *pages: tuple[int, str]) -> 
     """Make objects popular on these nodes until every directory has `count` entries."""
 
     def are_listed() -> bool:
-        for node, path in pages * 3:  # Pass-through, then a copy, then a hit.
+        for node, path in pages * 3:  # A miss, then hits.
             get_body(cluster, node, path)
         return all(read_shared(cluster, node)["entries"] == count for node in cluster.nodes)
 

@@ -1133,7 +1133,7 @@ enum {
     NC_CONTROL_QUERY_PREVIOUS_OWNERS, NC_CONTROL_LISTEN_FOR_PEERS,
     NC_CONTROL_LOAD_PEER_CREDENTIALS, NC_CONTROL_READ_PEER_COUNTER,
     NC_CONTROL_SET_OBJECTS_END, NC_CONTROL_SET_INVALIDATION_BATCH,
-    NC_CONTROL_SHOULD_COPY,          /* counts a read of a peer's object; returns whether to store it */
+    NC_CONTROL_CHOOSE_HANDLING,      /* counts a read of a peer's object; returns a Handling */
     /* Fills in progress (shared/active_fills.zig). */
     NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
     NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */

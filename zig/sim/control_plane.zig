@@ -183,10 +183,8 @@ pub const ControlPlane = struct {
             .routes = @splat(.{ .owners = &.{ 1, 2 }, .fallbacks = fallbacks }),
             .rules = .{
                 .copy_bytes_max = 70_000,
-                .popular_bytes_max = 300_000,
+                .proxy_bytes_max = 300_000,
                 .learned_bytes_max = 20_000,
-                .copy_after = 2,
-                .popular_after = 8,
                 .directory_timeout_ms = 50,
                 .connect_timeout_ms = 500,
                 .lookup_timeout_ms = 500,

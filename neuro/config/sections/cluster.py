@@ -16,6 +16,7 @@ from neuro.config.value_types import (
     NAME,
     PATH,
     PEERS,
+    PUBLIC_URL,
     TEXT,
     Peer,
     choice,
@@ -194,6 +195,14 @@ class SharingConfig:
         default_text="the address of `cluster.raft_bind`, with the port plus 500",
         flag="--content-bind",
         derive=_default_content_bind,
+    )
+    public_url: str | None = option(
+        PUBLIC_URL,
+        "URL at which clients reach this node directly, such as `https://node2.example.org`. Other "
+        "nodes redirect requests for this node's objects of more than 100 MiB there: those of the "
+        "object API, and those of sites with `redirect_downloads`",
+        reason="a node cannot know which of its addresses clients can reach",
+        default_text="none (other nodes proxy the objects)",
     )
     warm_up_ms: int = option(
         DURATION,

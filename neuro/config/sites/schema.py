@@ -342,6 +342,14 @@ class SiteConfig(OriginsConfig):
         default="near",
         effect=CacheEffect.NONE,
     )
+    redirect_downloads: bool = option(
+        BOOLEAN,
+        "Redirect a public download of more than 100 MiB to the `sharing.public_url` of the node "
+        "that has the file, instead of proxying it. The site's pages can then also be requested "
+        "under those URLs, subject to the site's rules",
+        default=False,
+        effect=CacheEffect.NONE,
+    )
     predictive_delivery: bool = option(
         BOOLEAN,
         "Send browsers what they will need next: likely next pages by speculation rules, Early "

@@ -38,7 +38,7 @@ async def test_origin_is_fetched_once_for_all_nodes(start_edge: Any, origin: Any
         assert origin.counts[b"/a"] == 1
 
 
-async def test_a_second_request_leaves_a_copy_as_old_as_the_original(
+async def test_the_first_request_leaves_a_copy_as_old_as_the_original(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH, b"Age: 100", b'ETag: "1"', b"Surrogate-Key: red blue")
@@ -47,12 +47,10 @@ async def test_a_second_request_leaves_a_copy_as_old_as_the_original(
         first = await other.edge.get(b"/a")
         assert first.body == b"hello"
         assert b"detail=peer-%d" % owner.node in first.cache_status
-        assert b"stored" not in first.cache_status
+        assert b"stored" in first.cache_status
         second = await other.edge.get(b"/a")
-        assert b"stored" in second.cache_status
-        third = await other.edge.get(b"/a")
-        assert third.cache_status.startswith(b"NeuroCache; hit")
-        assert [int(reply.get(b"age")) // 100 for reply in (first, second, third)] == [1, 1, 1]
+        assert second.cache_status.startswith(b"NeuroCache; hit")
+        assert [int(reply.get(b"age")) // 100 for reply in (first, second)] == [1, 1]
         key = b"http://site.test/a"
         mine, theirs = (member.edge.slab.acquire(key) for member in (other, owner))
         try:
@@ -382,27 +380,6 @@ async def test_failing_peer_is_skipped(
         assert len(requested) > 8
         assert cluster[1].sent["failed"] == 3
         assert cluster[1].sent["skipped"] == len(requested) - 3
-
-
-async def test_small_objects_are_copied_by_request_count_and_large_ones_never(
-    start_edge: Any, origin: Any
-) -> None:
-    rules = replace(PATIENT, copy_bytes_max=1_000, popular_bytes_max=2_000, popular_after=4)
-    for name, size in ((b"/small", 1_000), (b"/middle", 1_500), (b"/large", 2_500)):
-        origin.gives(name, bytes(size), FRESH)
-    async with run_cluster(start_edge, origin.url, rules=rules) as cluster:
-        stored_after = {}
-        for name in (b"/small", b"/middle", b"/large"):
-            other = cluster.ranked(name)[1]
-            for count in range(1, 7):
-                assert (await other.edge.get(name)).is_whole
-                found = other.edge.slab.acquire(b"http://site.test" + name)
-                if found is not None:
-                    found.release()
-                    stored_after[name] = count
-                    break
-        assert stored_after == {b"/small": 2, b"/middle": 4}
-        assert all(origin.counts[name] == 1 for name in (b"/small", b"/middle", b"/large"))
 
 
 async def test_expired_entries_are_revalidated_by_their_owner_only(

@@ -22,7 +22,7 @@ from neuro.kvstore.mtls.trust_store import TrustStore
 from neuro.peers.listener import identify_node
 from neuro.peers.topology import PeerRoute
 from tests.engine.engine_driver import listen_settings
-from tests.support.peer_cluster import exchange_bytes, run_cluster
+from tests.support.peer_cluster import COPIES_ONLY_POPULAR, exchange_bytes, run_cluster
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
@@ -150,7 +150,8 @@ async def test_revocation_ends_transfers_in_both_directions(
     ca.init_ca(tmp_path)
     files = {node: ca.issue_node(tmp_path, node) for node in (1, 2)}
     trust = {node: TrustStore(each) for node, each in files.items()}
-    async with run_cluster(start_edge, origin.url, **tls_options(files, trust)) as cluster:
+    options = tls_options(files, trust) | {"rules": COPIES_ONLY_POPULAR}
+    async with run_cluster(start_edge, origin.url, **options) as cluster:
         cluster[1].set_route(PeerRoute((2,)))
         with contextlib.closing(await cluster[1].edge.connect()) as client:
             client.send(b"GET", b"/endless")

@@ -38,7 +38,7 @@ def test_keys_are_spread_evenly() -> None:
 
 def test_default_size_thresholds_for_copies() -> None:
     """zig/src/shared/cluster.zig tests the decision."""
-    assert (SharingRules().copy_bytes_max, SharingRules().popular_bytes_max) == (
+    assert (SharingRules().copy_bytes_max, SharingRules().proxy_bytes_max) == (
         50 << 20,
         100 << 20,
     )

@@ -16,19 +16,36 @@ from neuro.config.sites.rules import ResponseHeaderRule
 from neuro.peers.connections import FAILURES_MAX
 from neuro.peers.topology import PeerRoute
 from neuro.sites.signed_urls import sign
-from tests.support.peer_cluster import SITE_KEY, PeerCluster, make_site, run_cluster
+from tests.support.peer_cluster import (
+    COPIES_ONLY_POPULAR,
+    SITE_KEY,
+    PeerCluster,
+    make_site,
+    run_cluster,
+)
 from tests.support.site_toml import reload_site
+from tests.support.video import MIB, SLICE, Video
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
 
 
-async def test_copy_from_a_far_peer_is_stored_at_once(start_edge: Any, origin: Any) -> None:
-    origin.gives(b"/a", b"hello", FRESH)
-    async with run_cluster(start_edge, origin.url, count=2) as cluster:
-        cluster[1].set_route(PeerRoute((2,), far=frozenset({2})))
-        assert (await cluster[1].edge.get(b"/a")).cache_status.endswith(b"; stored; detail=peer-2")
-        assert [cluster[node].edge.service.stats()["requests"] for node in (1, 2)] == [1, 0]
+@pytest.mark.parametrize("is_far", [False, True])
+async def test_slices_from_a_far_peer_are_stored_at_once(
+    start_edge: Any, origin: Any, is_far: bool
+) -> None:
+    Video(origin, MIB + SLICE)
+    options: dict[str, Any] = {
+        "slice_bytes": SLICE,
+        "object_bytes_max": MIB,
+        "rules": COPIES_ONLY_POPULAR,
+    }
+    async with run_cluster(start_edge, origin.url, count=2, **options) as cluster:
+        cluster[1].set_route(PeerRoute((2,), far=frozenset({2} if is_far else ())))
+        cluster[2].set_route(PeerRoute((2,)))
+        assert (await cluster[1].edge.get(b"/clip")).is_whole
+        reply = await cluster[1].edge.get(b"/clip", b"Range: bytes=0-9")
+        assert (b"; hit" in reply.cache_status) == is_far
 
 
 async def test_holder_that_is_slower_than_the_origin_is_skipped(
@@ -74,7 +91,8 @@ async def test_origin_sees_the_client_and_delivery_rules_apply_once(
             b"/a", b"X-Forwarded-For: 2001:db8::7", b"X-Forwarded-Proto: https", forged
         )
         assert (reply.body, reply.get(b"x-node")) == (b"2001:db8::7 https -", None)
-        assert reply.cache_status == b"NeuroCache; fwd=uri-miss; fwd-status=200; detail=peer-2"
+        status = reply.cache_status.replace(b"; stored", b"")
+        assert status == b"NeuroCache; fwd=uri-miss; fwd-status=200; detail=peer-2"
 
 
 @pytest.fixture(params=["known", "unknown"])

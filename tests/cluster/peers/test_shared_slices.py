@@ -10,7 +10,13 @@ from typing import Any
 import pytest
 
 from neuro.peers.topology import PeerRoute
-from tests.support.peer_cluster import SITE_KEY, Member, PeerCluster, run_cluster
+from tests.support.peer_cluster import (
+    COPIES_ONLY_POPULAR,
+    SITE_KEY,
+    Member,
+    PeerCluster,
+    run_cluster,
+)
 from tests.support.video import MIB, SLICE, Video
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
@@ -147,11 +153,11 @@ async def test_variants_stay_apart(cluster: PeerCluster, origin: Any) -> None:
         assert video.sent_bytes == 2 * SLICE
 
 
-async def test_complete_download_is_stored_on_the_second_request(
+async def test_slices_of_a_large_download_are_stored_on_the_second_request(
     start_edge: Any, origin: Any
 ) -> None:
-    video = Video(origin, MIB + SLICE)
-    async with run_cluster(start_edge, origin.url, count=2, **OPTIONS) as cluster:
+    video, rules = Video(origin, MIB + SLICE), COPIES_ONLY_POPULAR
+    async with run_cluster(start_edge, origin.url, count=2, rules=rules, **OPTIONS) as cluster:
         _, other = cluster.ranked(b"/clip")
         assert (await other.edge.get(b"/clip")).body == video.body
         for expected in (b"detail=slice", b"; hit"):

@@ -11,7 +11,6 @@ import pytest
 from neuro.config.sites.access import LimitsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.peers.settings import SharingRules
 from tests.support.peer_cluster import run_cluster
 
 SIZE = 8 << 20
@@ -82,7 +81,7 @@ async def test_cancelled_peer_fetch_counts_until_it_ends(
 ) -> None:
     slow = Slow(origin)
     start = functools.partial(start_edge, rules=site(1))
-    async with run_cluster(start, origin.url, rules=SharingRules(copy_after=1)) as cluster:
+    async with run_cluster(start, origin.url) as cluster:
         other = cluster.ranked(b"/slow")[1].edge
         await request_and_cancel(other, b"/slow")
         await until(lambda: other.service.stats()["requests_in_flight"] == 0)

@@ -150,8 +150,7 @@ async def keeps_the_body(path: Path, edge: Any, origin: Any) -> None:
         assert path.decode(reply) == BODY
         for name in (b"repr-digest", b"content-digest"):
             assert reply.get(name) in (None, digest_of(reply.body))
-        # A peer's object is copied only after repeated requests.
-        is_hit = is_again and path.is_stored and not path.is_peer
+        is_hit = is_again and path.is_stored
         assert any(word in reply.cache_status for word in (b"hit", b"fwd-status=304")) is is_hit
 
 

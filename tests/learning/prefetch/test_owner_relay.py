@@ -28,7 +28,7 @@ KEY = b"http://site.test/"
 
 
 def run_pair(origin: ScriptedOrigin) -> contextlib.AbstractAsyncContextManager[PeerCluster]:
-    rules = replace(PATIENT, learned_bytes_max=LEARNED_BYTES_MAX)
+    rules = replace(PATIENT, copy_bytes_max=0, learned_bytes_max=LEARNED_BYTES_MAX)
     return run_cluster(run_edge, origin.url, count=2, rules=rules, prediction=PredictionSettings())
 
 

@@ -8,12 +8,14 @@ const abi_types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge/purge.zig");
 const origin_state = @import("../upstream/origin_state.zig");
 const origin_set = @import("../upstream/origin_set.zig");
+const peer_redirect = @import("../rules/peer_redirect.zig");
 const config_publish = @import("config_publish.zig");
 const dry_run = @import("dry_run.zig");
 const peer_connections = @import("peer_connections.zig");
 const background = @import("../fetch/background.zig");
 const Address = @import("../upstream/dial.zig").Address;
 const Engine = @import("engine.zig").Engine;
+const Handling = @import("../shared/cluster.zig").Handling;
 const PurgeSelectors = @import("../slab/purge/purge_history.zig").Selectors;
 const Reader = @import("../shared/binary_reader.zig").Reader;
 const LockKey = @import("../shared/cache_lock.zig").Key;
@@ -199,7 +201,7 @@ pub export fn nc_engine_control(
         .read_peer_counter => return @bitCast(shared.cluster.read(text) orelse return -1),
         .set_objects_end => shared.cluster.objects_end.store(number, .seq_cst),
         .set_invalidation_batch => shared.cluster.invalidation_batch.store(number, .seq_cst),
-        .should_copy => return @intFromBool(shouldCopy(engine, text) catch return -1),
+        .choose_handling => return @backingInt(chooseHandling(engine, text) catch return -1),
         .find_fill => return findFill(engine, text),
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
         .prepare_dry_run => return @intCast(dry_run.prepare(engine) catch return -1),
@@ -253,16 +255,29 @@ fn lockKey(engine: *const Engine, key: []const u8) LockKey {
     };
 }
 
-/// Count a read of an object of the object API that only peers have, and decide whether to copy it.
-fn shouldCopy(engine: *Engine, encoded: []const u8) !bool {
+/// Rate an object of the object API that only peers have, and decide what to do with it.
+fn chooseHandling(engine: *Engine, encoded: []const u8) !Handling {
+    var arena = std.heap.ArenaAllocator.init(sys.allocator);
+    defer arena.deinit();
     var reader = Reader{ .bytes = encoded };
-    const Read = struct { key: []const u8, size_bytes: u64, is_far: bool };
-    const read = try reader.value(Read, sys.allocator);
-    const count = engine.shared.cluster.popularity.increment(engine.slab.hashKey(read.key).lo);
-    return engine.cluster.current.load(.monotonic).view.rules.shouldCopy(.{
+    const read = try reader.value(struct {
+        key: []const u8,
+        size_bytes: u64,
+        response_bytes: u64,
+        fits: bool,
+        is_far: bool,
+        public_url: []const u8,
+        client: peer_redirect.Client,
+    }, arena.allocator());
+    const rules = &engine.cluster.current.load(.monotonic).view.rules;
+    return rules.decide(.{
         .size_bytes = read.size_bytes,
-        .request_count = count,
-        .is_far = read.is_far,
+        .rating = engine.shared.cluster.rate(engine.slab.hashKey(read.key).lo, read.size_bytes),
+        .fits = read.fits,
+        // A short range or a 304 costs less than a redirect.
+        .can_redirect = read.response_bytes > rules.proxy_bytes_max and
+            peer_redirect.mayRedirect(read.client, read.public_url),
+        .is_needed = read.is_far,
     });
 }
 

@@ -78,6 +78,16 @@ pub const Entry = struct {
     metadata: []const u8,
 };
 
+/// Return the URL at which the sender of a response would serve the client itself, or an empty
+/// string. It follows an `Entry`, or the result of an `object` request.
+pub fn findPublicUrl(words: []const u8) []const u8 {
+    var rest = std.mem.tokenizeScalar(u8, words, ' ');
+    while (rest.next()) |word| {
+        if (std.mem.indexOf(u8, word, "://") != null) return word;
+    }
+    return "";
+}
+
 /// Return a hash on which two nodes must agree to share a response.
 pub fn digest(rules_digest: []const u8, key: []const u8) u64 {
     return std.hash.XxHash64.hash(std.hash.XxHash64.hash(0, rules_digest), key);

@@ -78,6 +78,8 @@ pub const Request = struct {
     is_upgrade: bool = false,
     /// Whether the request has a session cookie. Set by proxy/phases.zig once the site is known.
     has_session_cookie: bool = false,
+    /// Whether a peer has redirected the client to this node; see rules/peer_redirect.zig.
+    was_redirected: bool = false,
     first: [Known.count]u16 = @splat(absent),
     occurrences: [Known.count]u16 = @splat(0),
 

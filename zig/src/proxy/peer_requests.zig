@@ -8,6 +8,7 @@ const abi_types = @import("../shared/abi_types.zig");
 const char_scan = @import("../http/char_scan.zig");
 const peer_protocol = @import("../http/peer_protocol.zig");
 const date_rebase = @import("../http/proxying/date_rebase.zig");
+const peer_redirect = @import("../rules/peer_redirect.zig");
 const range = @import("../http/caching/range.zig");
 const head_writer = @import("head_writer.zig");
 const synthetic = @import("synthetic.zig");
@@ -44,6 +45,8 @@ pub const State = struct {
     lags_on_purges: bool = false,
     /// Whether the client must get other headers than the stored ones, which an entry has.
     has_own_headers: bool = false,
+    /// Whether the response states this node's public URL, so that the sender may redirect to it.
+    offers_redirect: bool = false,
     node: u16 = 0,
     digest: u64 = 0,
     /// See `protocol.Request`.
@@ -88,6 +91,8 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
         .position = header.position,
         .lags_on_purges = !request.is_object_api and
             header.position > loop.shared.cluster.applied_position.load(.seq_cst),
+        .offers_redirect = loop.cluster.accepts_redirects and !loop.is_draining and
+            peer_redirect.isOffered(loop.sites, loop.cluster.public_url, request),
         .node = header.node,
         .digest = header.digest,
         .result = if (request.is_object_api) .plain else .declined,
@@ -139,6 +144,15 @@ pub fn writeResult(
     }
     writer.text(peer_protocol.header_name ++ ": ");
     writer.text(@tagName(state.result));
+    endPeerHeader(loop, writer, state.offers_redirect and state.operation == .object);
+}
+
+/// End the peer header; see `peer_protocol.findPublicUrl`.
+fn endPeerHeader(loop: *const LoopContext, writer: *head_writer.Writer, has_url: bool) void {
+    if (has_url) {
+        writer.text(" ");
+        writer.text(loop.cluster.public_url);
+    }
     writer.text("\r\n");
 }
 
@@ -192,6 +206,7 @@ pub fn writeEntryHead(
         date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
     }
     writeEntryHeader(loop, &writer, object, is_complete and is_whole);
+    endPeerHeader(loop, &writer, exchange.from_peer.offers_redirect);
     writer.endHead(exchange.disposition);
     loop.commit(writer.length);
     loop.shared.cluster.count(.received_entry, 1);
@@ -221,5 +236,4 @@ fn writeEntryHeader(
     }, &words) catch unreachable;
     writer.length += words.end;
     writer.length += base64.encode(writer.buffer[writer.length..], object.meta()).len;
-    writer.text("\r\n");
 }

@@ -7,6 +7,7 @@ const dictionary_negotiation = @import("../dictionary/negotiation.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const navigation_retry = @import("../rules/access/navigation_retry.zig");
+const peer_redirect = @import("../rules/peer_redirect.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const site_table = @import("../rules/site_table.zig");
@@ -238,6 +239,7 @@ fn identify(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     if (exchange.peer.is_node) return peer_requests.admit(loop, exchange, request);
     abi_types.bump(&loop.stats.requests, 1);
     client_identity.identify(loop.sites, loop.slab, exchange, request);
+    peer_redirect.restore(loop.sites, loop.cluster.public_url, request);
     return true;
 }
 
@@ -245,7 +247,7 @@ fn identify(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
 fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_table.Host {
     const host = loop.sites.findHost(request.authority.slice());
     if (!exchange.peer.is_node) {
-        request.is_object_api = loop.sites.isObjectApi(host.site, request);
+        request.is_object_api = loop.sites.isObjectPath(request.authority.slice(), request.target);
         exchange.row = if (request.is_object_api) 0 else host.row;
     }
     // Object API keys are opaque. For a site, the key, the rules and the origin all use the

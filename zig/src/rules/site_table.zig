@@ -24,6 +24,8 @@ const object_api_prefix = "/cache/";
 pub const Flag = struct {
     /// No site is configured for the host.
     pub const unknown_host: u32 = 1 << 0;
+    /// Clients may be redirected to the node that has a large file; see peer_redirect.zig.
+    pub const redirects_downloads: u32 = 1 << 5;
     pub const x_cache: u32 = 1 << 6;
     /// The Cache-Control and Pragma of requests are honored.
     pub const respects_directives: u32 = 1 << 7;
@@ -177,13 +179,12 @@ pub const Table = struct {
         };
     }
 
-    /// Whether the request is for the object API: under /cache/, on a host that is listed for it or
+    /// Whether a target is for the object API: under /cache/, on a host that is listed for it or
     /// has no site.
-    pub fn isObjectApi(self: *const Table, site: *const Site, request: *const Request) bool {
-        if (!std.mem.startsWith(u8, request.target, object_api_prefix)) return false;
-        if (site == &unknown) return true;
-        const host = hostOf(request.authority.slice());
-        return wildcard.matchesAny(self.object_hosts, .exact, host);
+    pub fn isObjectPath(self: *const Table, authority: []const u8, target: []const u8) bool {
+        if (!std.mem.startsWith(u8, target, object_api_prefix)) return false;
+        return self.find(authority) == &unknown or
+            wildcard.matchesAny(self.object_hosts, .exact, hostOf(authority));
     }
 
     /// Publish the fetch settings of some hosts. Only Python's thread may call this.

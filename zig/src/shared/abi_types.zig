@@ -91,7 +91,7 @@ pub const ControlOperation = enum(u32) {
     read_peer_counter,
     set_objects_end,
     set_invalidation_batch,
-    should_copy,
+    choose_handling,
     find_fill,
     count_fills,
     prepare_dry_run,

@@ -20,40 +20,59 @@ pub const Route = struct {
     is_origin_unreachable: bool = false,
 };
 
+/// What the eviction policy would do with an object that is not in the cache.
+pub const Rating = enum(u8) { cold, ordinary, popular };
+
+/// What a node does with a peer's object. Mirrored by `Handling` in neuro/peers/settings.py.
+pub const Handling = enum(u8) {
+    /// Send it to the client without storing it.
+    proxy,
+    /// Send it to the client, and store it.
+    copy,
+    /// Send the client to the peer.
+    redirect,
+};
+
 /// Mirrors `SharingRules` in neuro/peers/settings.py, which documents the members.
 pub const Rules = struct {
     copy_bytes_max: u64,
-    popular_bytes_max: u64,
+    proxy_bytes_max: u64,
     learned_bytes_max: u64,
-    copy_after: u8,
-    popular_after: u8,
     directory_timeout_ms: u32,
     connect_timeout_ms: u32,
     lookup_timeout_ms: u32,
     silent_timeout_ms: u32,
 
     const Candidate = struct {
+        /// Null while the peer is fetching a body of unknown length, which counts as small.
         size_bytes: ?u64,
-        request_count: u8 = 1,
+        rating: Rating = .ordinary,
+        /// Whether this node can store the object, as a whole or in slices.
+        fits: bool = true,
+        is_sliced: bool = false,
+        /// Whether the client can be sent to the peer; see rules/peer_redirect.zig.
+        can_redirect: bool = false,
         is_predicted: bool = false,
         /// Whether the predictor may learn from the request, for which it needs a copy.
         is_learned: bool = false,
-        /// Whether this node has a use for a copy, whatever the count.
+        /// Whether this node has a use for a copy that the rating does not reflect, or the peer is
+        /// so far away that another request to it is slow.
         is_needed: bool = false,
-        is_far: bool = false,
     };
 
-    /// Decide whether to store a peer's object, or only pass it to the client.
-    pub fn shouldCopy(self: *const Rules, candidate: Candidate) bool {
-        if (candidate.size_bytes orelse 0 > self.popular_bytes_max) return false;
-        if (candidate.is_predicted or candidate.request_count >= self.popular_after) return true;
-        const is_learned = candidate.is_learned and
-            candidate.size_bytes orelse 0 < self.learned_bytes_max;
-        if (is_learned) return true;
-        const is_small =
-            (candidate.size_bytes orelse return candidate.is_far) <= self.copy_bytes_max;
-        return is_small and
-            (candidate.is_needed or candidate.is_far or candidate.request_count >= self.copy_after);
+    /// Decide what to do with a peer's object. The first rule that applies decides.
+    pub fn decide(self: *const Rules, object: Candidate) Handling {
+        const size_bytes = object.size_bytes orelse 0;
+        const is_small = size_bytes <= self.copy_bytes_max;
+        const is_large = size_bytes > self.proxy_bytes_max;
+        if (object.fits and object.rating == .popular) return .copy;
+        if (is_large and object.rating != .cold and object.can_redirect) return .redirect;
+        if (!object.fits) return .proxy;
+        if (is_small and object.rating != .cold) return .copy;
+        const has_use = (object.is_predicted and (!is_large or object.is_sliced)) or
+            (object.is_needed and (is_small or object.is_sliced)) or
+            (object.is_learned and size_bytes < self.learned_bytes_max);
+        return if (has_use) .copy else .proxy;
     }
 };
 
@@ -66,6 +85,10 @@ pub const View = struct {
     /// Plaintext is accepted only after Python has published a view that allows it.
     uses_tls: bool = true,
     rules: Rules = std.mem.zeroes(Rules),
+    /// The value of `sharing.public_url`, or empty.
+    public_url: []const u8 = "",
+    /// Whether peers may send clients to `public_url`, which requires that this node is ready.
+    accepts_redirects: bool = false,
     /// The live peers. Each has an `OriginSet` with one member, which lives as long as the engine.
     peers: []const struct { node: NodeId, origin_set: usize } = &.{},
     /// The certificates that Python has checked. Node 0 means rejected.
@@ -163,6 +186,13 @@ pub const State = struct {
     writes: WriteHistory = .{},
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),
 
+    /// Record a request for an object that is not in this cache, and return the policy's rating.
+    /// Call it at most once per client request. `hash` is `slab.hashKey(key).lo`.
+    pub fn rate(self: *State, hash: u64, size_bytes: u64) Rating {
+        _ = size_bytes;
+        return if (self.popularity.increment(hash) >= 8) .popular else .ordinary;
+    }
+
     pub fn read(self: *State, name: []const u8) ?u64 {
         const counter = std.meta.stringToEnum(Counter, name) orelse return null;
         return self.counters.getPtr(counter).load(.monotonic);
@@ -225,35 +255,39 @@ const Popularity = struct {
     }
 };
 
-test "peer objects are copied by size and popularity, and huge ones never" {
+test "peer objects are copied, proxied or redirected by size and rating" {
     const rules = std.mem.zeroInit(Rules, .{
         .copy_bytes_max = 50,
-        .popular_bytes_max = 100,
+        .proxy_bytes_max = 100,
         .learned_bytes_max = 10,
-        .copy_after = 2,
-        .popular_after = 8,
     });
-    for ([_]Rules.Candidate{
-        .{ .size_bytes = 50, .request_count = 2 },
-        .{ .size_bytes = 50, .is_needed = true },
-        .{ .size_bytes = 100, .request_count = 8 },
-        .{ .size_bytes = 100, .is_predicted = true },
-        .{ .size_bytes = null, .is_predicted = true },
-        .{ .size_bytes = null, .request_count = 8 },
-        .{ .size_bytes = null, .is_far = true },
-        .{ .size_bytes = 9, .is_learned = true },
-        .{ .size_bytes = null, .is_learned = true },
-    }) |candidate| {
-        try std.testing.expect(rules.shouldCopy(candidate));
-    }
-    for ([_]Rules.Candidate{
-        .{ .size_bytes = 1 },
-        .{ .size_bytes = 11, .is_learned = true },
-        .{ .size_bytes = 51, .request_count = 7, .is_needed = true, .is_far = true },
-        .{ .size_bytes = 101, .request_count = 200, .is_predicted = true },
-        .{ .size_bytes = null, .request_count = 2, .is_needed = true },
-    }) |candidate| {
-        try std.testing.expect(!rules.shouldCopy(candidate));
+    // The results are for a cold, an ordinary and a popular object.
+    for ([_]struct { Rules.Candidate, [3]Handling }{
+        .{ .{ .size_bytes = 50, .can_redirect = true }, .{ .proxy, .copy, .copy } },
+        .{ .{ .size_bytes = null }, .{ .proxy, .copy, .copy } },
+        .{ .{ .size_bytes = 51 }, .{ .proxy, .proxy, .copy } },
+        .{ .{ .size_bytes = 100, .can_redirect = true }, .{ .proxy, .proxy, .copy } },
+        .{ .{ .size_bytes = 101, .can_redirect = true }, .{ .proxy, .redirect, .copy } },
+        .{ .{ .size_bytes = 101 }, .{ .proxy, .proxy, .copy } },
+        .{ .{ .size_bytes = 101, .is_sliced = true }, .{ .proxy, .proxy, .copy } },
+        .{ .{ .size_bytes = 1, .fits = false, .is_needed = true }, @splat(.proxy) },
+        .{
+            .{ .size_bytes = 101, .fits = false, .can_redirect = true },
+            .{ .proxy, .redirect, .redirect },
+        },
+        .{ .{ .size_bytes = 100, .is_predicted = true }, @splat(.copy) },
+        .{ .{ .size_bytes = 101, .is_predicted = true }, .{ .proxy, .proxy, .copy } },
+        .{ .{ .size_bytes = 50, .is_needed = true }, @splat(.copy) },
+        .{ .{ .size_bytes = 51, .is_needed = true }, .{ .proxy, .proxy, .copy } },
+        .{ .{ .size_bytes = 101, .is_needed = true, .is_sliced = true }, @splat(.copy) },
+        .{ .{ .size_bytes = 9, .is_learned = true }, @splat(.copy) },
+        .{ .{ .size_bytes = 10, .is_learned = true }, .{ .proxy, .copy, .copy } },
+    }) |row| {
+        for ([_]Rating{ .cold, .ordinary, .popular }, row[1]) |rating, expected| {
+            var object = row[0];
+            object.rating = rating;
+            try std.testing.expectEqual(expected, rules.decide(object));
+        }
     }
 }
 

@@ -13,6 +13,7 @@ const origin_request = @import("../origin_request.zig");
 const passthrough = @import("../passthrough.zig");
 const peers_request = @import("../peers/request.zig");
 const peers_response = @import("../peers/response.zig");
+const peer_redirect = @import("../../rules/peer_redirect.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
@@ -140,6 +141,7 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
         },
         .plain => |plain| try usePlain(miss, scratch, plain),
         .copy => |*copy| try useCopy(miss, scratch, copy),
+        .redirect => |public_url| try redirect(miss, scratch, public_url),
     }
 }
 
@@ -199,7 +201,7 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Err
     miss.slices.forgetResponse();
     miss.slices.setLock(null);
     const may_store = miss.cache.store_refusal == null;
-    const is_copied = miss.peer.progress.should_store and !copy.needs_slices;
+    const is_copied = miss.peer.progress.handling == .copy and !copy.needs_slices;
     if (may_store and (is_copied or try trySlice(miss, scratch, copy))) {
         return store(miss, scratch, copy);
     }
@@ -217,6 +219,20 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Err
     try pass(miss, scratch, try copy.headersWithAge(scratch, miss.loop().wall_s));
 }
 
+/// Send the client to the peer. No cache may store the redirect, because the object can move.
+fn redirect(miss: *Miss, scratch: *Scratch, public_url: []const u8) Error!void {
+    const parts = peer_redirect.locationParts(public_url, &miss.input.snapshot.request);
+    const location = try scratch.concat(&parts);
+    miss.releaseLock(.retry_lookup);
+    try failure.send(miss, scratch, .{
+        .status = 307,
+        .reason = .peer_redirect,
+        .text = "",
+        .is_verbatim = true,
+        .lines = try scratch.concat(&.{ "Location: ", location, "\r\n" }),
+    });
+}
+
 /// Decide whether a copy is stored as a manifest, whose transfer then reads the body.
 fn trySlice(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!bool {
     if (!copy.needs_slices and !miss.peer.has_range) return false;
@@ -230,7 +246,7 @@ fn trySlice(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Er
         &copy.meta,
     );
     if (!is_sliced) return false;
-    miss.slices.skips_slices = copy.needs_slices and !miss.peer.progress.should_store;
+    miss.slices.skips_slices = copy.needs_slices and miss.peer.progress.handling != .copy;
     // A transfer can resume a body, so it need not wait as long as the origin may pause.
     miss.fetch.?.body_timeout_ms = 0;
     return true;

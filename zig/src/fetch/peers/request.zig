@@ -55,6 +55,8 @@ pub const State = struct {
     has_used_fallbacks: bool = false,
     /// Whether the predictor may learn from the client's request.
     is_learned: bool = false,
+    /// The policy's rating of the object. A request counts once, however many peers it tries.
+    rating: ?cluster.Rating = null,
     /// Why the origin has failed, if that is the reason for trying peers.
     origin_failure: ?Cause = null,
 

@@ -1,4 +1,5 @@
-//! Verifies a peer's response, and decides whether to store a copy, pass it on or discard it.
+//! Verifies a peer's response, and decides whether to store a copy, pass it on, redirect the client
+//! to the peer or discard the response.
 //!
 //! The peer has already applied the site's rules and the caching rules. A copy keeps the headers,
 //! the times and the tags of the original, so it expires at the same moment and matches the same
@@ -12,6 +13,7 @@
 
 const std = @import("std");
 const request_rules = @import("../../rules/origin/request_rules.zig");
+const peer_redirect = @import("../../rules/peer_redirect.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
@@ -30,6 +32,7 @@ const Cause = @import("../../http/proxying/failure_cause.zig").Cause;
 const Content = @import("../slices/range_fetch.zig").Content;
 const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../state/error.zig").Error;
+const Handling = @import("../../shared/cluster.zig").Handling;
 const Headers = http_headers.Headers;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
@@ -37,9 +40,12 @@ const PeerCheck = @import("../forwarding/peer_check.zig").PeerCheck;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
+const SiteFlag = @import("../../rules/site_table.zig").Flag;
 const Spec = @import("../../slab/fill.zig").Spec;
 
 const small_bytes_max = 256 << 10;
+/// The size at which a body of unknown length is rated. Most are generated pages.
+const assumed_bytes = 64 << 10;
 /// Smaller differences between two clocks may be ticks during the transfer, and do not shift any
 /// times.
 const clock_tolerance_s = 2;
@@ -50,7 +56,7 @@ const framing_headers =
 pub const Progress = struct {
     /// Whether the response is used, so that no other source is tried.
     is_accepted: bool = false,
-    should_store: bool = false,
+    handling: Handling = .proxy,
     check: PeerCheck = .{},
     /// If the peer has not stored the response, for reports: its reason, the causes in the request,
     /// and the header lines.
@@ -66,6 +72,8 @@ pub const Copy = struct {
     content: ?Content = null,
     /// Whether the body can only be stored in slices.
     needs_slices: bool = false,
+    /// The URL at which the peer would serve the client itself, or empty.
+    public_url: []const u8 = "",
     /// How far this node's clock is ahead of the peer's.
     skew_s: i64,
 
@@ -110,6 +118,8 @@ pub const Verdict = union(enum) {
     plain: Plain,
     /// An accepted response from the peer's cache.
     copy: Copy,
+    /// The client must be sent to the peer, which has this public URL.
+    redirect: []const u8,
 };
 
 pub const Plain = struct { headers: Headers, is_uncacheable: bool };
@@ -134,8 +144,9 @@ pub fn evaluate(
             fetch.window = small_bytes_max + 1;
             return .incomplete;
         }
-        const copy = try readCopy(self, input, fetch, scratch, entry, headers) orelse
+        var copy = try readCopy(self, input, fetch, scratch, entry, headers) orelse
             return discard(input, .sent_wrong);
+        copy.public_url = peer_protocol.findPublicUrl(head.words);
         return evaluateCopy(self, input, cache, fetch, scratch, &copy);
     }
     if (result == .declined or operation == .lookup) return discard(input, .sent_miss);
@@ -394,49 +405,83 @@ fn evaluateCopy(
     // The body may also have ended while a fill was waiting for the disk.
     if (fetch.phase == .done and !self.progress.check.verify(input, fetch)) return .unusable;
     if (!self.progress.is_accepted) {
-        self.progress.should_store = shouldStore(self, input, cache, fetch, copy);
+        self.progress.handling = try chooseHandling(self, input, cache, fetch, scratch, copy);
         accept(self, input, fetch, copy.entry.now_s);
-        loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
+        if (self.progress.handling == .redirect) return .{ .redirect = copy.public_url };
+        loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
     }
     return .{ .copy = copy.* };
 }
 
-/// Count the request, and decide whether a copy is worth its space. A slice counts as an object.
-fn shouldStore(
-    self: *const request.State,
+/// Rate the object, and apply `Rules.decide`. For a sliced file, the size is that of the response.
+fn chooseHandling(
+    self: *request.State,
     input: *const Input,
     cache: *const CacheUse,
     fetch: *const Fetch,
+    scratch: *Scratch,
     copy: *const Copy,
-) bool {
+) Error!Handling {
     const loop = input.loop();
-    const count = loop.shared.cluster.popularity.increment(input.event.event.hash[0]);
-    const size_bytes = if (copy.needs_slices)
-        copy.meta.slice_bytes
-    else if (fetch.phase == .done)
+    const size_bytes: ?u64 = if (fetch.phase == .done and fetch.reading.head.content_length == null)
         fetch.reading.body.items.len
     else
         fetch.reading.head.content_length;
-    if (size_bytes orelse 0 > input.snapshot.settings.policy.object_bytes_max or
-        (size_bytes == null and request.isForRange(input)))
-    {
-        return false;
+    // The slab admits each slice as an object of its own.
+    const stored_bytes = if (copy.meta.slice_bytes != 0) copy.meta.slice_bytes else size_bytes;
+    if (self.rating == null and !input.is_background) {
+        const hash = input.event.event.hash[0];
+        self.rating = loop.shared.cluster.rate(hash, stored_bytes orelse assumed_bytes);
     }
     const is_repeated = cache.stale != null or
         cache.hasWaiters() or
         input.request.message.headers.has("if-modified-since");
-    return loop.cluster.rules.shouldCopy(.{
+    const bytes_max = input.snapshot.settings.policy.object_bytes_max;
+    return loop.cluster.rules.decide(.{
         .size_bytes = size_bytes,
-        .request_count = count,
+        .rating = self.rating orelse .ordinary,
+        .fits = if (copy.needs_slices)
+            copy.meta.slice_bytes <= bytes_max
+        else if (size_bytes) |known|
+            known <= bytes_max
+        else
+            !request.isForRange(input),
+        .is_sliced = copy.needs_slices,
+        .can_redirect = try canRedirect(input, scratch, copy),
         .is_predicted = input.is_background,
         .is_learned = self.is_learned,
         .is_needed = is_repeated or
             self.sources.is_owner or
             request.isForRange(input) or
-            writes.isWithinMargin(&self.writes, input),
-        .is_far = sources.contains(request.routeOf(input).far, self.source.?.node),
+            writes.isWithinMargin(&self.writes, input) or
+            sources.contains(request.routeOf(input).far, self.source.?.node),
     });
+}
+
+/// Whether the response is a public download that the client would also get from the peer's cache.
+fn canRedirect(input: *const Input, scratch: *Scratch, copy: *const Copy) Error!bool {
+    const snapshot = input.snapshot;
+    const sent = &snapshot.request;
+    if (copy.public_url.len == 0 or snapshot.site.flags & SiteFlag.redirects_downloads == 0 or
+        input.is_background or input.isForPeer() or sent.method != .get or sent.was_redirected or
+        copy.content == null or copy.entry.expires_s <= copy.entry.now_s or
+        peer_redirect.isProtected(snapshot.decision))
+    {
+        return false;
+    }
+    // A client may send other values to another host, for example of a keyed cookie.
+    for (copy.meta.vary_names) |name| {
+        if (!std.mem.eql(u8, name, "accept-encoding")) return false;
+    }
+    return peer_redirect.mayRedirect(.{
+        .scheme = sent.scheme,
+        .authority = sent.authority.slice(),
+        .target = sent.target,
+        .headers = (try input.clientHeaders(scratch)).lines,
+        .has_session_cookie = sent.has_session_cookie,
+        .is_object_api = false,
+    }, copy.public_url);
 }
 
 // ---------------------------------------------------------------- verification

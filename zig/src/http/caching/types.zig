@@ -154,6 +154,7 @@ pub const Reason = enum {
 
     // The node responds itself, usually to reject the request.
     speculation_rules,
+    peer_redirect,
     prefetch_declined,
     only_if_cached,
     rate_limited,
