@@ -43,8 +43,9 @@ pub const State = struct {
     /// Whether the cache must not be used yet, because it may have a response that the sender has
     /// purged.
     lags_on_purges: bool = false,
-    /// Whether the client must get other headers than the stored ones, which an entry has.
-    has_own_headers: bool = false,
+    /// Whether no entry may be sent, because the client must get other headers than the stored
+    /// ones, or the body has not been stored.
+    is_for_one_client: bool = false,
     /// Whether the response states this node's public URL, so that the sender may redirect to it.
     offers_redirect: bool = false,
     node: u16 = 0,
@@ -174,7 +175,7 @@ pub fn writeEntryHead(
     const is_copyable = object.born() != 0 and
         if (status == 206) object.status() == 200 else status == object.status();
     if (!operation.wantsEntry() or
-        exchange.from_peer.has_own_headers or
+        exchange.from_peer.is_for_one_client or
         !is_copyable or
         head_bytes > entry_head_bytes_max)
     {

@@ -6,6 +6,7 @@ const client_response = @import("../client_response.zig");
 const delta_response = @import("../storing/delta_response.zig");
 const long_lived = @import("../long_lived.zig");
 const origin_response = @import("../origin_response.zig");
+const peer_client = @import("peer_client.zig");
 const peering = @import("peering.zig");
 const phases = @import("../phases.zig");
 const purge = @import("../../slab/purge/purge.zig");
@@ -60,6 +61,7 @@ pub fn advance(miss: *Miss, fill: *CacheFill) Error!void {
         .needs_job => return miss.submit(runWrite, phases.onJobDone),
         .refused => |refusal| return restart(miss, refusal),
         .finished => |finished| {
+            if (!finished.is_stored) peer_client.preventCopy(miss);
             client_response.sendStored(miss, fill.takeHead(), finished.object, fill.reason);
             if (!finished.is_stored) report.recordBrokenBody(miss, miss.input.primaryKey());
             miss.loop().slab.unpin(finished.object);

@@ -79,8 +79,13 @@ pub fn keepPrivateHeaders(
 ) Scratch.Error!void {
     const exchange = miss.client() orelse return;
     if (!miss.input.isForPeer() or miss.input.isAnonymous()) return;
-    exchange.from_peer.has_own_headers =
+    exchange.from_peer.is_for_one_client =
         try peers_serving.hasPrivateHeaders(&miss.input, scratch, headers);
+}
+
+/// Send a plain response instead of an entry, because this node has refused to store the body.
+pub fn preventCopy(miss: *const Miss) void {
+    if (miss.input.isForPeer()) (miss.client() orelse return).from_peer.is_for_one_client = true;
 }
 
 /// Send the heartbeats that are due, and decline the requests for which this node cannot connect to
