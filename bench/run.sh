@@ -50,6 +50,9 @@ busy-site) # measure the gain and cost of prediction at 36 and 1,457 requests/s 
     make --no-print-directory program
     $python -m bench.prediction.busy_site --program dist/neurocache ${BENCH_ARGS:-}
     ;;
+busy-staleness) # measure the gain of the staleness budget at 1,000 requests/s (90 seconds)
+    $python -m bench.prediction.busy_staleness ${BENCH_ARGS:-}
+    ;;
 browser) # measure predictive delivery in Chromium with WordPress (10 minutes); BENCH_ARGS="--log FILE"
     $python -m bench.browser.run ${BENCH_ARGS:-}
     ;;

@@ -160,7 +160,7 @@ def read_cpu_s(pid: int) -> float:
 
 @contextlib.contextmanager
 def run_nodes(
-    origin_port: int, count: int, program: Sequence[str], *, predicts: bool
+    origin_port: int, count: int, program: Sequence[str], *extra: str, predicts: bool
 ) -> Iterator[Cluster]:
     """Run a cluster with the defaults, except that it does not train."""
     with tempfile.TemporaryDirectory() as name:
@@ -169,11 +169,12 @@ def run_nodes(
             f'[[site]]\nhosts = ["site.test"]\norigins = ["http://127.0.0.1:{origin_port}"]\n'
             f"predictive_delivery = {value}\n"
         )
-        args = ["--config", str(file), "--trusted-proxies", "127.0.0.1"]
+        args = ["--config", str(file), "--trusted-proxies", "127.0.0.1", *extra]
         args += ["--set", f"prediction.enabled={value}", "--set", "prediction.training=false"]
         with Cluster(Path(name), *args, count=count, memory="512MiB", program=program) as cluster:
             cluster.start()
-            cluster.wait_until_joined()
+            if count > 1:  # A single node takes no lease.
+                cluster.wait_until_joined()
             yield cluster
 
 

@@ -8,7 +8,7 @@ debt, and work is given up in this order until spending equals income:
 3. Only a sample of the clients is processed.
 
 A site that needs less than its fair share is *protected*: it reaches steps 2 and 3 only after the
-other sites have been reduced to less than 1% of their clients.
+other sites have been reduced to less than 1% of their clients. Staleness budgets are protected too.
 """
 
 from __future__ import annotations

@@ -283,7 +283,7 @@ class EdgeLimits:
 
     fills_max: int = 512
     collapse_wait_ms: int = 60_000  # Equals the default timeout for the origin's response.
-    background_max: int = 64
+    background_max: int = 256  # Revalidations for 1,000 stale responses per second, at 250 ms.
 
 
 @dataclass(frozen=True, slots=True)

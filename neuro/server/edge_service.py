@@ -299,6 +299,8 @@ class EdgeService:
         self._bridge.start()
         self._buffer_monitor.start()
         self.agent.start()
+        if self.peers is not None:
+            self.stale_budget.pool.start(self.peers)
         if self.prediction is not None:
             self.prediction.start()
 
@@ -468,6 +470,7 @@ class EdgeService:
     # ------------------------------------------------------------- helpers
 
     async def _stop_cluster_work(self) -> None:
+        await self.stale_budget.pool.stop()
         tasks, self._cluster_tasks = self._cluster_tasks, []
         for task in tasks:
             task.cancel()

@@ -3,6 +3,7 @@
 The budget is a token bucket. Each request adds the allowed fraction of outdated responses. Each
 stale response takes one token, which is refunded if revalidation finds the object unchanged. The
 limit therefore holds however wrong the estimates are; they only affect how many waits are avoided.
+In a cluster, the bucket is the sum of the nodes' balances (`budget_pool`).
 
 Two policies can spend the budget: the baseline, which estimates change rates per site, content kind
 and object, and the PPO agent (`neuro.learning`), which observes `change_history`. Every
@@ -19,7 +20,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass
 from math import exp, expm1, inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.learning.ppo.learner import Learner
 from neuro.learning.stale.change_history import (
@@ -103,6 +104,15 @@ class Tally:
         }
 
 
+class Balance(NamedTuple):
+    """One node's part of a cluster's token bucket."""
+
+    level: float
+    recent_income: float
+    granted: float = 0.0
+    """Tokens that the node has just deducted from `level`, for the receiver."""
+
+
 @dataclass(slots=True)
 class _Rate:
     changes: float = 0.0
@@ -157,8 +167,13 @@ class StalenessBudget:
     Until `set_limit` activates it, it only projects what a budget would achieve.
     """
 
-    def __init__(self, node: StalenessState) -> None:
+    def __init__(self, node: StalenessState, scope: str = "") -> None:
+        """Create an inactive budget. `scope` names its site and paths."""
         self._node = node
+        self._scope = scope
+        self.peer_balances: dict[int, Balance] = {}
+        """The last known balance of each peer."""
+        self._peer_level = self._peer_income = 0.0
         self._history = ChangeHistory(node.tables)
         self._site = _Rate()
         # Per kind, the rates of objects never revalidated, never changed, and changed.
@@ -177,8 +192,42 @@ class StalenessBudget:
         """
         if one_in != self.one_in * self.is_active:
             self.one_in, self.is_active = one_in or PROJECTED_ONE_IN, one_in > 0
-            self._level = self._recent_income = 0.0
+            self._level = self._recent_income = self._peer_level = self._peer_income = 0.0
+            self.peer_balances.clear()
             self.tally = Tally()
+
+    @property
+    def name(self) -> str:
+        """The scope and the limit. Only budgets with the same name may exchange tokens."""
+        return f"{self._scope} 1/{self.one_in * self.is_active}"
+
+    @property
+    def can_pay(self) -> bool:
+        """Whether this node itself holds the token for a stale response."""
+        return self._level >= 1
+
+    def get_balance(self) -> Balance:
+        """Return this node's part of the bucket."""
+        return Balance(max(0.0, self._level), self._recent_income)
+
+    def set_peer_balance(self, node: int, balance: Balance | None) -> None:
+        """Record a peer's part of the bucket, or with None that it is not available."""
+        if balance is None:
+            self.peer_balances.pop(node, None)
+        else:
+            self.peer_balances[node] = balance
+        self._peer_level = sum(each.level for each in self.peer_balances.values())
+        self._peer_income = sum(each.recent_income for each in self.peer_balances.values())
+
+    def withdraw(self) -> Balance:
+        """Deduct half of this node's tokens for a peer, but at least one if it has as many."""
+        granted = max(0.0, min(1.0, self._level), self._level / 2)
+        self._level -= granted
+        return self.get_balance()._replace(granted=granted)
+
+    def deposit(self, tokens: float) -> None:
+        """Add the tokens that a peer has withdrawn."""
+        self._level += tokens
 
     @property
     def risk_max(self) -> float:
@@ -195,7 +244,8 @@ class StalenessBudget:
             self._recent_income * exp(min(0.0, self._paid_s - now_s) / CAPACITY_WINDOW_S) + income
         )
         self._paid_s = now_s
-        self._level = min(self._capacity, self._level + income)
+        self._level = min(self._capacity, self._level)
+        self._refill(income)
         self.tally.requests += count
 
     def may_serve_stale(self, cached: CachedCopy, now_s: float) -> bool:
@@ -203,9 +253,9 @@ class StalenessBudget:
 
         The estimated probability that it has changed must be below a limit that falls as the budget
         is spent. The result is False if the budget is empty, the object expired too long ago, or it
-        predates a suspected edit or deployment.
+        predates a suspected edit or deployment. The token may be at a peer; see `can_pay`.
         """
-        price = self._price(cached, now_s, self._level)
+        price = self._price(cached, now_s, self._level + self._peer_level)
         if price == inf:
             return False
         if not self._node.learner.is_learned_active:
@@ -247,7 +297,7 @@ class StalenessBudget:
             self.charge(waited)
         # Both policies are scored at the level that they saw, which does not depend on the result.
         # Without a client there was no decision, and the sample only serves for training.
-        level = self._level + served_stale if served_stale or waited else 0
+        level = self._level + self._peer_level + served_stale if served_stale or waited else 0
         price = self._price(cached, now_s, level)
         self._settle(served_stale, is_changed=is_changed)
         age_s = now_s - cached.born_s
@@ -294,14 +344,18 @@ class StalenessBudget:
 
     @property
     def _capacity(self) -> float:
-        return max(CAPACITY_MIN, self._recent_income)
+        return max(CAPACITY_MIN, self._recent_income + self._peer_income)
+
+    def _refill(self, tokens: float) -> None:
+        room = self._capacity - self._peer_level - self._level
+        self._level += min(tokens, max(0.0, room))
 
     def _settle(self, count: int, *, is_changed: bool) -> None:
         if is_changed:
             self.tally.outdated += count
         else:
             self.tally.confirmed += count
-            self._level = min(self._capacity, self._level + count)
+            self._refill(count)
 
     def _observe(
         self, cached: CachedCopy, now_s: float, price: float, latency_s: float, *, is_changed: bool

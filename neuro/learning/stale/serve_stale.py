@@ -4,6 +4,8 @@ The engine queries this module before it serves an expired object, and reports w
 found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are tracked until their
 revalidation ends. Nothing is written to the slab, so no grace period has to be revoked after a
 restart or purge, or on another node.
+
+The work is charged to the CPU budget of learning, and is the last that a node gives up.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import time
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -28,6 +31,7 @@ from neuro.engine.internal_request_info import (
 )
 from neuro.engine.work_budget import WorkBudget
 from neuro.learning.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState, Tally
+from neuro.learning.stale.budget_pool import BudgetPool
 from neuro.learning.stale.change_history import (
     CODE,
     DATA,
@@ -60,6 +64,7 @@ SAMPLED_MAX: Final = 32
 ENTRIES_MAX: Final = 16_384
 """Entries in the table of pending stale responses (4 MB)."""
 SHOWN_MAX: Final = 20
+_HASH_RANGE: Final = 1 << 16
 _KINDS: Final = (
     (PAGE, (b"text/html", b"application/xhtml")),
     (CODE, (b"text/css", b"text/javascript", b"application/javascript", b"font/")),
@@ -135,6 +140,7 @@ class StaleRegistry:
         self.slab = slab
         self.on_latency: Callable[[str, int], None] = lambda *_: None
         """Called with the kind of an origin's response, and its time to first byte in us."""
+        self.pool = BudgetPool(feed.cpu, lambda: self.now_s)
         self._feed = feed
         self._work = feed.add_budget(WorkBudget("staleness"))
         self._get_sites = get_sites
@@ -165,7 +171,9 @@ class StaleRegistry:
         kept = self._budgets[title] = {}
         for paths, one_in in rules:
             if paths not in kept:
-                kept[paths] = known.get(paths) or StalenessBudget(self.staleness)
+                kept[paths] = known.get(paths) or StalenessBudget(
+                    self.staleness, f"{title} {paths}"
+                )
                 kept[paths].set_limit(one_in)
             budgets.append(kept[paths])
         if self._subscription is None:
@@ -175,8 +183,9 @@ class StaleRegistry:
     def retain(self, titles: set[str]) -> None:
         """Drop the budgets of all sites except those with these titles."""
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
-        is_used = any(each.is_active for site in self._budgets.values() for each in site.values())
-        self.staleness.learner.unused_reason = "" if is_used else "No site has a staleness budget"
+        budgets = (each for site in self._budgets.values() for each in site.values())
+        active = self.pool.budgets = {each.name: each for each in budgets if each.is_active}
+        self.staleness.learner.unused_reason = "" if active else "No site has a staleness budget"
 
     def find_site(self, key: bytes) -> SiteStaleness | None:
         """Return the staleness budget handler of the site that a cache key belongs to, if any."""
@@ -235,14 +244,37 @@ class StaleRegistry:
             ],
         }
 
-    def _decide(self, query: Query) -> None:
-        site, is_for_peer = self.find_site(query.request.key), query.request.is_from_node
-        is_granted = site is not None and site.try_charge(query.payload, is_for_peer=is_for_peer)
-        query.reply(b"1" if is_granted else b"")
+    def _decide(self, query: Query, *, may_wait: bool = True) -> None:
+        with self._feed.cpu:
+            key, now_s = query.payload, self.now_s
+            site = self.find_site(query.request.key) if self._is_sampled(key) else None
+            if site is None or (covered := site.find_coverage(key, now_s)) is None:
+                query.reply()
+            elif covered[0].can_pay:
+                site.charge(key, *covered, is_for_peer=query.request.is_from_node)
+                query.reply(b"1")
+            elif may_wait:
+                self.pool.request_tokens(covered[0], partial(self._decide, query, may_wait=False))
+            else:
+                query.reply()
 
     def _record_fetch(self, query: Query) -> None:
-        if (site := self.find_site(query.request.key)) is not None:
-            site.record_fetch(query.request.key, FetchReport.from_bytes(query.payload))
+        with self._feed.cpu:
+            report = FetchReport.from_bytes(query.payload)
+            is_optional = (
+                report.finding == Finding.UNCHANGED
+                and not report.is_from_peer
+                and hash(report.key) not in self.pending_stale
+            )
+            if is_optional and not self._is_sampled(report.key):
+                return
+            if (site := self.find_site(query.request.key)) is not None:
+                site.record_fetch(query.request.key, report)
+
+    def _is_sampled(self, key: bytes) -> bool:
+        """Whether the CPU budget allows work on an object."""
+        share = self._feed.cpu.get_allowance(is_protected=True).share
+        return hash(key) % _HASH_RANGE < share * _HASH_RANGE
 
     def _record_edit(self, query: Query) -> None:
         if (site := self.find_site(query.request.key)) is not None:
@@ -252,7 +284,7 @@ class StaleRegistry:
         """Refill the budgets from a sample of access records.
 
         Uncached and evicted objects are skipped. Stale objects are soon replaced, so
-        `SiteStaleness.try_charge` counts those requests itself.
+        `SiteStaleness.charge` counts those requests itself.
         """
         count, now_s = len(block) // RECORD_BYTES, self.now_s
         sample = self._work.sample(count, SAMPLED_MAX)
@@ -319,17 +351,14 @@ class SiteStaleness:
             return self._budgets[found[0]] if found[1] else None
         return self._budgets[-1]
 
-    def try_charge(self, key: bytes, *, is_for_peer: bool) -> bool:
-        """Charge the budget for one stale response. Returns False if the client has to wait."""
-        now_s = self._registry.now_s
-        if (covered := self.find_coverage(key, now_s)) is None:
-            return False
-        budget, born_s = covered
+    def charge(
+        self, key: bytes, budget: StalenessBudget, born_s: int, *, is_for_peer: bool
+    ) -> None:
+        """Charge for one stale response. `budget` and `born_s` are from `find_coverage`."""
         self._track(key, born_s, budget).count += 1
         if not is_for_peer:  # The peer counts the request for its own budget.
-            budget.record_requests(1, now_s)
+            budget.record_requests(1, self._registry.now_s)
         budget.charge()
-        return True
 
     def record_edit(self, keys: Iterable[bytes]) -> None:
         """Record a purge or modification, after which objects are revalidated, not served stale.

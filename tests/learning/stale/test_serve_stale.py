@@ -13,6 +13,7 @@ import pytest
 from neuro.cli.ctl.tuning_report import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
+from neuro.engine import cpu_budget
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
@@ -162,6 +163,28 @@ async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: ScriptedOri
         assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
 
 
+@pytest.mark.slow
+async def test_decisions_continue_beyond_the_burst_of_the_engine(origin: ScriptedOrigin) -> None:
+    async with trusting(origin) as edge:
+        stale = [await is_served_stale(edge, b"/steady") for _ in range(800)]
+        assert sum(stale[-200:]) > 190
+
+
+async def test_decisions_are_the_last_work_that_the_cpu_budget_stops(
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cpu_budget, "monotonic", lambda: 1e9)
+    async with trusting(origin) as edge:
+        cpu = edge.service.access.cpu
+        while cpu.get_allowance().share > 0.1:
+            cpu.charge(0.01)
+        assert await is_served_stale(edge, b"/steady")
+        cpu.charge(1_000)
+        for target in (targets := [b"/steady?%d" % number for number in range(8)]):
+            await edge.get(target)
+        assert sum([await is_served_stale(edge, target) for target in targets]) < 2
+
+
 async def test_client_goes_to_the_origin_if_python_does_not_reply(origin: ScriptedOrigin) -> None:
     async with trusting(origin) as edge:
         edge.service._engine_fetches.queries.register("serve-stale", lambda _: None)
@@ -291,8 +314,7 @@ async def test_revalidation_by_a_peer_counts_as_unchanged(origin: ScriptedOrigin
                 await wait_for(lambda: explain(edge, b"/a?29")["decision"]["reason"] != "fresh")
                 for number in 2 * [*range(30)]:
                     await is_served_stale(edge, b"/a?%d" % number)
-        assert count(edge)["confirmed"] == count(edge)["served_stale"]
-        assert count(group[2].edge)["served_stale"] == 0, "a node without clients has no budget"
+        await wait_for(lambda: count(edge)["confirmed"] == count(edge)["served_stale"])
 
 
 @pytest.mark.usefixtures("patient_peers")
@@ -335,6 +357,23 @@ async def test_budget_of_the_owner_covers_clients_of_a_peer(origin: ScriptedOrig
         assert count(owner)["outdated"] == 1
         page.text = b"third"
         assert (await edge.get(path, b"Cookie: session=1")).body == b"third"
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_owner_without_clients_spends_the_tokens_of_a_peer(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        owner, edge = group[1].edge, group[2].edge
+        path = find_own(group, owner, b"/a")
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        async with asyncio.timeout(DEADLINE_S):
+            while count(owner)["served_stale"] < REVALIDATIONS:
+                await edge.get(path)
+                await settle(owner)
+        assert count(owner)["requests"] < ONE_IN
+        page.text = b"other"
+        assert (await edge.get(path)).body == b"first"
+        await wait_for(lambda: count(owner)["outdated"] == 1)
 
 
 @pytest.mark.parametrize("control", [b"max-age=10", b"max-age=10, stale-while-revalidate=999"])

@@ -35,18 +35,29 @@ pub const LearnedValues = struct {
     }
 };
 
-/// A lock-free set of slab handles, in which a new member replaces one with the same slot.
+/// A lock-free, set-associative set of slab handles. In a full bucket, a new member replaces
+/// another. Each member that is lost can cost a staleness budget a token.
 const HandleSet = struct {
-    slots: [4093]std.atomic.Value(u64) = @splat(.init(0)),
+    const ways = 8;
+
+    buckets: [1021][ways]std.atomic.Value(u64) = @splat(@splat(.init(0))),
 
     pub fn add(self: *HandleSet, handle: u64) void {
-        self.slots[handle % self.slots.len].store(handle, .monotonic);
+        const bucket = &self.buckets[handle % self.buckets.len];
+        for (bucket) |*slot| if (slot.load(.monotonic) == handle) return;
+        for (bucket) |*slot| {
+            if (slot.cmpxchgStrong(0, handle, .monotonic, .monotonic) == null) return;
+        }
+        bucket[handle / self.buckets.len % ways].store(handle, .monotonic);
     }
 
     /// Remove a handle, and return whether it was a member.
     pub fn remove(self: *HandleSet, handle: u64) bool {
-        const slot = &self.slots[handle % self.slots.len];
-        return slot.cmpxchgStrong(handle, 0, .monotonic, .monotonic) == null;
+        for (&self.buckets[handle % self.buckets.len]) |*slot| {
+            if (slot.load(.monotonic) != handle) continue;
+            if (slot.cmpxchgStrong(handle, 0, .monotonic, .monotonic) == null) return true;
+        }
+        return false;
     }
 };
 
@@ -82,3 +93,11 @@ const Table = struct {
         return memory.dupe(u8, self.entries.get(key) orelse "");
     }
 };
+
+test "handles with the same bucket do not replace each other" {
+    var set = HandleSet{};
+    const step = set.buckets.len * HandleSet.ways;
+    for (0..2 * HandleSet.ways) |index| set.add(1 + index % HandleSet.ways * step);
+    for (0..HandleSet.ways) |index| try std.testing.expect(set.remove(1 + index * step));
+    try std.testing.expect(!set.remove(1));
+}

@@ -19,7 +19,9 @@ pub const local_responses = perNode("local responses", 5, 400);
 pub const peer_responses = perNode("peer responses", 5, 400);
 pub const directory = fair("directory", 20, 1024);
 
-pub const stale_queries = fair("stale queries", 16, 1024);
+/// The CPU budget of learning decides which queries are evaluated. This limit only bounds the cost
+/// of the others.
+pub const stale_queries = fair("stale queries", 2000, 1024);
 pub const stale_results = perNode("stale results", 5, 512);
 /// Sites without a staleness budget only project its effect.
 pub const stale_projections = perNode("stale projections", 5, 128);

@@ -1,0 +1,153 @@
+"""Joins the token buckets of a cluster's nodes into one staleness budget.
+
+Requests refill the bucket of the node that serves them, but the owner of a key spends the tokens.
+Each node therefore reads the balances of its peers, and decides with their sum. It spends only
+tokens that it holds. If it has none, it takes some from a peer, which deducts them before it
+responds. A lost message thus loses tokens, and no failure can create any. Consensus is not used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import isfinite
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.engine.cache import Outcome
+from neuro.engine.http.headers import Headers
+from neuro.errors import UpstreamError
+from neuro.learning.stale.budget import Balance
+from neuro.util.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.cpu_budget import CpuBudget
+    from neuro.learning.stale.budget import StalenessBudget
+    from neuro.peers.service import PeerService
+
+PATH: Final = b"/staleness-budget"
+POLL_S: Final = 1.0
+POLLS_PER_S_MAX: Final = 4
+"""Requests for balances that a node sends. A large cluster polls each peer less often."""
+TRANSFER_WAIT_S: Final = 0.05
+"""Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
+RESPONSE_TIMEOUT_S: Final = 2.0
+MESSAGE_BYTES_MAX: Final = 4 << 20
+
+
+def decode_balances(data: bytes) -> dict[str, Balance]:
+    """Parse a peer's response. Raises `ValueError` if it is malformed."""
+    try:
+        balances = {name: Balance(*row) for name, row in msgpack.unpackb(data).items()}
+        if all(isfinite(value) and value >= 0 for each in balances.values() for value in each):
+            return balances
+    except (TypeError, AttributeError) as error:
+        raise ValueError("expected a map of balances") from error
+    raise ValueError("a balance is negative or is not a finite number")
+
+
+class BudgetPool:
+    """One node's side of the exchange. Without peers, it does nothing."""
+
+    def __init__(self, cpu: CpuBudget, get_now_s: Callable[[], float]) -> None:
+        self.budgets: dict[str, StalenessBudget] = {}
+        """The active budgets, by a name that is equal on nodes with the same site and rule."""
+        self._cpu = cpu
+        self._get_now_s = get_now_s
+        self._peers: PeerService | None = None
+        self._transfers: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def start(self, peers: PeerService) -> None:
+        """Start responding to peers and polling their balances."""
+        self._peers = peers
+        peers.handlers[PATH] = self._respond
+        self._tasks.add(keep_running(self._run, "staleness budgets of peers"))
+
+    async def stop(self) -> None:
+        """Cancel all requests to peers. Idempotent."""
+        self._peers = None
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def request_tokens(self, budget: StalenessBudget, on_done: Callable[[], None]) -> None:
+        """Take tokens from peers. Call `on_done` once they arrive, or after `TRANSFER_WAIT_S`."""
+        name = budget.name
+        if (transfer := self._transfers.get(name)) is None:
+            transfer = self._transfers[name] = self._spawn(self._transfer(budget))
+            transfer.add_done_callback(lambda _: self._transfers.pop(name))
+
+        async def wait() -> None:
+            await asyncio.wait([transfer], timeout=TRANSFER_WAIT_S)
+            on_done()
+
+        self._spawn(wait())
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        self._tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _run(self) -> None:
+        had_peers = False
+        while (peers := self._peers) is not None:
+            nodes = peers.list_peers() if self.budgets else {}
+            for budget in self.budgets.values() if nodes or had_peers else ():
+                budget.record_requests(0, self._get_now_s())  # An idle node's income decays too.
+                for node in budget.peer_balances.keys() - nodes:
+                    budget.set_peer_balance(node, None)
+            had_peers = bool(nodes)
+            await asyncio.gather(*map(self._poll, nodes))
+            await asyncio.sleep(max(POLL_S, len(nodes) / POLLS_PER_S_MAX))
+
+    async def _poll(self, node: int) -> None:
+        balances = await self._request(node, "")
+        with self._cpu:
+            for name, budget in self.budgets.items():
+                budget.set_peer_balance(node, balances.get(name))
+
+    async def _transfer(self, budget: StalenessBudget) -> None:
+        """Take tokens from the peers that have most, until one stale response is covered."""
+        name, known = budget.name, budget.peer_balances
+        for node, last in sorted(known.items(), key=lambda each: -each[1].level):
+            if budget.can_pay or not last.level:
+                return
+            balance = (await self._request(node, name)).get(name)
+            if budget.name != name:  # A reload has changed the limit.
+                return
+            budget.set_peer_balance(node, balance)
+            budget.deposit(balance.granted if balance else 0)
+
+    async def _request(self, node: int, name: str) -> dict[str, Balance]:
+        """Take tokens of the named budget, or read all balances. A failure returns none."""
+        if (peers := self._peers) is None:
+            return {}
+        data = bytearray()
+        try:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                response = await peers.request(
+                    node, "control", PATH, (), b"POST", body=name.encode()
+                )
+                if response is None:
+                    return {}
+                with response:
+                    while len(data) <= MESSAGE_BYTES_MAX and (chunk := await response.read()):
+                        data += chunk
+            return decode_balances(bytes(data))
+        except (UpstreamError, TimeoutError, ValueError):
+            return {}
+
+    async def _respond(self, exchange: ClientExchange) -> None:
+        body = b""
+        async for chunk in exchange.read_body():
+            body = (body + chunk)[:MESSAGE_BYTES_MAX]
+        with self._cpu:
+            if not (name := body.decode(errors="replace")):
+                balances = {name: budget.get_balance() for name, budget in self.budgets.items()}
+            else:
+                balances = {name: self.budgets[name].withdraw()} if name in self.budgets else {}
+            exchange.send_bytes(200, Headers(), msgpack.packb(balances), outcome=Outcome.BYPASS)
