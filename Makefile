@@ -53,8 +53,9 @@ slim: freeze ## build dist/neurocache-slim, which lacks torch and onnxruntime an
 torch: $(TOOLS_STAMP) ## install the CPU build of torch into .venv
 	@flock $(VENV) packaging/train_packages.sh --cpu-only
 
-models: native torch $(ONNX) ## pretrain the GPT-2 weights that ship with the program (5 minutes)
+models: native torch $(ONNX) ## pretrain the GPT-2 and PPO weights that ship with the program (10 minutes)
 	@PYTHONPATH=$(ONNX) $(PYTHON) -m neuro.learning.gpt.pretraining
+	@$(PYTHON) -m neuro.learning.eviction.pretraining
 
 ml-bundle: torch
 	@$(PYTHON) packaging/ml_bundle.py

@@ -37,35 +37,33 @@ cdef extern from "neurocache.h" nogil:
         uint64_t objects, bytes, torn, superseded, duration_us
         uint32_t previous, is_scanning
 
-    int NC_POLICY_COUNT, NC_SIMULATOR_CACHES_MAX
+    int NC_GOAL_LATENCY, NC_GOAL_HITS, NC_GOAL_BYTES
+    uint32_t NC_SAMPLE_REQUESTS_MAX
     ctypedef struct nc_simulator:
         pass
+    ctypedef struct nc_simulator_step:
+        float reward
 
     ctypedef struct nc_policy:
-        uint32_t kind
-        uint32_t flags
-        uint32_t small_permille
-        uint32_t ghost_permille
-        uint32_t promote_hits
-        uint32_t object_weight_permille
-        uint32_t newcomer_permille
-        uint32_t history_permille
-        uint32_t admit_permille
-        uint32_t goal_permille
+        const uint8_t *weights
+        uint32_t weights_bytes, goal
 
-    ctypedef struct nc_simulator_stats:
-        uint64_t requests
-        uint64_t hits
-        uint64_t bytes
-        uint64_t hit_bytes
-        uint64_t evictions
-        uint64_t evicted_bytes
-        uint64_t expirations
-        uint64_t refusals "rejections"  # the Cython name is the dictionary key
-        uint64_t ghost_hits
-        uint64_t objects
-        uint64_t used_bytes
-        uint64_t object_weight_permille
+    ctypedef struct nc_cache_request:
+        uint64_t hash, bytes
+        uint32_t wall_s, lifetime_s, fetch_time_us, kind
+
+    ctypedef struct nc_eviction_state:
+        uint64_t lease_counts[5]
+        uint64_t refusal_count, object_count, used_bytes
+        bint has_been_full
+
+    ctypedef struct nc_object_usage:
+        uint32_t access_count, fetch_time_us
+        float lease
+        bint is_released
+
+    ctypedef struct nc_simulator_totals:
+        uint64_t requests, misses, missed_bytes, fetch_time_us, waited_us
 
     ctypedef struct nc_fill_spec:
         const uint8_t *key
@@ -86,6 +84,8 @@ cdef extern from "neurocache.h" nogil:
         uint32_t stale_if_error_s
         uint32_t flags
         uint16_t status
+        uint8_t kind
+        uint32_t fetch_time_us
 
     ctypedef struct nc_object_info:
         const uint8_t *key

@@ -1,8 +1,7 @@
 """Type stubs for the slab binding. zig/include/neurocache.h documents the underlying calls."""
 
-from array import array
-from collections.abc import Container, Iterable, Iterator, Mapping
-from typing import Final, final
+from collections.abc import Container, Iterator
+from typing import Final, Literal, TypedDict, final
 
 from neuro.telemetry.schemas.counters import RecoveryStats, SlabStats
 
@@ -18,7 +17,28 @@ VARIANTS: Final[int]
 TAGGED: Final[int]
 SOFT_PURGED: Final[int]
 ANY_COOKIE: Final[int]
-POLICIES: Final[tuple[str, ...]]
+CACHE_REQUEST_BYTES: Final[int]
+SAMPLE_REQUESTS_MAX: Final[int]
+
+class EvictionState(TypedDict):
+    lease_counts: list[int]
+    refusal_count: int
+    object_count: int
+    used_bytes: int
+    has_been_full: bool
+
+class ObjectUsage(TypedDict):
+    access_count: int
+    fetch_time_us: int
+    lease: float
+    is_released: bool
+
+class SimulatorTotals(TypedDict):
+    requests: int
+    misses: int
+    missed_bytes: int
+    fetch_time_us: int
+    waited_us: int
 
 def slice_key(manifest_key: bytes, nonce: int, number: int) -> bytes | None:
     """Return the cache key of slice `number`, or None if it would be too long."""
@@ -77,6 +97,8 @@ class Slab:
         stale_while_revalidate_s: int = 0,
         stale_if_error_s: int = 0,
         flags: int = 0,
+        fetch_time_us: int = 0,
+        kind: int = 0,
         may_wait: bool = True,
     ) -> Fill: ...
     def delete(self, key: bytes) -> bool: ...
@@ -107,10 +129,21 @@ class Slab:
     @property
     def is_revalidating(self) -> bool:
         """Whether a revalidation round is in progress."""
-    def set_policy(self, settings: Mapping[str, int | str]) -> None:
-        """Change the eviction policy or its parameters, keeping the stored objects."""
-    def policy(self) -> dict[str, int | str]:
-        """Return the active eviction policy and its parameters."""
+    def set_policy(self, goal: str, weights: bytes | None) -> None:
+        """Change the eviction policy, keeping all objects. Without weights, the formula decides.
+
+        Raises:
+            InvalidArgument: The goal or the weights are invalid. Nothing has changed.
+        """
+    def admit(
+        self, key: bytes, size_bytes: int, *, fetch_time_us: int, lifetime_s: int, kind: int = 0
+    ) -> Literal["cold", "rejected", "ordinary", "popular"]:
+        """Count a miss, and return the policy's rating. The first two are not admitted."""
+    def eviction(self) -> EvictionState: ...
+    def start_sample(self, shift: int) -> int:
+        """Record the requests for one key in 2^shift, and return the cursor of the next one."""
+    def read_sample(self, cursor: int, count_max: int) -> tuple[bytearray, int]:
+        """Return recorded requests as an array of `nc_cache_request`, and the next cursor."""
     def tick(self, wall_s: int) -> None:
         """Set the wall clock used to find expired objects. A running engine does this itself."""
     def reclaim(self) -> int: ...
@@ -126,6 +159,7 @@ class Slab:
 class Object:
     """A pinned stored object. `release` (idempotent) or garbage collection unpins it."""
 
+    def usage(self) -> ObjectUsage: ...
     @property
     def handle(self) -> int: ...
     @property
@@ -270,33 +304,24 @@ def purge_sweep(
         Objects matched, their body bytes, objects examined, and a sample of matched primary keys.
     """
 
-def policy_defaults(policy: str) -> dict[str, int | str]:
-    """Return an eviction policy's default settings: `policy` and the members of nc_policy."""
+def pretrained_eviction_weights() -> bytes:
+    """Return the weights of the actor with which every slab and simulator starts."""
 
 @final
 class Simulator:
-    """Replays a request trace against `caches`, a list of (policy settings, capacity in bytes)."""
+    """A cache without bodies that runs the slab's eviction policy.
 
-    def __init__(
-        self, caches: Iterable[tuple[Mapping[str, int | str], int]], *, object_count: int
-    ) -> None: ...
-    def change(self, cache: int, settings: Mapping[str, int | str]) -> None:
-        """Change the policy of one simulated cache, keeping its objects."""
-    def holds(self, cache: int, hash: int, now: int) -> bool:  # noqa: A002
-        """Whether the simulated cache at index `cache` has a fresh object with this key hash.
+    Requests are an array of `nc_cache_request`. Replaying them releases the GIL.
+    """
 
-        `now` is the simulated time in seconds. The call has no side effects.
-        """
-    def run(
-        self,
-        hashes: array[int] | memoryview,
-        sizes: array[int] | memoryview,
-        *,
-        times: array[int] | memoryview | None = None,
-        ttls: array[int] | memoryview | None = None,
-        window: int = 0,
-    ) -> list[list[dict[str, int]]]:
-        """Replay uint64 arrays of requests; return each cache's cumulative stats per window."""
+    def __init__(self, capacity_bytes: int) -> None: ...
+    def set_policy(self, goal: str, weights: bytes | None) -> None:
+        """See `Slab.set_policy`."""
+    def totals(self) -> SimulatorTotals: ...
+    def run(self, requests: bytearray | memoryview, hits: memoryview | None = None) -> None:
+        """Replay requests. `hits` receives a byte for each one, which is 1 for a hit."""
+    def explore(self, requests: memoryview, seed: int, steps: memoryview) -> int:
+        """Replay requests with sampled actions, fill `steps`, and return their number."""
 
 class GeoDatabase:
     def __init__(self, file: bytes) -> None: ...

@@ -73,18 +73,23 @@ cdef extern from "neurocache.h" nogil:
     uint32_t nc_slice_nonce(const uint8_t *, uint64_t, uint64_t *) noexcept
     void nc_slab_read_stats(nc_slab *, nc_slab_stats *) noexcept
     uint32_t nc_slab_read_pages(nc_slab *, uint32_t, uint32_t, nc_page_info *) noexcept
-    nc_status nc_policy_defaults(uint32_t, nc_policy *) noexcept
+    const uint8_t *nc_policy_pretrained_weights(uint32_t *) noexcept
     nc_status nc_slab_set_policy(nc_slab *, const nc_policy *) noexcept
-    void nc_slab_get_policy(nc_slab *, nc_policy *) noexcept
     void nc_slab_tick(nc_slab *, uint32_t) noexcept
-    nc_status nc_simulator_create(
-        const nc_policy *, const uint64_t *, uint32_t, uint64_t, nc_simulator **) noexcept
+    uint32_t nc_slab_admit(nc_slab *, const nc_cache_request *) noexcept
+    void nc_slab_read_eviction(nc_slab *, nc_eviction_state *) noexcept
+    nc_status nc_object_read_usage(nc_slab *, nc_object, nc_object_usage *) noexcept
+    uint64_t nc_slab_start_sample(nc_slab *, uint32_t) noexcept
+    uint64_t nc_slab_read_sample(nc_slab *, uint64_t *, nc_cache_request *, uint64_t) noexcept
+    nc_simulator *nc_simulator_create(uint64_t) noexcept
     void nc_simulator_destroy(nc_simulator *) noexcept
-    nc_status nc_simulator_change(nc_simulator *, uint32_t, const nc_policy *) noexcept
-    uint32_t nc_simulator_holds(const nc_simulator *, uint32_t, uint64_t, uint32_t) noexcept
-    nc_status nc_simulator_run(
-        nc_simulator *, const uint64_t *, const uint64_t *, const uint64_t *, const uint64_t *,
-        uint64_t, uint64_t, nc_simulator_stats *, uint64_t) noexcept
+    uint32_t nc_simulator_set_policy(nc_simulator *, const nc_policy *) noexcept
+    void nc_simulator_read_totals(const nc_simulator *, nc_simulator_totals *) noexcept
+    uint32_t nc_simulator_run(
+        nc_simulator *, const nc_cache_request *, uint64_t, uint8_t *) noexcept
+    uint32_t nc_simulator_explore(
+        nc_simulator *, const nc_cache_request *, uint64_t, uint64_t, nc_simulator_step *,
+        uint32_t *) noexcept
     const nc_engine_api *nc_engine_get_api() noexcept
 
 
@@ -248,7 +253,8 @@ cdef class Slab:
                    bytes headers_304 not None, bytes meta not None, body_length,
                    uint32_t etag_offset=0, uint32_t etag_length=0, uint32_t last_modified=0,
                    uint32_t born, uint32_t expires, uint32_t stale_while_revalidate_s=0,
-                   uint32_t stale_if_error_s=0, uint32_t flags=0, bint may_wait=True):
+                   uint32_t stale_if_error_s=0, uint32_t flags=0, uint32_t fetch_time_us=0,
+                   uint8_t kind=0, bint may_wait=True):
         cdef nc_slab *slab = self.open_pointer()
         cdef nc_fill_spec spec
         cdef nc_object handle = 0
@@ -273,6 +279,8 @@ cdef class Slab:
         spec.stale_while_revalidate_s = stale_while_revalidate_s
         spec.stale_if_error_s = stale_if_error_s
         spec.flags = flags
+        spec.fetch_time_us = fetch_time_us
+        spec.kind = kind
         spec.status = <uint16_t>status
         self.calls += 1
         with nogil:
@@ -370,19 +378,31 @@ cdef class Slab:
     def is_revalidating(self):
         return nc_purge_is_revalidating(self.open_pointer()) != 0
 
-    def set_policy(self, settings):
-        cdef nc_policy policy
-        cdef nc_slab *slab = self.open_pointer()
-        cdef nc_status status
-        read_policy(settings, &policy)
-        with nogil:
-            status = nc_slab_set_policy(slab, &policy)
-        check_status(status, "set policy")
+    def set_policy(self, str goal not None, bytes weights):
+        cdef nc_policy policy = make_policy(goal, weights)
+        if nc_slab_set_policy(self.open_pointer(), &policy) != NC_OK:
+            raise InvalidArgument(INVALID_WEIGHTS)
 
-    def policy(self):
-        cdef nc_policy policy
-        nc_slab_get_policy(self.open_pointer(), &policy)
-        return show_policy(&policy)
+    def admit(self, bytes key not None, uint64_t size_bytes, *, uint32_t fetch_time_us,
+              uint32_t lifetime_s, uint8_t kind=0):
+        cdef nc_cache_request request = nc_cache_request(
+            self.hash(key)[0], size_bytes, 0, lifetime_s, fetch_time_us, kind)
+        return RATINGS[nc_slab_admit(self.open_pointer(), &request)]
+
+    def eviction(self):
+        cdef nc_eviction_state state
+        nc_slab_read_eviction(self.open_pointer(), &state)
+        return state
+
+    def start_sample(self, uint32_t shift):
+        return nc_slab_start_sample(self.open_pointer(), shift)
+
+    def read_sample(self, uint64_t cursor, uint32_t count_max):
+        cdef bytearray requests = bytearray(count_max * sizeof(nc_cache_request))
+        cdef uint64_t count = nc_slab_read_sample(
+            self.open_pointer(), &cursor, <nc_cache_request *><char *>requests, count_max)
+        del requests[count * sizeof(nc_cache_request):]
+        return requests, cursor
 
     def tick(self, uint32_t wall_s):
         nc_slab_tick(self.open_pointer(), wall_s)

@@ -40,6 +40,12 @@ prediction) # simulate refresh-ahead, prefetch and both on public logs (4 minute
 refresh) # simulate refresh-ahead with PPO and with the baseline rule (3 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.refresh ${BENCH_ARGS:-}
     ;;
+eviction) # compare PPO with the eviction formula on public logs, in the simulator and the slab (1 minute); BENCH_ARGS="--traces DIR"
+    $python -m bench.eviction.run ${BENCH_ARGS:-}
+    ;;
+full-cache) # compare waiting times with a full cache with nginx and Varnish (5 minutes); BENCH_ARGS="--traces DIR"
+    $python -m bench.eviction.live ${BENCH_ARGS:-}
+    ;;
 next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.next_page ${BENCH_ARGS:-}
     ;;

@@ -82,7 +82,9 @@ def zig_target() -> str:
 
 def zig_sources() -> list[Path]:
     """Return all source files that the archive depends on, in a stable order."""
-    return sorted([*SOURCES.rglob("*.zig"), SOURCES / "c.h", *INCLUDE.glob("*.h")])
+    return sorted(
+        [*SOURCES.rglob("*.zig"), *SOURCES.rglob("*.f32"), SOURCES / "c.h", *INCLUDE.glob("*.h")]
+    )
 
 
 def archive_path(mode: str) -> Path:

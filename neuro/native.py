@@ -73,14 +73,15 @@ if TYPE_CHECKING:
         ANY_COOKIE,
         AUTHORIZED_OK,
         BODILESS,
+        CACHE_REQUEST_BYTES,
         CHANGE_REFRESHED,
         CHANGE_REMOVED,
         CHANGE_STORED,
         KEY_BYTES_MAX,
         NO_DIRECT_HIT,
         PAGE_BYTES,
-        POLICIES,
         PREFETCHED,
+        SAMPLE_REQUESTS_MAX,
         SOFT_PURGED,
         TAGGED,
         TIME_NEVER,
@@ -94,8 +95,8 @@ if TYPE_CHECKING:
         crc32c,
         enable_crash_reports,
         filter_changes,
-        policy_defaults,
         poll_changes,
+        pretrained_eviction_weights,
         purge_enforce,
         purge_sweep,
         remove_dot_segments,
@@ -121,9 +122,10 @@ _UNLINKED_MODULES = (
 _MODULE_OF_NAME = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NO_DIRECT_HIT PAGE_BYTES PREFETCHED "
-        "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
+        "TIME_NEVER VARIANTS Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
         "CompiledSite GeoDatabase remove_dot_segments enable_crash_reports "
-        "policy_defaults purge_enforce purge_sweep watch_changes poll_changes filter_changes "
+        "CACHE_REQUEST_BYTES SAMPLE_REQUESTS_MAX pretrained_eviction_weights "
+        "purge_enforce purge_sweep watch_changes poll_changes filter_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_nonce"
     ),
     "neuro._core.wal_fsync_thread": "SyncThread",

@@ -1,122 +1,99 @@
-# Conversion of eviction policy settings between dicts and nc_policy, and the trace simulator.
+# The settings of the eviction policy, and the cache simulator.
 
-from libc.stdlib cimport calloc, free
-
-cdef dict POLICY_NAMES = {0: "adaptive", 2: "s3-fifo", 3: "gdsf", 4: "lru"}  # By NC_POLICY_* id.
-cdef dict POLICY_IDS = dict(zip(POLICY_NAMES.values(), POLICY_NAMES))
-POLICIES = tuple(POLICY_IDS)
-
-
-cdef int read_policy(object settings, nc_policy *out) except -1:
-    """Fill `out` from a dict with "policy" and any nc_policy members, using defaults for the rest.
-    """
-    cdef dict given = dict(settings)
-    name = given.pop("policy", POLICIES[0])
-    if name not in POLICIES:
-        raise InvalidArgument(f"unknown policy `{name}`: expected one of {', '.join(POLICIES)}")
-    check_status(nc_policy_defaults(POLICY_IDS[name], out), "policy")
-    cdef dict known = out[0]
-    for field in given:
-        if field not in known or field == "kind":
-            raise InvalidArgument(f"unknown eviction policy setting `{field}`")
-        if not isinstance(given[field], int) or not 0 <= given[field] < 1 << 32:
-            raise InvalidArgument(f"eviction policy setting `{field}` is not a number in range")
-    known.update(given)
-    out[0] = known
-    return 0
+cdef dict GOALS = {"latency": NC_GOAL_LATENCY, "hits": NC_GOAL_HITS, "bytes": NC_GOAL_BYTES}
+cdef tuple RATINGS = ("cold", "rejected", "ordinary", "popular")  # By NC_RATING_*.
+cdef str INVALID_WEIGHTS = "the eviction actor's weights have the wrong size or are out of range"
+CACHE_REQUEST_BYTES = sizeof(nc_cache_request)
+SAMPLE_REQUESTS_MAX = NC_SAMPLE_REQUESTS_MAX
 
 
-cdef dict show_policy(const nc_policy *policy):
-    cdef dict shown = policy[0]
-    return {"policy": POLICY_NAMES[shown.pop("kind")], **shown}
+cdef nc_policy make_policy(str goal, bytes weights) except *:
+    """Return settings that point into `weights`."""
+    cdef nc_policy policy
+    if goal not in GOALS:
+        raise InvalidArgument(f"unknown goal `{goal}`: expected one of {', '.join(GOALS)}")
+    policy.goal = GOALS[goal]
+    policy.weights = NULL
+    policy.weights_bytes = 0
+    if weights is not None:
+        policy.weights = bytes_of(weights)
+        policy.weights_bytes = min(len(weights), 1 << 30)
+    return policy
 
 
-def policy_defaults(str policy not None):
-    cdef nc_policy settings
-    read_policy({"policy": policy}, &settings)
-    return show_policy(&settings)
+def pretrained_eviction_weights():
+    cdef uint32_t size = 0
+    cdef const uint8_t *weights = nc_policy_pretrained_weights(&size)
+    return PyBytes_FromStringAndSize(<const char *>weights, size)
+
+
+cdef uint64_t count_items(const uint8_t[::1] data, size_t item_bytes) except? 0:
+    if data.shape[0] % item_bytes or (data.shape[0] and <size_t>&data[0] % 8):
+        raise InvalidArgument(f"expected an aligned array of items of {item_bytes} bytes")
+    return data.shape[0] // item_bytes
 
 
 cdef class Simulator:
     cdef nc_simulator *pointer
-    cdef uint32_t cache_count
     cdef bint is_running
 
-    def __cinit__(self):
-        self.pointer = NULL
-        self.is_running = False
-
-    def __init__(self, caches, *, uint64_t object_count):
-        cdef nc_policy *policies
-        cdef uint64_t *capacities
-        cdef list given = list(caches)
-        cdef nc_status status
-        if self.pointer != NULL or not 0 < len(given) <= NC_SIMULATOR_CACHES_MAX:
-            raise InvalidArgument(f"initialize once, with 1 to {NC_SIMULATOR_CACHES_MAX} caches")
-        self.cache_count = len(given)
-        policies = <nc_policy *>calloc(len(given), sizeof(nc_policy))
-        capacities = <uint64_t *>calloc(len(given), sizeof(uint64_t))
-        try:
-            if policies == NULL or capacities == NULL:
-                raise MemoryError("simulator")
-            for i in range(len(given)):
-                read_policy(given[i][0], &policies[i])
-                capacities[i] = given[i][1]
-            status = nc_simulator_create(
-                policies, capacities, self.cache_count, object_count, &self.pointer)
-            check_status(status, "create simulator")
-        finally:
-            free(policies)
-            free(capacities)
+    def __cinit__(self, uint64_t capacity_bytes):
+        self.pointer = nc_simulator_create(capacity_bytes)
+        if self.pointer == NULL:
+            raise MemoryError("simulator")
 
     def __dealloc__(self):
         if self.pointer != NULL:
             nc_simulator_destroy(self.pointer)
 
-    def change(self, uint32_t cache, settings):
-        cdef nc_policy policy
-        read_policy(settings, &policy)
-        self.start()
-        self.is_running = False
-        check_status(nc_simulator_change(self.pointer, cache, &policy), "change policy")
-
-    def holds(self, uint32_t cache, uint64_t hash, uint32_t now):
-        self.start()
-        self.is_running = False
-        return nc_simulator_holds(self.pointer, cache, hash, now) != 0
-
-    cdef int start(self) except -1:
-        if self.pointer == NULL or self.is_running:
-            raise WrongState("the simulator is running in another thread", operation="run")
-        self.is_running = True
+    cdef int check_idle(self) except -1:
+        if self.is_running:
+            raise WrongState("the simulator is running in another thread", operation="simulate")
         return 0
 
-    def run(self, const uint64_t[::1] hashes not None, const uint64_t[::1] sizes not None, *,
-            const uint64_t[::1] times=None, const uint64_t[::1] ttls=None, uint64_t window=0):
-        cdef uint64_t count = hashes.shape[0]
-        cdef uint64_t windows = 1 if window == 0 else (count + window - 1) // window
-        cdef uint64_t out_count = windows * self.cache_count
-        cdef nc_simulator_stats *out
-        cdef nc_status status
-        if (<uint64_t>sizes.shape[0] != count
-                or times is not None and <uint64_t>times.shape[0] != count
-                or ttls is not None and <uint64_t>ttls.shape[0] != count):
-            raise InvalidArgument("hashes, sizes, times and ttls must have the same length")
+    def set_policy(self, str goal not None, bytes weights):
+        cdef nc_policy policy = make_policy(goal, weights)
+        self.check_idle()
+        if not nc_simulator_set_policy(self.pointer, &policy):
+            raise InvalidArgument(INVALID_WEIGHTS)
+
+    def totals(self):
+        cdef nc_simulator_totals totals
+        self.check_idle()
+        nc_simulator_read_totals(self.pointer, &totals)
+        return totals
+
+    def run(self, const uint8_t[::1] requests not None, uint8_t[::1] hits=None):
+        cdef uint64_t count = count_items(requests, sizeof(nc_cache_request))
+        cdef uint32_t is_done
+        if hits is not None and <uint64_t>hits.shape[0] != count:
+            raise InvalidArgument("`hits` must have one byte per request")
         if count == 0:
-            return []
-        self.start()
-        cdef const uint64_t *time_data = &times[0] if times is not None else NULL
-        cdef const uint64_t *ttl_data = &ttls[0] if ttls is not None else NULL
-        out = <nc_simulator_stats *>calloc(out_count, sizeof(nc_simulator_stats))
-        try:
-            if out == NULL:
-                raise MemoryError("simulator")
-            with nogil:
-                status = nc_simulator_run(self.pointer, &hashes[0], &sizes[0], time_data, ttl_data,
-                                          count, window, out, out_count)
-            check_status(status, "simulate")
-            return [[out[at * self.cache_count + cache] for cache in range(self.cache_count)]
-                    for at in range(windows)]
-        finally:
-            free(out)
-            self.is_running = False
+            return
+        cdef uint8_t *hit_data = &hits[0] if hits is not None else NULL
+        cdef const nc_cache_request *data = <const nc_cache_request *>&requests[0]
+        self.check_idle()
+        self.is_running = True
+        with nogil:
+            is_done = nc_simulator_run(self.pointer, data, count, hit_data)
+        self.is_running = False
+        if not is_done:
+            raise MemoryError("simulator")
+
+    def explore(self, const uint8_t[::1] requests not None, uint64_t seed,
+                uint8_t[::1] steps not None):
+        cdef uint64_t count = count_items(requests, sizeof(nc_cache_request))
+        cdef uint32_t step_count = min(count_items(steps, sizeof(nc_simulator_step)), 1 << 30)
+        cdef uint32_t is_done
+        if count == 0 or step_count == 0:
+            return 0
+        cdef const nc_cache_request *data = <const nc_cache_request *>&requests[0]
+        cdef nc_simulator_step *step_data = <nc_simulator_step *>&steps[0]
+        self.check_idle()
+        self.is_running = True
+        with nogil:
+            is_done = nc_simulator_explore(self.pointer, data, count, seed, step_data, &step_count)
+        self.is_running = False
+        if not is_done:
+            raise MemoryError("simulator")
+        return step_count

@@ -46,6 +46,12 @@ cdef class Object:
         check_status(nc_object_describe(self.slab.pointer, self.object_handle, &info), "describe")
         return info
 
+    def usage(self):
+        cdef nc_object_usage usage
+        self.describe()
+        check_status(nc_object_read_usage(self.slab.pointer, self.object_handle, &usage), "usage")
+        return usage
+
     @property
     def handle(self):
         return self.object_handle

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache.reply import Reply
     from neuro.engine.dry_run import Lookup
     from neuro.native import Engine, Object, Slab
+    from neuro.telemetry.schemas.explain import EvictionState
 
 VARIANT_SAMPLE_HALF: Final = 16
 """This many of a URL's oldest variants, and of its newest, are read to represent all of them."""
@@ -53,6 +54,21 @@ class CacheInspector:
     def read_key(self, key: bytes) -> LookupResult | None:
         """Return the object with exactly this key."""
         return _copy_head(self._slab.acquire(key, touch=False))
+
+    def describe_eviction(self, key: bytes) -> EvictionState | None:
+        """Return the eviction policy's view of the object with exactly this key."""
+        if (found := self._slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            usage = found.usage()
+        finally:
+            found.release()
+        return {
+            "access_count": usage["access_count"],
+            "fetch_time_ms": float(f"{usage['fetch_time_us'] / 1_000:.2g}") or None,
+            "lease": usage["lease"],
+            "is_released": usage["is_released"],
+        }
 
     def sample_variants(self, marker: StoredResponse) -> list[StoredResponse]:
         """Return the oldest and the newest variants of a URL."""

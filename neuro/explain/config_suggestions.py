@@ -32,7 +32,7 @@ _ADVICE: Final = {
     "in `Vary`",
     ("rule",): "If this is not intended, narrow the conditions of the rule",
     ("too-large",): "Raise `cache.object_bytes_max`",
-    ("slab-full",): "Raise `node.cache_size`",
+    ("slab-full", "not-admitted"): "Raise `node.cache_size`",
     ("content-type",): "Make the origin send the `Content-Type` of the file extension",
     ("method", "request-body", "upgrade", "live-stream", "auth-denied"): "None: such responses "
     "are never cached",

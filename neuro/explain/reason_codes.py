@@ -245,6 +245,11 @@ _RESPONSE: Final = (
     Rule("live-stream", "NeuroCache", "the response is a live stream, such as server-sent events"),
     Rule("slab-full", "node.cache_size", "no cache space could be freed for the response"),
     Rule(
+        "not-admitted",
+        "node.cache_size",
+        "the cache is full, and the eviction policy prefers the objects that it has",
+    ),
+    Rule(
         "incomplete",
         "RFC 9111 section 3.3; RFC 9530",
         "the body was truncated, did not match its digest, or was purged during the transfer",

@@ -322,6 +322,7 @@ class Explainer:
                 "peers": peers,
                 "owner": None if (owner := self.find_owner(key)) is None else str(owner),
             },
+            "eviction": None if stored is None else self._cache.describe_eviction(stored.key),
             "events": [_describe_event(event) for event in events],
         }
 

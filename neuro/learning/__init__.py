@@ -18,8 +18,9 @@ The per-request work of the first three stages is in Cython (_core/navigation.py
 batches on the event loop, never on the engine's threads, so no request waits for it. All learning
 shares one CPU budget (`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
 
-`ppo` has the reinforcement learning of per-object decisions. `stale` enforces the staleness
-budget, and `tuning` adjusts the budgets at run time.
+`ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
+decides admission and eviction in the engine. `stale` enforces the staleness budget, and `tuning`
+adjusts the budgets at run time.
 
 `train` runs the jobs that adapt the shipped models to a site, and simulates a cache for `estimate`
 and the benchmarks. Jobs are separate processes, so a node never imports torch.

@@ -20,6 +20,7 @@ from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, RestartFailed, StartError
 from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
 from neuro.learning.sessions.access_patterns import PatternPublisher
+from neuro.learning.train.eviction_task import EvictionTask
 from neuro.learning.train.gpt_task import GptTask
 from neuro.learning.train.model_sync import run_model_sync
 from neuro.learning.train.service import TrainingService
@@ -305,6 +306,7 @@ class Node:
             training.register(gpt)
             gpt.start()
             stack.push_async_callback(gpt.stop)
+        training.register(EvictionTask(services.policy.eviction))
         edge.describe_training = training.describe
         training.start()
         stack.push_async_callback(training.stop)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from bench import many_sites
+from bench.eviction import run as eviction
+from bench.eviction.workloads import make_workload
 from bench.prediction import log_formats, refresh, run
 from neuro.learning.train.simulation.prediction_annotated_trace import Access, annotate
 
@@ -19,6 +21,12 @@ def test_prediction_pays_within_its_budget() -> None:
     )
     assert default.hits > refresh.hits > off.hits
     assert default.fetches <= off.fetches + 12
+
+
+def test_eviction_benchmark_finds_fewer_misses_in_larger_caches() -> None:
+    workload = make_workload(log_formats.generated().requests)
+    small, *_, large = eviction.simulate_cells(workload, "latency", None)
+    assert small[0] > large[0] > eviction.replay_in_slab(workload, 64, None)[0]
 
 
 def test_many_sites_are_started_and_reloaded(capsys: pytest.CaptureFixture[str]) -> None:

@@ -202,6 +202,8 @@ typedef struct nc_fill_spec {
     uint32_t stale_if_error_s;
     uint32_t flags;             /* NC_OBJECT_* */
     uint16_t status;            /* 100..599 */
+    uint8_t kind;               /* NC_KIND_* */
+    uint32_t fetch_time_us;     /* 0: an upload, which cannot be fetched again */
 } nc_fill_spec;
 
 /*
@@ -497,90 +499,105 @@ uint32_t nc_slab_read_pages(nc_slab *slab, uint32_t first, uint32_t count, nc_pa
 
 /* ---------------------------------------------------------------- eviction policy */
 
-enum {
-    /*
-     * Ranks by frequency and size, keeps a history of evicted objects, and tunes the trade-off
-     * between object and byte hit ratio.
-     */
-    NC_POLICY_ADAPTIVE = 0,
-    NC_POLICY_S3_FIFO = 2,
-    NC_POLICY_GDSF = 3, /* greedy dual size frequency */
-    NC_POLICY_LRU = 4,  /* second chance in the slab, where a hit only sets a bit */
-};
-enum { /* nc_policy.flags; simulator only */
-    NC_POLICY_EAGER = 1u << 0, /* process each hit in order, as in the textbook algorithms */
-    /* as in libCacheSim's S3-FIFO: reject objects larger than the small queue */
-    NC_POLICY_RIGID = 1u << 1,
-};
+/* What eviction minimizes: misses and waiting time in equal parts, misses, or missed bytes. */
+enum { NC_GOAL_LATENCY = 0, NC_GOAL_HITS = 1, NC_GOAL_BYTES = 2 };
+enum { NC_KIND_PAGE = 1u << 0, NC_KIND_QUERY = 1u << 1, NC_KIND_PREFETCHED = 1u << 2 };
+/* The first two are not admitted. A cold object has not been requested before. */
+enum { NC_RATING_COLD, NC_RATING_REJECTED, NC_RATING_ORDINARY, NC_RATING_POPULAR };
 
-/* Eviction policy and its parameters. Sizes are in permille of the capacity unless noted. */
+#define NC_LEASE_COUNT 5u
+#define NC_SAMPLE_REQUESTS_MAX 131072u
+
 typedef struct nc_policy {
-    uint32_t kind;
-    uint32_t flags;
-    uint32_t small_permille;         /* S3-FIFO: size of the small queue */
-    uint32_t ghost_permille;         /* S3-FIFO: size of the ghost queue; at most 100000 */
-    uint32_t promote_hits;           /* S3-FIFO: hits needed to enter the main queue, 1..255 */
-    uint32_t object_weight_permille; /* GDSF: 1000 optimizes object hits, 0 byte hits */
-    uint32_t newcomer_permille;      /* GDSF, adaptive: weight of an object's first access */
-    /* GDSF, adaptive: history entries per stored object; at most 100000. */
-    uint32_t history_permille;
-    uint32_t admit_permille;         /* size of the largest object that is admitted */
-    uint32_t goal_permille;          /* adaptive: 1000 optimizes object hits, 0 byte hits */
+    const uint8_t *weights; /* of the PPO actor (eviction/actor.zig); NULL selects the formula */
+    uint32_t weights_bytes;
+    uint32_t goal;          /* NC_GOAL_* */
 } nc_policy;
 
-nc_status nc_policy_defaults(uint32_t kind, nc_policy *out);
+/* A request, as the eviction policy sees it. */
+typedef struct nc_cache_request {
+    uint64_t hash; /* low half of the key's hash */
+    uint64_t bytes;
+    uint32_t wall_s;
+    uint32_t lifetime_s; /* for how long a new copy can be served */
+    uint32_t fetch_time_us;
+    uint32_t kind; /* NC_KIND_* */
+} nc_cache_request;
 
-/*
- * Set or get the slab's eviction policy, which is adaptive by default. Objects migrate to a new
- * policy incrementally, without a pause. `flags` must be 0. nc_slab_get_policy returns the object
- * weight currently in effect.
- */
+typedef struct nc_eviction_state {
+    uint64_t lease_counts[NC_LEASE_COUNT]; /* the actor's decisions on stored objects */
+    uint64_t refusal_count;                /* objects that were not admitted */
+    uint64_t object_count;
+    uint64_t used_bytes;
+    uint64_t has_been_full;
+} nc_eviction_state;
+
+typedef struct nc_object_usage {
+    uint32_t access_count; /* includes earlier versions, and at most 31 hits per review */
+    uint32_t fetch_time_us;
+    float lease;           /* in miss costs; always 0 under the formula */
+    uint32_t is_released;  /* whether it is evicted as soon as its slot is needed */
+} nc_object_usage;
+
+/* Return the weights with which every slab and simulator starts, and store their size. */
+const uint8_t *nc_policy_pretrained_weights(uint32_t *bytes);
+
+/* Change the policy, keeping all objects. Invalid weights or goals change nothing. */
 nc_status nc_slab_set_policy(nc_slab *slab, const nc_policy *policy);
-void nc_slab_get_policy(nc_slab *slab, nc_policy *out);
 /* Set the wall clock used to find expired objects. A running engine does this itself. */
 void nc_slab_tick(nc_slab *slab, uint32_t wall_s);
+/* Count a miss and return its NC_RATING_*. */
+uint32_t nc_slab_admit(nc_slab *slab, const nc_cache_request *request);
+void nc_slab_read_eviction(nc_slab *slab, nc_eviction_state *out);
+/* Describe a pinned object. */
+nc_status nc_object_read_usage(nc_slab *slab, nc_object object, nc_object_usage *out);
+
+/* Record the requests for one key in 2^shift from now on. Returns the cursor of the next one. */
+uint64_t nc_slab_start_sample(nc_slab *slab, uint32_t shift);
+/*
+ * Copy up to `count` recorded requests from `cursor` on, advance it, and return their number. Only
+ * the last NC_SAMPLE_REQUESTS_MAX are kept. Takes no lock.
+ */
+uint64_t nc_slab_read_sample(nc_slab *slab, uint64_t *cursor, nc_cache_request *out,
+                             uint64_t count);
 
 /*
- * Cache simulator. It replays one request trace against several simulated caches, each with its own
- * policy and capacity in bytes. It stores no bodies.
+ * Cache simulator. It runs the slab's policy without bodies and size classes. Functions that return
+ * uint32_t return 1 on success, and 0 for an invalid policy or if memory has run out.
  */
 typedef struct nc_simulator nc_simulator;
 
-#define NC_SIMULATOR_CACHES_MAX 64u
-
-/* Statistics of one simulated cache since its creation. */
-typedef struct nc_simulator_stats {
+typedef struct nc_simulator_totals {
     uint64_t requests;
-    uint64_t hits;
-    uint64_t bytes;
-    uint64_t hit_bytes;
-    uint64_t evictions;
-    uint64_t evicted_bytes;
-    uint64_t expirations;            /* requests that found a stale object */
-    uint64_t rejections;             /* objects not admitted */
-    uint64_t ghost_hits;             /* objects found in the ghost history when stored */
-    uint64_t objects;                /* stored now */
-    uint64_t used_bytes;
-    uint64_t object_weight_permille; /* current value */
-} nc_simulator_stats;
+    uint64_t misses;
+    uint64_t missed_bytes;
+    uint64_t fetch_time_us; /* of all requests */
+    uint64_t waited_us;     /* the fetch time of the misses */
+} nc_simulator_totals;
 
-/* Create a simulator that tracks up to `object_count` objects at once and ignores others. */
-nc_status nc_simulator_create(const nc_policy *policies, const uint64_t *capacities, uint32_t cache_count,
-                              uint64_t object_count, nc_simulator **out);
+/* One decision of the actor; see eviction/exploration.zig. */
+typedef struct nc_simulator_step {
+    float features[16];
+    float reward;
+    uint32_t action;
+    int32_t next;
+} nc_simulator_step;
+
+/* Returns NULL if memory has run out. */
+nc_simulator *nc_simulator_create(uint64_t capacity_bytes);
 void nc_simulator_destroy(nc_simulator *simulator);
-/* Change the policy of one simulated cache, keeping its objects. */
-nc_status nc_simulator_change(nc_simulator *simulator, uint32_t cache, const nc_policy *policy);
-/* Return 1 if a request at `now` (seconds) would be a hit, else 0. Has no side effects. */
-uint32_t nc_simulator_holds(const nc_simulator *simulator, uint32_t cache, uint64_t hash, uint32_t now);
+uint32_t nc_simulator_set_policy(nc_simulator *simulator, const nc_policy *policy);
+void nc_simulator_read_totals(const nc_simulator *simulator, nc_simulator_totals *out);
+/* Replay requests. Unless `hits` is NULL, it receives 1 for each hit and 0 for each miss. */
+uint32_t nc_simulator_run(nc_simulator *simulator, const nc_cache_request *requests, uint64_t count,
+                          uint8_t *hits);
 /*
- * Replay `count` requests. `times` and `ttls` are in seconds and may be NULL; a TTL of 0 never
- * expires. The statistics of all caches are appended to `out` after every `window` requests, or
- * only at the end if it is 0. Returns NC_INVALID if `out_count` is too small or a size is 2^40 or
- * more.
+ * Replay requests with sampled actions. `step_count` gives the capacity of `steps`, and receives
+ * the number of recorded steps.
  */
-nc_status nc_simulator_run(nc_simulator *simulator, const uint64_t *hashes, const uint64_t *sizes,
-                           const uint64_t *times, const uint64_t *ttls, uint64_t count, uint64_t window,
-                           nc_simulator_stats *out, uint64_t out_count);
+uint32_t nc_simulator_explore(nc_simulator *simulator, const nc_cache_request *requests,
+                              uint64_t count, uint64_t seed, nc_simulator_step *steps,
+                              uint32_t *step_count);
 
 /* ---------------------------------------------------------------- engine */
 

@@ -2,7 +2,6 @@
 
 test {
     _ = @import("caching_test.zig");
-    _ = @import("eviction_test.zig");
     _ = @import("http1_head_test.zig");
     _ = @import("relocation_test.zig");
     _ = @import("slab_parts_test.zig");

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from fractions import Fraction
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.explain import (
         CacheEvent,
         Decision,
+        EvictionState,
         ExplainedKey,
         ExplainedRule,
         ExplainedSite,
@@ -39,6 +41,7 @@ _APPLY_CLUSTER: Final = (
 )
 _INDENT: Final = "  "
 _MS: Final = 1_000
+_EXACT_ACCESS_COUNT_MAX: Final = 31
 _TIMESTAMPS: Final = ("expires", "born", "date")
 
 app = App()
@@ -286,7 +289,25 @@ def _describe_state(response: "ExplainResponse") -> list[str]:
     peers = holders["peers"]
     others = "unknown" if peers is None else ", ".join(peers) or "none"
     lines.append(f"stored on this node: {'yes' if holders['this_node'] else 'no'}; peers: {others}")
+    if eviction := response["eviction"]:
+        lines += _describe_eviction(eviction)
     return lines
+
+
+def _describe_eviction(state: "EvictionState") -> list[str]:
+    fetch_ms, lease = state["fetch_time_ms"], Fraction(state["lease"])
+    fetch_time = "none, because it was uploaded" if fetch_ms is None else f"{fetch_ms:g} ms"
+    if state["is_released"]:
+        decision = "evict when the space is needed, unless it is requested first"
+    elif lease:
+        decision = f"keep, and review after it has displaced {lease} of its miss cost"
+    else:
+        decision = "evict in order of value, unless it is requested first"
+    bound = "at least " if state["access_count"] > _EXACT_ACCESS_COUNT_MAX else ""
+    return [
+        f"access count: {bound}{state['access_count']}; fetch time: {fetch_time}",
+        f"eviction policy: {decision}",
+    ]
 
 
 def _describe_event(event: "CacheEvent") -> str:

@@ -29,12 +29,6 @@ class CacheConfig:
         maximum=256 * _GIB,
         derive=lambda values: int(values["node.cache_size"]) // 4,
     )
-    eviction_policy: str = option(
-        choice("adaptive", "s3-fifo", "gdsf", "lru"),
-        "Algorithm that selects which objects to evict when the cache is full",
-        reason="it beats every fixed policy on most traces and adapts when traffic changes",
-        default="adaptive",
-    )
     profile: str = option(
         choice("strict", "permissive"),
         "Strictness of the cacheability checks. `permissive` also caches responses with "

@@ -46,8 +46,8 @@ class PolicyConfig:
 
     goal: Literal["hits", "bytes", "latency"] = option(
         choice("latency", "hits", "bytes"),
-        "What to optimize. `latency` minimizes client wait time, `hits` minimizes origin "
-        "requests, and `bytes` minimizes origin bandwidth",
+        "What a full cache optimizes. `latency` minimizes misses and client wait time in equal "
+        "parts, `hits` minimizes origin requests, and `bytes` minimizes origin bandwidth",
         reason="a client waits for every miss",
         default="latency",
     )

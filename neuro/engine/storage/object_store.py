@@ -157,16 +157,6 @@ class ObjectStore:
         """Total size of the cache's arena in bytes."""
         return self.slab.stats()["arena_bytes"]
 
-    def set_eviction(self, policy: str, goal_percent: int) -> None:
-        """Change the eviction policy, keeping the stored objects.
-
-        `goal_percent` ranges from 0 (optimize the byte hit ratio) to 100 (object hit ratio).
-
-        Raises:
-            InvalidArgument: The policy is unknown, or the goal is out of range.
-        """
-        self.slab.set_policy({"policy": policy, "goal_permille": 10 * goal_percent})
-
     def find(self, key: bytes, *, touch: bool = True) -> StoredObject | None:
         """Return the pinned object for a key, or None. `touch` counts an access for eviction."""
         pinned = self.slab.acquire(key, touch)

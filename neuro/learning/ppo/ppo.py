@@ -1,154 +1,143 @@
 """Proximal Policy Optimization (PPO) with an actor, a critic and discrete actions.
 
-Each iteration samples trajectories from the current policy, estimates their advantages, and then
-optimizes the clipped objective on minibatches for a few epochs.
+Each iteration samples rollouts from the current policy, estimates their advantages, and then
+optimizes the clipped objective for one epoch of minibatches. Episodes are short and always end,
+so rewards are not discounted.
 
 Source: Schulman et al., "Proximal Policy Optimization Algorithms", 2017 (arXiv 1707.06347),
-algorithm 1. The equation numbers are the paper's. The layout, the initialization and most
-hyperparameters follow CleanRL's `ppo.py` (Huang et al., JMLR 2022).
+algorithm 1. The equation numbers are the paper's.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import torch
 from torch import Tensor, nn
-from torch.distributions import Categorical
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
-    from numpy.typing import NDArray
-
-ITERATIONS: Final = 40
-STEPS: Final = 32
-"""Steps per environment and iteration."""
-EPOCHS: Final = 3
 MINIBATCHES: Final = 8
-LEARNING_RATE: Final = 0.005
-GAMMA: Final = 0.99
+STEPS_PER_ROLLOUT: Final = 8_000
+"""Steps kept from each rollout, so that a long one does not outweigh the others."""
 GAE_LAMBDA: Final = 0.8
+GAE_STEPS: Final = 12
+"""Later steps of an episode weigh less than 7% in an advantage, and are left to the critic."""
 CLIP_COEFFICIENT: Final = 0.2
-ENTROPY_COEFFICIENT: Final = 0.02
-VALUE_COEFFICIENT: Final = 0.5
-GRADIENT_NORM_MAX: Final = 0.5
-CRITIC_HIDDEN: Final = 32
+FINAL_ENTROPY_COEFFICIENT: Final = 0.0005
 
 
-class Environment(Protocol):
-    """Episodes that run in parallel. One that ends is replaced at once."""
+class Schedule(NamedTuple):
+    """The length of a training run, and the initial values of what falls linearly during it."""
 
-    def observe(self) -> tuple[NDArray[Any], NDArray[Any]]:
-        """Return the states, float32 [env, features], and allowed actions, bool [env, actions]."""
-        ...
-
-    def step(self, action: NDArray[Any]) -> tuple[NDArray[Any], NDArray[Any]]:
-        """Apply one action per episode. Return the rewards, and whether each episode has ended."""
-        ...
-
-
-def make_layer(inputs: int, outputs: int, gain: float = 2**0.5) -> nn.Linear:
-    """Return a linear layer with orthogonal weights and zero bias."""
-    layer = nn.Linear(inputs, outputs)
-    nn.init.orthogonal_(layer.weight, gain)
-    nn.init.zeros_(layer.bias)
-    return layer
+    iterations: int
+    learning_rate: float
+    entropy_coefficient: float
+    critic_iterations: int = 0
+    """Iterations at the start that train only the critic, for an actor that is already trained."""
 
 
 class Agent(nn.Module):
     """The actor and the critic, which share no parameters."""
 
-    def __init__(self, feature_count: int, hidden: int, action_count: int) -> None:
+    def __init__(self, feature_count: int, hidden_count: int, action_count: int) -> None:
         super().__init__()
         self.actor = nn.Sequential(
-            make_layer(feature_count, hidden, gain=0.5),
-            nn.Tanh(),
-            make_layer(hidden, action_count, gain=0.01),
+            nn.Linear(feature_count, hidden_count), nn.ReLU(), nn.Linear(hidden_count, action_count)
         )
         self.critic = nn.Sequential(
-            make_layer(feature_count, CRITIC_HIDDEN),
-            nn.Tanh(),
-            make_layer(CRITIC_HIDDEN, CRITIC_HIDDEN),
-            nn.Tanh(),
-            make_layer(CRITIC_HIDDEN, 1, gain=1.0),
+            nn.Linear(feature_count, hidden_count), nn.ReLU(), nn.Linear(hidden_count, 1)
         )
 
-    def forward(self, state: Tensor, allowed: Tensor) -> tuple[Categorical, Tensor]:
-        """Return the distribution over the allowed actions, and the state's value [batch]."""
-        logits = self.actor(state).masked_fill(~allowed, -1e8)
-        return Categorical(logits=logits, validate_args=False), self.critic(state).squeeze(-1)
+
+class Rollout(NamedTuple):
+    """The steps of many interleaved episodes. Fields are [step] unless noted."""
+
+    observation: Tensor
+    """float32 [step, feature]"""
+    action: Tensor
+    reward: Tensor
+    following: Tensor
+    """Index of the next step of the same episode, or -1 for its last step."""
 
 
 class Batch(NamedTuple):
-    """Steps that the policy has taken. Fields are [batch] unless noted."""
+    """Steps with their learning targets. Fields are [batch] unless noted."""
 
-    state: Tensor
-    """float32 [batch, features]"""
-    allowed: Tensor
-    """bool [batch, actions]"""
+    observation: Tensor
+    """float32 [batch, feature]"""
     action: Tensor
     log_probability: Tensor
     advantage: Tensor
     value_target: Tensor
 
 
-def collect(agent: Agent, environment: Environment) -> Batch:
-    """Run the policy for `STEPS` steps in every environment, sampling its actions."""
-    steps = []
-    for _ in range(STEPS):
-        state, allowed = map(torch.from_numpy, environment.observe())
-        policy, value = agent(state, allowed)
-        action = policy.sample()
-        reward, done = map(torch.from_numpy, environment.step(action.numpy()))
-        steps.append((state, allowed, action, policy.log_prob(action), value, reward.float(), done))
-    *taken, values, rewards, dones = map(torch.stack, zip(*steps, strict=True))  # [step, env, ...]
-    _, next_value = agent(*map(torch.from_numpy, environment.observe()))
-    advantages = estimate_advantages(rewards, values, dones, next_value)
-    return Batch(*(each.flatten(0, 1) for each in (*taken, advantages, advantages + values)))
+def estimate_advantages(reward: Tensor, value: Tensor, following: Tensor) -> Tensor:
+    """Return the generalized advantage estimates (GAE; equations 11 and 12) of a rollout."""
+    after_end = torch.zeros(1)  # Index -1 selects it.
+    delta = reward + torch.cat([value, after_end])[following] - value
+    advantage = delta
+    for _ in range(GAE_STEPS - 1):
+        advantage = delta + GAE_LAMBDA * torch.cat([advantage, after_end])[following]
+    return advantage
 
 
-def estimate_advantages(
-    rewards: Tensor, values: Tensor, dones: Tensor, next_value: Tensor
-) -> Tensor:
-    """Return the generalized advantage estimates (GAE; equations 11 and 12).
-
-    All tensors are [step, env], except for `next_value` [env], the value after the last step.
-    """
-    advantages, advantage = torch.zeros_like(rewards), torch.zeros_like(next_value)
-    for step in reversed(range(len(rewards))):
-        discount = GAMMA * ~dones[step]
-        delta = rewards[step] + discount * next_value - values[step]
-        advantages[step] = advantage = delta + discount * GAE_LAMBDA * advantage
-        next_value = values[step]
-    return advantages
+@torch.no_grad()
+def make_batch(agent: Agent, rollout: Rollout) -> Batch:
+    """Compute the targets of a rollout, and return a random sample of its steps."""
+    value = agent.critic(rollout.observation)[:, 0]
+    advantage = estimate_advantages(rollout.reward, value, rollout.following)
+    kept = torch.randperm(len(value))[:STEPS_PER_ROLLOUT]
+    observation, action = rollout.observation[kept], rollout.action[kept]
+    log_probability = agent.actor(observation).log_softmax(-1).gather(1, action[:, None])[:, 0]
+    return Batch(observation, action, log_probability, advantage[kept], (advantage + value)[kept])
 
 
-def compute_loss(agent: Agent, batch: Batch) -> Tensor:
-    """Return the negated objective of equation 9 for a minibatch."""
-    policy, value = agent(batch.state, batch.allowed)
-    advantage = (batch.advantage - batch.advantage.mean()) / (batch.advantage.std() + 1e-8)
-    ratio = (policy.log_prob(batch.action) - batch.log_probability).exp()
-    clipped = ratio.clamp(1 - CLIP_COEFFICIENT, 1 + CLIP_COEFFICIENT)
-    surrogate = torch.minimum(ratio * advantage, clipped * advantage).mean()  # Equation 7.
-    value_loss = (value - batch.value_target).square().mean()
-    entropy = policy.entropy().mean()
-    loss: Tensor = -surrogate + VALUE_COEFFICIENT * value_loss - ENTROPY_COEFFICIENT * entropy
+def compute_value_loss(agent: Agent, batch: Batch) -> Tensor:
+    """Return the critic's mean squared error."""
+    loss: Tensor = (agent.critic(batch.observation)[:, 0] - batch.value_target).square().mean()
     return loss
 
 
-def train(agent: Agent, environment: Environment, report: Callable[[float], None]) -> None:
-    """Train an agent in place. `report` receives the completed share after each iteration."""
-    optimizer = torch.optim.Adam(agent.parameters(), LEARNING_RATE, eps=1e-5)
-    for iteration in range(ITERATIONS):
-        optimizer.param_groups[0]["lr"] = LEARNING_RATE * (1 - iteration / ITERATIONS)
-        with torch.no_grad():
-            batch = collect(agent, environment)
-        for _ in range(EPOCHS):
-            for rows in torch.randperm(len(batch.action)).chunk(MINIBATCHES):
-                loss = compute_loss(agent, Batch(*(column[rows] for column in batch)))
-                optimizer.zero_grad()
-                loss.backward()
-                nn.utils.clip_grad_norm_(agent.parameters(), GRADIENT_NORM_MAX)
-                optimizer.step()
-        report((iteration + 1) / ITERATIONS)
+def compute_policy_loss(agent: Agent, batch: Batch, entropy_coefficient: float) -> Tensor:
+    """Return the negated sum of the clipped objective (equation 7) and the entropy bonus."""
+    log_probabilities = agent.actor(batch.observation).log_softmax(-1)
+    taken = log_probabilities.gather(1, batch.action[:, None])[:, 0]
+    ratio = (taken - batch.log_probability).exp()
+    clipped = ratio.clamp(1 - CLIP_COEFFICIENT, 1 + CLIP_COEFFICIENT)
+    surrogate = torch.minimum(ratio * batch.advantage, clipped * batch.advantage)
+    entropy = -(log_probabilities.exp() * log_probabilities).sum(-1)
+    loss: Tensor = -(surrogate + entropy_coefficient * entropy).mean()
+    return loss
+
+
+def train(
+    agent: Agent,
+    collect: Callable[[], Iterable[Rollout]],
+    schedule: Schedule,
+    report: Callable[[float], None],
+) -> None:
+    """Train an agent in place.
+
+    Args:
+        collect: Returns rollouts in which the agent's current actor has sampled the actions.
+        report: Receives the completed share after each iteration.
+    """
+    optimizer = torch.optim.Adam(agent.parameters(), fused=True)
+    for iteration in range(schedule.iterations):
+        left = 1 - iteration / schedule.iterations
+        optimizer.param_groups[0]["lr"] = left * schedule.learning_rate
+        entropy_coefficient = FINAL_ENTROPY_COEFFICIENT + left * schedule.entropy_coefficient
+        batches = [make_batch(agent, rollout) for rollout in collect()]
+        batch = Batch(*map(torch.cat, zip(*batches, strict=True)))
+        batch = batch._replace(advantage=batch.advantage / (batch.advantage.std() + 1e-8))
+        for rows in torch.randperm(len(batch.action)).chunk(MINIBATCHES):
+            minibatch = Batch(*(column[rows] for column in batch))
+            loss = compute_value_loss(agent, minibatch)
+            if iteration >= schedule.critic_iterations:
+                loss = loss + compute_policy_loss(agent, minibatch, entropy_coefficient)
+            optimizer.zero_grad()
+            loss.backward()
+            optimizer.step()
+        report(1 - left + 1 / schedule.iterations)

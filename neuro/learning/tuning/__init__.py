@@ -1,4 +1,4 @@
-"""Run-time tuning of eviction and prefetching.
+"""Run-time tuning of prefetching.
 
 `service` feeds a node's counters to the controller in `core` and applies the resulting knob values.
 """

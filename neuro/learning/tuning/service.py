@@ -1,7 +1,7 @@
 """Connects the tuning controller (`neuro.learning.tuning.core`) to a running node.
 
-The service reads the node's counters, applies knob values to eviction and prefetching, and logs
-changes.
+The service reads the node's counters, applies knob values to prefetching, and logs changes. It
+also runs the node's eviction service.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.settings import PrefetchParameters
+from neuro.learning.eviction.service import EvictionService
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.learning.tuning.core.origin_slowdown_cost import LatencyHistograms
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
@@ -52,9 +53,8 @@ class TuningService:
 
     def __init__(self, config: Config, edge: TuningEdge, store: ObjectStore, clock: Clock) -> None:
         self._edge = edge
-        self._store = store
+        self.eviction = EvictionService(config, store.slab)
         self._clock = clock
-        self._eviction_policy = config.cache.eviction_policy
         self._controller = TuningController(read_settings(config), self._now_s())
         self._latencies = LatencyHistograms()
         edge.stale_budget.on_latency = self._latencies.record
@@ -77,16 +77,18 @@ class TuningService:
 
     def configure(self, config: Config) -> None:
         """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
-        self._eviction_policy = config.cache.eviction_policy
+        self.eviction.configure(config)
         self._edge.agent.set_learning(is_on=config.policy.online_learning)
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
 
     def describe(self) -> Policy:
         """Return the tuning state, as served by `GET /api/v1/policy`."""
+        learning = self._edge.agent.describe()
+        learning["savings"].append(self.eviction.describe_savings())
         return self._controller.describe() | {
             "stale": self._edge.stale_budget.describe(),
-            "learning": self._edge.agent.describe(),
+            "learning": learning,
         }
 
     def tick(self) -> None:
@@ -104,14 +106,13 @@ class TuningService:
         while True:
             await sleep_until_tick(TICK_S)
             self.tick()
+            await self.eviction.compare()
 
     def _read_stats(self) -> NodeStats:
-        engine = self._edge.stats()
-        outcomes = engine["outcomes"]
+        outcomes = self._edge.stats()["outcomes"]
         return NodeStats(
             requests=sum(outcomes[name] for name in LOOKUP_OUTCOMES),
             hits=sum(outcomes[name] for name in HIT_OUTCOMES),
-            sent_bytes=engine["bytes_sent"],
             first_bytes=self._latencies.by_kind,
         )
 
@@ -123,8 +124,6 @@ class TuningService:
             }
             _log.info("knob changed", extra=attributes)
         knobs = self._controller.knobs
-        if not self._store.slab.closed:
-            self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
         if self._edge.prediction is not None:
             self._edge.prediction.scheduler.apply_settings(
                 PrefetchParameters(

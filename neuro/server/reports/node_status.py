@@ -59,7 +59,7 @@ def describe_status(services: NodeServices) -> Status:
         "slab": {
             **copy_stats(SlabCounters, slab),
             **monitors.capacity.describe(),
-            "policy": services.store.slab.policy(),
+            "eviction": services.policy.eviction.describe(),
             "size_classes": [
                 copy_stats(SizeClass, row) for row in slab["size_classes"] if row["page_count"]
             ],

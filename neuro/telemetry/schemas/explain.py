@@ -183,6 +183,21 @@ class Holders(TypedDict):
     ]
 
 
+class EvictionState(TypedDict):
+    """What the eviction policy knows about a cached object, and what it has decided."""
+
+    access_count: Annotated[
+        int, "Requests on this node, including those for earlier versions. A lower bound above 31"
+    ]
+    fetch_time_ms: Annotated[float | None, "Duration of the last fetch; null for an upload"]
+    lease: Annotated[
+        float,
+        "Until the next review, the object may displace others that are worth this share of its "
+        "own miss cost. 0 if the policy has granted nothing, or if the formula decides",
+    ]
+    is_released: Annotated[bool, "Whether it is evicted when its space is needed, unless it is hit"]
+
+
 class Advice(TypedDict):
     """A configuration change that would increase the hit ratio."""
 
@@ -203,6 +218,7 @@ class KeyState(TypedDict):
     ]
     fetch: NotRequired[FetchState]
     holders: NotRequired[Holders]
+    eviction: NotRequired[Annotated[EvictionState | None, "Null if the object is not cached"]]
     events: NotRequired[
         Annotated[
             list[CacheEvent],

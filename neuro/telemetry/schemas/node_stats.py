@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
 
+from neuro.telemetry.schemas.tuning import EvictionPolicy
 from neuro.telemetry.stat_declarations import Counter, Gauge
 
 RecentHealth = Literal["ok", "degraded", "failing", "idle"]
@@ -166,7 +167,7 @@ class Capacity(TypedDict):
 class Slab(SlabCounters, Capacity):
     """The cache storage: a file that is partly or completely held in memory."""
 
-    policy: Annotated[dict[str, int | str], "Eviction policy and its current parameters"]
+    eviction: EvictionPolicy
     size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
 
 

@@ -156,6 +156,16 @@ class Learning(TypedDict):
     savings: Annotated[list[DecisionSavings], "One entry for each kind of decision"]
 
 
+class EvictionPolicy(TypedDict):
+    """The policy that decides admission and eviction, and its decisions since the node started."""
+
+    goal: Annotated[str, "The value of `policy.goal`"]
+    policy: Annotated[str, "`PPO, pretrained`, `PPO, fine-tuned` or `formula`"]
+    leases: Annotated[int, "Decisions of the PPO actor to keep an object until its next review"]
+    releases: Annotated[int, "Decisions of the PPO actor that an object may be evicted"]
+    not_admitted: Annotated[int, "Responses that were not stored because the cache was full"]
+
+
 class KnobState(TypedDict):
     """The fields of `Policy` that describe the knobs."""
 

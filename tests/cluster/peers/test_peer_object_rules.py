@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import random
 import subprocess
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -112,6 +114,26 @@ class TestRules:
         assert (popular.status, popular.size_bytes) == (200, 101 * MIB)
         assert "stored" in popular.cache_status or place is place_upload
         wait_until_cached(args)
+
+
+def test_cold_object_is_proxied_by_a_full_cache(tmp_path: Path) -> None:
+    with RecordingOrigin() as origin:
+        args = ("--origin", origin.url, "--memory", "16MiB", "--set", "prediction.enabled=false")
+        with Cluster(tmp_path, *args, origin=origin) as cluster:
+            cluster.start()
+            cluster.wait_until_joined()
+            cold = place_download(cluster, "cold", 2 * MIB)
+            node = next(each for each in cluster.nodes.values() if str(each.edge) in cold[-1])
+            paths = [f"/small/{number}" for number in range(200)]
+            for path in paths:
+                response = build_response(bytes(100_000), b"Cache-Control: max-age=600")
+                origin.responses[path.encode()] = response
+            for path in random.Random(1).choices(paths, k=1_000):
+                assert request(node.edge, "GET", path)[0] == 200
+            result = curl(*cold)
+    assert (result.status, result.size_bytes) == (200, 2 * MIB)
+    assert "detail=peer-" in result.cache_status
+    assert "stored" not in result.cache_status
 
 
 def test_uploaded_object_is_proxied_if_a_redirect_would_loop_or_fail(cluster: Cluster) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from neuro._core.slab import Fill, Object, Slab
+from neuro._core.slab import TIME_NEVER, Fill, Object, Slab
 
 MIB = 1 << 20
 FIELDS = b'Content-Type: text/plain\r\nETag: "v1"\r\n'
 ETAG_OFFSET = FIELDS.index(b'"v1"')
+_ADMITTED = ("ordinary", "popular")
 
 
 def body_of(key: bytes, version: int, length: int) -> bytes:
@@ -47,3 +48,29 @@ def read(slab: Slab, key: bytes) -> bytes | None:
         return found.read()
     finally:
         found.release()
+
+
+def store_fetched(slab: Slab, key: bytes, size: int, fetch_us: int = 2_000) -> None:
+    """Store an object that has come from an origin, and never expires."""
+    fill = slab.begin_fill(
+        key,
+        status=200,
+        headers=b"",
+        headers_304=b"",
+        meta=b"",
+        body_length=size,
+        born=1,
+        expires=TIME_NEVER,
+        fetch_time_us=fetch_us,
+    )
+    fill.write(bytes(size))
+    fill.publish().release()
+
+
+def request_object(slab: Slab, key: bytes, size: int = 30_000, fetch_us: int = 2_000) -> bool:
+    """Request an object as the edge does, and return whether it was a hit."""
+    if (found := slab.acquire(key)) is not None:
+        found.release()
+    elif slab.admit(key, size + 100, fetch_time_us=fetch_us, lifetime_s=86_400) in _ADMITTED:
+        store_fetched(slab, key, size, fetch_us)
+    return found is not None

@@ -34,17 +34,15 @@ class Node:
     def __init__(self, said: PolicySettings | None = None) -> None:
         self.policy = TuningController(said or PolicySettings(), 0)
         self.now_s = 0.0
-        self.requests = self.sent_bytes = 0
+        self.requests = 0
         self.responses = [0] * BUCKETS
 
-    def pass_window(self, latency_ms: float = 50, size_bytes: int = 10_000) -> bool:
+    def pass_window(self, latency_ms: float = 50) -> bool:
         self.now_s += 10
         self.requests += 500
-        self.sent_bytes += 500 * size_bytes
         self.responses[int(1_000 * latency_ms).bit_length()] += 100
         stats = NodeStats(
             requests=self.requests,
-            sent_bytes=self.sent_bytes,
             first_bytes={"http://origin": tuple(self.responses)},
         )
         return self.policy.observe(stats, self.now_s, self.now_s)
@@ -53,25 +51,16 @@ class Node:
 @pytest.mark.parametrize(
     ("goal", "origin_cost", "values"),
     [
-        ("latency", "normal", (100, 0.25, 10, 15)),
-        ("hits", "low", (100, 0.1, 25, 38)),
-        ("bytes", "high", (0, 0.5, 5, 8)),
-        ("bytes", "2", (0, 2, 1, 2)),
+        ("latency", "normal", (0.25, 10, 15)),
+        ("hits", "low", (0.1, 25, 38)),
+        ("bytes", "high", (0.5, 5, 8)),
+        ("bytes", "2", (2, 1, 2)),
     ],
 )
 def test_presets_set_the_knobs(goal: Any, origin_cost: str, values: tuple[float, ...]) -> None:
     knobs = TuningController(PolicySettings(goal, origin_cost), 0).knobs
-    names = ("eviction_goal", "origin_cost", "extra_requests", "wasted_bytes")
+    names = ("origin_cost", "extra_requests", "wasted_bytes")
     assert tuple(knobs[name] for name in names) == values
-
-
-def test_large_responses_shift_the_eviction_goal_to_bytes() -> None:
-    node = Node()
-    goals = []
-    for size_bytes in (10_000, 150_000, 500_000, 150_000, 20_000):
-        assert node.pass_window(size_bytes=size_bytes)
-        goals.append(node.policy.knobs["eviction_goal"])
-    assert goals == [100, 100, 75, 75, 100]
 
 
 def test_the_price_rises_while_an_origin_is_slow_and_falls_back() -> None:
@@ -123,10 +112,10 @@ def test_site_may_be_idle_for_months() -> None:
 def test_a_reload_changes_what_the_operator_says_and_nothing_else() -> None:
     node = Node()
     node.pass_window()
-    node.pass_window(latency_ms=1_000, size_bytes=500_000)
-    learned = {name: node.policy.knobs[name] for name in ("eviction_goal", "origin_cost")}
-    node.policy.configure(PolicySettings(knobs={"eviction_goal": 30}), node.now_s)
-    assert node.policy.knobs["eviction_goal"] == 30
+    node.pass_window(latency_ms=1_000)
+    learned = {name: node.policy.knobs[name] for name in ("wasted_bytes", "origin_cost")}
+    node.policy.configure(PolicySettings(knobs={"wasted_bytes": 30}), node.now_s)
+    assert node.policy.knobs["wasted_bytes"] == 30
     assert node.policy.knobs["origin_cost"] == learned["origin_cost"]
     node.policy.configure(PolicySettings(), node.now_s)
     assert {name: node.policy.knobs[name] for name in learned} == learned
@@ -177,16 +166,16 @@ def test_configured_value_wins_and_keeps_the_learned_value() -> None:
 
 def test_each_change_of_a_value_is_reported_once_with_its_reason() -> None:
     knobs = Knobs(0)
-    knobs.decide("eviction_goal", 75, "baseline", "large objects", 1)
-    knobs.decide("eviction_goal", 75, "baseline", "still large", 2)
+    knobs.decide("wasted_bytes", 75, "baseline", "large objects", 1)
+    knobs.decide("wasted_bytes", 75, "baseline", "still large", 2)
     (told,) = knobs.pop_decisions()
-    assert (told.before, told.after, told.by, told.reason) == (100, 75, "baseline", "large objects")
+    assert (told.before, told.after, told.by, told.reason) == (15, 75, "baseline", "large objects")
     assert not knobs.pop_decisions()
     (kept,) = knobs.describe()["decisions"]
     assert kept == {
         "at": "1970-01-01T00:00:01Z",
-        "knob": "eviction_goal",
-        "from": 100,
+        "knob": "wasted_bytes",
+        "from": 15,
         "to": 75,
         "by": "baseline",
         "reason": "large objects",
@@ -195,9 +184,9 @@ def test_each_change_of_a_value_is_reported_once_with_its_reason() -> None:
 
 def test_a_program_cannot_leave_the_bounds() -> None:
     knobs = Knobs(0)
-    knobs.decide("eviction_goal", 1_000, "baseline", "", 1)
+    knobs.decide("wasted_bytes", 1_000, "baseline", "", 1)
     knobs.decide("refresh_threshold", -math.inf, "baseline", "", 1)
-    assert (knobs["eviction_goal"], knobs["refresh_threshold"]) == (100, 0.5)
+    assert (knobs["wasted_bytes"], knobs["refresh_threshold"]) == (100, 0.5)
 
 
 # -- Reward of background requests, credit assignment and the loss limit.

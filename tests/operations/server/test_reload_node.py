@@ -180,34 +180,17 @@ def test_access_log_is_reopened_after_rotation(node: ServedNode, tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_eviction_policy_changes_without_a_restart(node: ServedNode, file: Path) -> None:
-    def active_policy() -> str:
-        name: str = node.get_json("/api/v1/status")[1]["slab"]["policy"]["policy"]
-        return name
+def test_a_reload_changes_the_eviction_policy(node: ServedNode, file: Path) -> None:
+    def read_policy() -> tuple[str, str]:
+        eviction = node.get_json("/api/v1/status")[1]["slab"]["eviction"]
+        return eviction["goal"], eviction["policy"]
 
-    assert node.get("/fresh")[0] == HTTPStatus.OK
-    assert active_policy() == "adaptive"
-    good = file.read_text()
-    file.write_text(good + '\n[cache]\neviction_policy = "gdsf"\n')
-    assert ctl(node, "reload").returncode == 0
-    assert active_policy() == "gdsf"
-    file.write_text(good + '\n[cache]\neviction_policy = "fifo"\n')
-    assert ctl(node, "reload").returncode == 2
-    assert active_policy() == "gdsf"
-    assert node.get("/fresh")[0] == HTTPStatus.OK
-
-
-@pytest.mark.slow
-def test_a_reload_changes_the_eviction_goal(node: ServedNode, file: Path) -> None:
-    def read_goal() -> int:
-        goal: int = node.get_json("/api/v1/status")[1]["slab"]["policy"]["goal_permille"]
-        return goal
-
-    assert read_goal() == 1_000
-    file.write_text('[policy]\ngoal = "bytes"\norigin_cost = 0.5\n' + file.read_text())
+    assert read_policy() == ("latency", "PPO, pretrained")
+    settings = '[policy]\ngoal = "bytes"\norigin_cost = 0.5\nonline_learning = false\n'
+    file.write_text(settings + file.read_text())
     assert ctl(node, "reload").stdout.endswith("reloaded\n")
     knobs = {knob["name"]: knob["value"] for knob in node.get_json("/api/v1/policy")[1]["knobs"]}
-    assert (knobs["eviction_goal"], knobs["extra_requests"], read_goal()) == (0, 5, 0)
+    assert (knobs["extra_requests"], read_policy()) == (5, ("bytes", "formula"))
 
 
 # -- How a node reports its configuration.

@@ -280,6 +280,32 @@ export interface Error {
   error: string;
 }
 
+/** The policy that decides admission and eviction, and its decisions since the node started. */
+export interface EvictionPolicy {
+  /** The value of `policy.goal` */
+  goal: string;
+  /** `PPO, pretrained`, `PPO, fine-tuned` or `formula` */
+  policy: string;
+  /** Decisions of the PPO actor to keep an object until its next review */
+  leases: number;
+  /** Decisions of the PPO actor that an object may be evicted */
+  releases: number;
+  /** Responses that were not stored because the cache was full */
+  not_admitted: number;
+}
+
+/** What the eviction policy knows about a cached object, and what it has decided. */
+export interface EvictionState {
+  /** Requests on this node, including those for earlier versions. A lower bound above 31 */
+  access_count: number;
+  /** Duration of the last fetch; null for an upload */
+  fetch_time_ms: number | null;
+  /** Until the next review, the object may displace others that are worth this share of its own miss cost. 0 if the policy has granted nothing, or if the formula decides */
+  lease: number;
+  /** Whether it is evicted when its space is needed, unless it is hit */
+  is_released: boolean;
+}
+
 /** A hypothetical request. It is not sent to an origin and does not count against rate limits. */
 export interface ExplainRequest {
   /** Absolute URL: `http://HOST/PATH?QUERY` */
@@ -302,6 +328,8 @@ export interface ExplainResponse {
   uncacheable_for_s?: number;
   fetch?: FetchState;
   holders?: Holders;
+  /** Null if the object is not cached */
+  eviction?: EvictionState | null;
   /** Up to 8 recent decisions for this key, excluding plain hits. Kept in memory for the 4,096 most recent keys */
   events?: CacheEvent[];
   schema_version: number;
@@ -1441,8 +1469,7 @@ export interface Slab {
   /** Null once the recovery scan has finished */
   restoring: Restoring | null;
   warnings: Warning[];
-  /** Eviction policy and its current parameters */
-  policy: Record<string, number | string>;
+  eviction: EvictionPolicy;
   /** Size classes that own at least one page */
   size_classes: SizeClass[];
 }

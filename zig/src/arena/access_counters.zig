@@ -1,13 +1,15 @@
-//! Pin count and hit count of every head slot, in anonymous memory.
+//! Pin count and eviction state of every head slot, in anonymous memory.
 //!
 //! A cache hit changes only these counters. They are outside the cache file, because a write to
 //! its mapping can block on the file system. The tables have one entry per 256 bytes of arena, the
-//! smallest slot size, and use memory only for head pages: at most 2% of their size.
+//! smallest slot size, and use memory only for head pages. The eviction state is indexed by slot
+//! number, so that a page of large slots touches little of its table.
 const std = @import("std");
 const c = @import("c");
 const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
+const Usage = @import("../eviction/usage.zig").Usage;
 const unit_bytes = @import("object_layout.zig").unit_bytes;
 
 const entry_bytes = size_class.slotBytes(0);
@@ -50,11 +52,14 @@ pub const Pins = extern struct {
 
 pub const AccessCounters = struct {
     pins: anonymous_mappings.Table(Pins),
-    hits: anonymous_mappings.Table(Atomic(u8)),
-    /// Uses memory only once the node has had to force revalidation, so `bytes_per_page` omits it.
+    usages: anonymous_mappings.Table(Usage),
+    /// Uses memory only once the node has had to force revalidation, so `bytesPerPage` omits it.
     revalidated: anonymous_mappings.Table(Atomic(u32)),
 
-    pub const bytes_per_page = entries_per_page * (@sizeOf(Pins) + 1);
+    /// Return the memory that the counters of one page of a head class use.
+    pub fn bytesPerPage(class: u8) u64 {
+        return entries_per_page * @sizeOf(Pins) + size_class.slotCount(class) * @sizeOf(Usage);
+    }
 
     pub fn init(
         failpoint: *anonymous_mappings.Failpoint,
@@ -65,19 +70,19 @@ pub const AccessCounters = struct {
             page_count * entries_per_page,
         );
         errdefer pins.deinit();
-        const HitTable = anonymous_mappings.Table(Atomic(u8));
-        var hits = try HitTable.initSparse(failpoint, page_count * entries_per_page);
-        errdefer hits.deinit();
+        const UsageTable = anonymous_mappings.Table(Usage);
+        var usages = try UsageTable.initSparse(failpoint, page_count * entries_per_page);
+        errdefer usages.deinit();
         return .{
             .pins = pins,
-            .hits = hits,
+            .usages = usages,
             .revalidated = try .initSparse(failpoint, page_count * entries_per_page),
         };
     }
 
     pub fn deinit(self: *AccessCounters) void {
         self.pins.deinit();
-        self.hits.deinit();
+        self.usages.deinit();
         self.revalidated.deinit();
     }
 
@@ -85,9 +90,8 @@ pub const AccessCounters = struct {
         return &self.pins.items[ref / (entry_bytes / unit_bytes)];
     }
 
-    /// Return the saturating count of hits since the eviction policy last examined the object.
-    pub inline fn hitsAt(self: *const AccessCounters, ref: u32) *Atomic(u8) {
-        return &self.hits.items[ref / (entry_bytes / unit_bytes)];
+    pub inline fn usageAt(self: *const AccessCounters, page: usize, slot: usize) *Usage {
+        return &self.usages.items[page * entries_per_page + slot];
     }
 
     /// Return the last round in which the object was revalidated (slab/revalidation_rounds.zig).
@@ -99,7 +103,7 @@ pub const AccessCounters = struct {
     pub fn release(self: *AccessCounters, page: usize) void {
         // A larger OS page would include the counters of other slab pages.
         if (c.getpagesize() > entries_per_page) return;
-        inline for (.{ self.pins.items, self.hits.items, self.revalidated.items }) |items| {
+        inline for (.{ self.pins.items, self.usages.items, self.revalidated.items }) |items| {
             const bytes =
                 std.mem.sliceAsBytes(items[page * entries_per_page ..][0..entries_per_page]);
             _ = std.c.madvise(@ptrCast(@alignCast(bytes.ptr)), bytes.len, std.c.MADV.DONTNEED);

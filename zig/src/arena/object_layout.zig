@@ -16,6 +16,7 @@ const std = @import("std");
 const wall_clock_offset = @import("../wall_clock_offset.zig");
 const Atomic = std.atomic.Value;
 const Node = @import("../eviction/list.zig").Node;
+const Traits = @import("../eviction/miss_cost.zig").Traits;
 
 /// 128-bit SipHash of a cache key.
 pub const Hash = extern struct {
@@ -96,8 +97,10 @@ pub const Object = extern struct {
     /// See `next` and `prev`. While FILLING, the low and high halves of the declared length.
     link_next: Atomic(u32),
     link_prev: Atomic(u32),
-    /// Eviction policy state. Together with the links it forms an eviction/list.zig node.
-    rank: extern struct { priority: u16, place: u16, frequency: u16 },
+    /// Together with the links, these two form an eviction/list.zig node.
+    traits: Traits,
+    frequency: u16,
+    padding: u16,
     /// Flags in the low bits, status code in the high bits.
     code_word: Atomic(u16),
 
@@ -170,8 +173,7 @@ pub const Object = extern struct {
     pub fn extentHeader(self: *const Object) *ExtentHeader {
         return @ptrFromInt(std.mem.alignForward(usize, @intFromPtr(self) + self.headLength(), 8));
     }
-    /// View the links and rank as an eviction node. Access it field by field, because its padding
-    /// overlaps `code_word`. Requires the slab lock.
+    /// View the links, traits and frequency as an eviction node. Requires the slab lock.
     pub fn evictionNode(self: *Object) *Node {
         return @ptrCast(&self.link_next);
     }
@@ -318,8 +320,8 @@ comptime {
     std.debug.assert(header_bytes == 80);
     const node_at = @offsetOf(Object, "link_next");
     std.debug.assert(@offsetOf(Object, "link_prev") - node_at == @offsetOf(Node, "prev_link"));
-    std.debug.assert(@offsetOf(Object, "rank") - node_at == @offsetOf(Node, "priority"));
-    std.debug.assert(@offsetOf(Object, "code_word") - node_at == @offsetOf(Node, "frequency") + 2);
+    std.debug.assert(@offsetOf(Object, "traits") - node_at == @offsetOf(Node, "traits"));
+    std.debug.assert(@offsetOf(Object, "frequency") - node_at == @offsetOf(Node, "frequency"));
     // Status codes from 100 to 599 must fit (see slab/fill.zig).
     std.debug.assert(599 - 100 < 1 << (16 - flag_bits));
     std.debug.assert(@sizeOf(Extent) == 8);

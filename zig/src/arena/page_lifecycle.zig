@@ -80,6 +80,7 @@ fn assign(self: *Pages, index: u32, class: u8) void {
     };
     page.placement.store(@bitCast(placement), .seq_cst);
     _ = self.page_counts[class].fetchAdd(1, .monotonic);
+    self.addFree(class, geometry[class].slots - 1);
     for (0..geometry[class].words) |at| {
         const first_taken: u64 = if (at == 0) 1 else 0;
         self.wordOf(index, at).store(fullWord(class, at) & ~first_taken, .seq_cst);
@@ -132,6 +133,7 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
     };
     page.placement.store(@bitCast(placement), .seq_cst);
     _ = self.page_counts[class].fetchSub(1, .monotonic);
+    self.addFree(class, -@as(i64, free));
     page.class.store(size_class.none, .release);
     self.arena.recordClass(index, size_class.none);
     page.retired_at = epoch;

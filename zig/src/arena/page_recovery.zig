@@ -35,6 +35,7 @@ pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
     for (0..(size_class.slotCount(class) + 63) / 64) |at| {
         pages.wordOf(index, at).store(slot_allocator.fullWord(class, at) & ~taken[at], .seq_cst);
     }
+    pages.addFree(class, pages.freeCount(index, class));
     if (pages.hasFree(index, class)) pages.offer(index, class, page.placed());
 }
 
@@ -53,6 +54,7 @@ pub fn offerUnclaimed(pages: *Pages, index: u32, class: u8, claimed: u64) void {
     if (unclaimed == 0 or page.class.load(.monotonic) != class) return;
     const seen = page.placed();
     _ = pages.wordOf(index, 0).fetchOr(unclaimed, .seq_cst);
+    pages.addFree(class, @popCount(unclaimed));
     if (!seen.is_placed) pages.offer(index, class, seen);
     if (pages.freeCount(index, class) == size_class.slotCount(class)) pages.markEmpty(index);
 }

@@ -20,6 +20,7 @@ const page_lifecycle = @import("page_lifecycle.zig");
 const AccessCounters = @import("access_counters.zig").AccessCounters;
 const Arena = @import("arena.zig").Arena;
 const Object = @import("object_layout.zig").Object;
+const Usage = @import("../eviction/usage.zig").Usage;
 const Stack = page_stack.Stack;
 const Magazine = arena_magazine.Magazine;
 
@@ -126,6 +127,8 @@ pub const Pages = struct {
     pool: anonymous_mappings.Table(u32),
     pool_count: Atomic(u32) = .init(0),
     page_counts: [size_class.count]Atomic(u32) = @splat(.init(0)),
+    /// Free slots in pages and magazines. A count lags behind the allocation that changes it.
+    free_counts: [size_class.count]Atomic(i64) align(64) = @splat(.init(0)),
     bins: [shard_count_max][size_class.count]Bin = @splat(@splat(.{})),
     shard_mask: u32,
     magazines: [magazine_count][size_class.count]Magazine = @splat(@splat(.{})),
@@ -182,12 +185,32 @@ pub const Pages = struct {
     /// Return the bytes of bookkeeping memory in use outside the arena.
     pub fn byteCount(self: *const Pages) u64 {
         var bytes: u64 = self.table.items.len * (@sizeOf(Page) + @sizeOf(u32));
-        for (&self.page_counts, geometry) |*pages, place| {
-            if (place.words > near_word_count) {
-                bytes += pages.load(.monotonic) * @as(u64, far_word_count * 8);
-            }
+        for (self.page_counts[0..size_class.head_count], 0..) |*pages, class| {
+            var page_bytes = AccessCounters.bytesPerPage(@intCast(class));
+            if (geometry[class].words > near_word_count) page_bytes += far_word_count * 8;
+            bytes += pages.load(.monotonic) * page_bytes;
         }
-        return bytes + self.headPageCount() * @as(u64, AccessCounters.bytes_per_page);
+        return bytes;
+    }
+
+    /// Return the eviction state of a head slot of `class`.
+    pub inline fn usageAt(self: *const Pages, ref: u32, class: u8) *Usage {
+        const slot = ref % page_units * geometry[class].reciprocal >> 32;
+        return self.counters.usageAt(pageOf(ref), slot);
+    }
+
+    /// Estimate the slots of a class that can be allocated. Requires the slab lock.
+    pub fn countFree(self: *const Pages, class: u8) u64 {
+        var count = self.free_counts[class].load(.monotonic);
+        var draining = self.draining_first;
+        while (draining != none) : (draining = self.table.items[draining].next_idle) {
+            if (self.classOf(draining * page_units) == class) count -= geometry[class].slots;
+        }
+        return @max(count, 0);
+    }
+
+    pub fn addFree(self: *Pages, class: u8, count: i64) void {
+        _ = self.free_counts[class].fetchAdd(count, .monotonic);
     }
 
     pub fn object(self: *const Pages, ref: u32) *Object {
@@ -222,6 +245,12 @@ pub const Pages = struct {
 
     /// Allocate a slot lock-free: from the thread's magazine, then its own bin, then other bins.
     pub fn tryAllocate(self: *Pages, class: u8) ?u32 {
+        const ref = self.takeSlot(class) orelse return null;
+        self.addFree(class, -1);
+        return ref;
+    }
+
+    fn takeSlot(self: *Pages, class: u8) ?u32 {
         const own = threadNumber();
         if (self.magazines[own % magazine_count][class].pop()) |ref| return ref;
         for (0..self.shard_mask + 1) |step| {
@@ -317,6 +346,7 @@ pub const Pages = struct {
     pub fn freeSlot(self: *Pages, ref: u32) void {
         const page = &self.table.items[pageOf(ref)];
         const class = page.class.load(.monotonic);
+        self.addFree(class, 1);
         const magazine = &self.magazines[threadNumber() % magazine_count][class];
         if (!page.draining.load(.monotonic) and magazine.push(ref, self.magazine_capacity[class])) {
             return;

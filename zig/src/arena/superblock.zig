@@ -165,20 +165,6 @@ pub const Shift = extern struct {
     }
 };
 
-/// Names under which the fields of `Object` enter the layout checksum, in declaration order.
-/// Changing one invalidates existing cache files, so they do not follow renames.
-const persisted_field_names = [_][]const u8{
-    "generation",          "pins",               "state_word",
-    "hits",                "size_class",         "marks",
-    "body_crc32c",         "hash",               "inline_filled",
-    "key_length",          "fields_length",      "fields_304_length",
-    "meta_length",         "etag_offset",        "etag_length",
-    "born_word",           "expires_word",       "stale_while_revalidate_word",
-    "stale_if_error_word", "last_modified_word", "header_crc32c",
-    "link_next",           "link_prev",          "rank",
-    "code_word",
-};
-
 /// Return a checksum of the on-disk layout: the size classes and the object header fields.
 fn layoutChecksum() u32 {
     var sum = crc32c.of(&.{ size_class.head_count, size_class.count });
@@ -186,9 +172,9 @@ fn layoutChecksum() u32 {
         const bytes: u32 = @intCast(size_class.slotBytes(@intCast(class)));
         sum = crc32c.extend(sum, std.mem.asBytes(&bytes));
     }
-    inline for (@typeInfo(Object).@"struct".field_names, persisted_field_names) |name, persisted| {
+    inline for (@typeInfo(Object).@"struct".field_names) |name| {
         const offset: u32 = @offsetOf(Object, name);
-        sum = crc32c.extend(crc32c.extend(sum, persisted), std.mem.asBytes(&offset));
+        sum = crc32c.extend(sum, std.mem.asBytes(&offset));
     }
     return sum;
 }

@@ -272,7 +272,7 @@ fn chooseHandling(engine: *Engine, encoded: []const u8) !Handling {
     const rules = &engine.cluster.current.load(.monotonic).view.rules;
     return rules.decide(.{
         .size_bytes = read.size_bytes,
-        .rating = engine.shared.cluster.rate(engine.slab.hashKey(read.key).lo, read.size_bytes),
+        .rating = engine.slab.rate(engine.slab.hashKey(read.key).lo, read.size_bytes),
         .fits = read.fits,
         // A short range or a 304 costs less than a redirect.
         .can_redirect = read.response_bytes > rules.proxy_bytes_max and

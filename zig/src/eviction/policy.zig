@@ -1,327 +1,303 @@
-//! Common interface to the eviction policies, which can be selected and tuned at run time.
+//! The eviction policy: decides which objects enter the cache, and how long each one stays.
 //!
-//! A policy only orders objects and names victims; the caller removes and frees them. Objects are
-//! reached through a store (see list.zig). Calls must be serialized, but any thread may increment
-//! an object's hit counter.
+//! All objects are in one Greedy-Dual queue (priority_queues.zig), whatever their size class. The
+//! rise of its floor is the rent for one byte: it is the value of what had to leave to make room.
+//! When an object is stored, the PPO actor grants it a lease: an amount of rent, as a share of what
+//! missing the object would cost. When that is used up, the object reaches the head of the queue,
+//! and the actor reviews it. A lease of 0 releases the object for eviction, and keeps a new object
+//! out of a full cache. A hit only writes a count and a time (usage.zig).
 //!
-//! Switching policies is incremental: each call migrates a few objects from the old queues to the
-//! new ones, in the old eviction order and with their frequencies.
+//! Without an actor, a formula takes its place: GDSF with the value `(frequency * cost / size)^3`.
+//! It is the baseline in all comparisons.
+//!
+//! The policy only names victims; the caller removes and frees them. Objects are reached through a
+//! store (list.zig). Calls must be serialized. See docs/development/internals/eviction.md.
 
 const std = @import("std");
 const anonymous_mappings = @import("../anonymous_mappings.zig");
-const eviction_settings = @import("settings.zig");
-const s3_fifo = @import("s3_fifo.zig");
-const lru = @import("lru.zig");
-const Gdsf = @import("gdsf.zig").Gdsf;
-const Knobs = @import("gdsf.zig").Knobs;
-const Ghost = @import("ghost.zig").Ghost;
-const Tuner = @import("adaptive_gdsf_tuner.zig").Tuner;
+const actor_module = @import("actor.zig");
+const miss_cost = @import("miss_cost.zig");
+const observation = @import("observation.zig");
+const usage_module = @import("usage.zig");
+const Actor = actor_module.Actor;
+const Candidate = observation.Candidate;
+const Ghost = @import("ghosts.zig").Ghost;
+const Ghosts = @import("ghosts.zig").Ghosts;
+const History = usage_module.History;
+const Ranks = @import("priority_queues.zig").Ranks;
+const Traits = miss_cost.Traits;
+const leases = actor_module.leases;
 
-const Kind = eviction_settings.Kind;
-const Settings = eviction_settings.Settings;
-const flag_rigid = eviction_settings.flag_rigid;
+/// Reviews per victim, after which the head of the queue leaves without one.
+const reviews_max = 256;
+/// A ghost is forgotten after this many ticks per stored object, and `ghost_ticks_min` at least.
+const ghost_ticks_per_object = 25;
+const ghost_ticks_min = 64;
+/// The formula's weight of an object's first request.
+const first_request_weight = 0.6;
+/// The number of requests from which an object's own rate is trusted; see `isProtected`.
+const protected_frequency = 8;
+/// These three are indexes into `leases`.
+const shortest_lease = 1;
+const protected_lease = 2;
+/// The shortest first lease of an upload or a prefetch, for which a request is expected.
+const expected_lease = 3;
 
-/// The queues of one policy. Two sets are in use during a switch.
-const State = struct {
-    kind: Kind = .lru,
-    s3: s3_fifo.S3Fifo = .{},
-    gdsf: Gdsf = .{},
-    lru: lru.Lru = .{},
-};
+/// A requested object that is not cached.
+pub const Request = struct { hash: u64, bytes: u64, traits: Traits, lifetime_s: u32 };
 
-/// Cap on the hit counter under GDSF. With a higher cap, hits on popular objects would only make
-/// threads contend for a cache line.
-const hits_max_ranked = 31;
-
-/// Objects migrated per call during a policy switch.
-const moves_per_call = 64;
+/// Why an object leaves the cache.
+pub const Removal = enum { gone, replaced };
 
 pub const Policy = struct {
-    settings: Settings,
+    clock: usage_module.Clock = .{},
+    /// Null selects the formula.
+    actor: ?Actor,
+    cost: miss_cost.MissCost = .{},
+    traffic: observation.Traffic = .{},
+    ranks: Ranks = .{},
+    ghosts: Ghosts,
     capacity_bytes: u64,
-    states: [2]State = .{ .{}, .{} },
-    side: u1 = 0,
-    /// Number of objects still in the previous policy's queues.
-    moving: u64 = 0,
-    count: u64 = 0,
-    ghost: Ghost,
-    tuner: ?*Tuner = null,
+    object_count: u64 = 0,
+    used_bytes: u64 = 0,
+    /// How often the actor has chosen each lease.
+    lease_counts: [leases.len]u64 = @splat(0),
 
-    /// Create a policy. `object_count` estimates how many objects fit, and sizes the ghost queue.
+    /// Create a policy with the pretrained actor. `memory_bytes` sizes the table of ghosts.
     pub fn init(
         failpoint: *anonymous_mappings.Failpoint,
-        settings: Settings,
         capacity_bytes: u64,
-        object_count: u64,
+        memory_bytes: u64,
     ) anonymous_mappings.Error!Policy {
-        var self: Policy = .{
-            .settings = settings,
+        return .{
+            .actor = Actor.parse(Actor.pretrained),
+            .ghosts = try Ghosts.init(failpoint, memory_bytes),
             .capacity_bytes = capacity_bytes,
-            .ghost = try Ghost.init(failpoint, 2 * object_count),
         };
-        errdefer self.ghost.deinit();
-        if (self.kind() == .adaptive) {
-            self.tuner = try Tuner.create(failpoint, settings, capacity_bytes, object_count);
-        }
-        self.tune(self.current());
-        return self;
     }
 
     pub fn deinit(self: *Policy) void {
-        self.ghost.deinit();
-        if (self.tuner) |tuner| tuner.destroy();
-        self.tuner = null;
+        self.ghosts.deinit();
     }
 
-    fn current(self: *Policy) *State {
-        return &self.states[self.side];
+    /// Change the goal and the actor. Stored objects keep their leases.
+    pub fn configure(self: *Policy, goal: miss_cost.Goal, actor: ?Actor) void {
+        // With this unit, new values have the magnitude of those in the queue.
+        const has_changed = goal != self.cost.goal or (actor == null) != (self.actor == null);
+        if (has_changed and self.object_count > 0) {
+            self.cost.unit_bytes = @floatFromInt(@max(1, self.used_bytes / self.object_count));
+        }
+        self.cost.goal = goal;
+        self.actor = actor;
     }
 
-    pub fn kind(self: *const Policy) Kind {
-        return @fromBackingInt(self.settings.kind);
+    // ------------------------------------------------------------ objects that are not cached
+
+    /// Count a miss. The result is the argument for `admits`.
+    pub fn countMiss(self: *Policy, request: Request) Candidate {
+        var history = self.recall(request.hash).history;
+        self.countNew(&history, request.traits);
+        self.ghosts.put(request.hash, .{ .history = history, .is_counted = true }, self.now());
+        return self.describe(history, request.traits, request.bytes, request.lifetime_s);
     }
 
-    fn has(self: *const Policy, flag: u32) bool {
-        return self.settings.flags & flag != 0;
+    /// Whether a missed object is worth more than the objects that it would displace.
+    pub fn admits(self: *Policy, candidate: *const Candidate) bool {
+        const actor = &(self.actor orelse {
+            const rank = self.ranks.floor + self.computeFormula(candidate);
+            if (rank >= self.ranks.lowestRank()) return true;
+            self.ranks.floor = rank;
+            return false;
+        });
+        const features = self.observe(candidate);
+        return isProtected(candidate, &features) or
+            actor_module.findBest(&actor.evaluate(&features)) != 0;
     }
 
-    fn share(self: *const Policy, permille: u32) u64 {
-        return @intCast(std.math.mulWide(u64, self.capacity_bytes, permille) / 1000);
+    fn now(self: *const Policy) u32 {
+        return self.clock.tick.load(.monotonic);
     }
 
-    /// Apply the current settings to `state` without changing its queues.
-    fn tune(self: *Policy, state: *State) void {
-        const settings = &self.settings;
-        state.kind = self.kind();
-        state.s3.small_bytes_max = self.share(settings.small_permille);
-        // With a small queue of size 0, every new object would be evicted immediately.
-        if (!self.has(flag_rigid)) state.s3.small_bytes_max = @max(1, state.s3.small_bytes_max);
-        state.s3.main_bytes_max = self.capacity_bytes -
-            @min(self.capacity_bytes, state.s3.small_bytes_max);
-        state.s3.promote_hits = @intCast(settings.promote_hits);
-        state.gdsf.knobs = .{
-            .object_weight = settings.object_weight_permille,
-            .history = settings.history_permille,
-        };
-        state.gdsf.newcomer = settings.newcomer_permille;
-        if (state.kind == .s3_fifo) self.ghost.bytes_max = self.share(settings.ghost_permille);
+    /// Remove and return what is known about a key.
+    fn recall(self: *Policy, hash: u64) Ghost {
+        const ghost = self.ghosts.take(hash) orelse return .{};
+        const ticks_max = @max(ghost_ticks_min, ghost_ticks_per_object * self.object_count);
+        const is_old = self.now() -% ghost.history.last_tick > ticks_max;
+        if (is_old and !ghost.is_counted) return .{};
+        return ghost;
     }
 
-    /// Apply new settings, which may select a different policy. The capacity is unchanged.
-    pub fn change(self: *Policy, store: anytype, settings: Settings) void {
-        const before = self.kind();
-        while (settings.kind != self.settings.kind and self.moving != 0) self.moveSome(store);
-        self.settings = settings;
-        if (self.kind() != before) {
-            const isRanked = struct {
-                fn of(k: Kind) bool {
-                    return k == .gdsf or k == .adaptive;
-                }
-            }.of;
-            if (!(isRanked(before) and isRanked(self.kind()))) {
-                self.side = 1 - self.side;
-                self.states[self.side] = .{};
-                self.moving = self.count;
-                self.ghost.clear();
+    fn countNew(self: *Policy, history: *History, traits: Traits) void {
+        const wall_s = self.clock.wall_s.load(.monotonic);
+        self.clock.tick.store(self.now() +% 1, .monotonic);
+        self.traffic.recordTick(self.ranks.floor, wall_s, self.object_count);
+        self.traffic.countRequest(history, traits.kind, self.now());
+        self.cost.recordRequest(traits, history.frequency);
+    }
+
+    // ------------------------------------------------------------ stored objects
+
+    /// Add a stored object, whose usage holds its hits so far. An object that was recovered after a
+    /// restart keeps its frequency. One that was not offered to `admits` gets a lease in any case.
+    pub fn insert(self: *Policy, store: anytype, ref: u32) void {
+        const node = store.node(ref);
+        var known = self.recall(store.hash(ref));
+        if (node.frequency != 0) {
+            const tick = self.now();
+            known.history = .{ .frequency = node.frequency, .first_tick = tick, .last_tick = tick };
+        } else if (!known.is_counted) {
+            self.countNew(&known.history, node.traits);
+        }
+        const usage = store.usage(ref);
+        usage.setRecent(self.clock.stamp(usage.recent().hits));
+        saveHistory(store, ref, known.history);
+        self.object_count += 1;
+        self.used_bytes += store.bytes(ref);
+        const is_expected = node.traits.fetch_time == .none or node.traits.kind.is_prefetched;
+        const lease_min: u8 =
+            if (is_expected) expected_lease else if (known.is_counted) 0 else shortest_lease;
+        _ = self.review(store, ref, .{ .is_new = true, .lease_min = lease_min });
+    }
+
+    /// Remove an object, whether it is released or not, and keep its history.
+    pub fn remove(self: *Policy, store: anytype, ref: u32, removal: Removal) void {
+        if (store.usage(ref).queue != usage_module.Usage.released) self.ranks.remove(store, ref);
+        const history, _ = self.countHits(store, ref);
+        const ghost: Ghost = .{ .history = history, .is_counted = removal == .replaced };
+        self.ghosts.put(store.hash(ref), ghost, self.now());
+        self.object_count -= 1;
+        self.used_bytes -|= store.bytes(ref);
+    }
+
+    /// Review objects at the head of the queue until one gets no lease, and return that one. It is
+    /// released: still stored, but in no queue. Returns null if all candidates are pinned.
+    pub fn release(self: *Policy, store: anytype) ?u32 {
+        for (1..reviews_max + 1) |count| {
+            const ref = self.ranks.pop(store) orelse return null;
+            const usage = store.usage(ref);
+            if (store.isPinned(ref)) {
+                _ = self.review(store, ref, .{ .lease_min = shortest_lease });
+            } else if ((usage.lease == 0 and usage.recent().hits == 0) or count == reviews_max) {
+                return ref;
+            } else if (!self.review(store, ref, .{})) {
+                return ref;
             }
-        }
-        self.tune(self.current());
-        if (self.kind() != .adaptive) {
-            if (self.tuner) |tuner| {
-                tuner.destroy();
-                self.tuner = null;
-            }
-        }
-    }
-
-    fn moveSome(self: *Policy, store: anytype) void {
-        const old = &self.states[1 - self.side];
-        for (0..moves_per_call) |_| {
-            if (self.moving == 0) return;
-            var ref = victimOf(old, store);
-            if (ref == 0) ref = anyOf(old) orelse return;
-            removeFrom(old, store, ref);
-            self.moving -= 1;
-            self.put(store, ref);
-        }
-    }
-
-    /// Return any object in `state`. Used when all of its next victims are pinned.
-    fn anyOf(state: *State) ?u32 {
-        const candidates = [_]u32{
-            state.s3.small.oldest,
-            state.s3.main.oldest,
-            state.lru.queue.oldest,
-            state.gdsf.ranks.lowest(),
-        };
-        for (candidates) |ref| {
-            if (ref != 0) return ref;
         }
         return null;
     }
 
-    fn put(self: *Policy, store: anytype, ref: u32) void {
-        const state = self.current();
-        store.node(ref).setSide(self.side);
-        switch (state.kind) {
-            .s3_fifo => state.s3.insert(store, &self.ghost, ref),
-            .gdsf, .adaptive => state.gdsf.insert(store, &self.ghost, ref),
-            .lru => state.lru.insert(store, ref),
-        }
+    /// Review a released object that has been hit. Returns false if it stays released.
+    pub fn renew(self: *Policy, store: anytype, ref: u32) bool {
+        const is_pinned = store.isPinned(ref);
+        if (!is_pinned and store.usage(ref).recent().hits == 0) return false;
+        return self.review(store, ref, .{ .lease_min = if (is_pinned) shortest_lease else 0 });
+    }
+
+    const Review = struct { is_new: bool = false, lease_min: u8 = 0 };
+
+    /// Decide on an object that is in no queue, and return whether it is in the queue afterward.
+    fn review(self: *Policy, store: anytype, ref: u32, options: Review) bool {
+        const usage = store.usage(ref);
+        const history, const recent = self.countHits(store, ref);
+        const wall_s = self.clock.wall_s.load(.monotonic);
+        const lifetime_s = store.uselessFrom(ref) -| wall_s;
+        const traits = store.node(ref).traits;
+        var candidate = self.describe(history, traits, store.bytes(ref), lifetime_s);
+        if (options.is_new or recent.hits != 0) usage.rent_granted = 0;
+        candidate.hits = recent.hits;
+        candidate.rent_granted = @as(f32, @floatFromInt(usage.rent_granted)) * leases[1];
+        const actor = &(self.actor orelse {
+            // The formula reviews an object only after a hit.
+            usage.lease = 0;
+            self.ranks.push(store, ref, self.computeFormula(&candidate));
+            return true;
+        });
+        const features = self.observe(&candidate);
+        const logits = actor.evaluate(&features);
+        const chosen = store.choose(ref, &candidate, &features, &logits);
+        // An upload that is read must not leave before a newer one that is not.
+        const is_read_upload = traits.fetch_time == .none and recent.hits != 0;
+        var guaranteed: u8 = if (isProtected(&candidate, &features)) protected_lease else 0;
+        if (is_read_upload) guaranteed = expected_lease;
+        usage.lease = @max(options.lease_min, guaranteed, chosen);
+        usage.rent_granted +|= @intFromFloat(leases[usage.lease] / leases[1]);
+        self.lease_counts[usage.lease] += 1;
+        if (usage.lease == 0 and !options.is_new) return false;
+        self.ranks.push(store, ref, leases[usage.lease] * candidate.cost / candidate.bytes);
+        return true;
+    }
+
+    /// Add an object's hits to its history. Only the time of the last one is known, so the others
+    /// count as evenly spaced.
+    fn countHits(self: *Policy, store: anytype, ref: u32) struct { History, usage_module.Recent } {
         const node = store.node(ref);
-        node.frequency = @max(node.frequency, 1);
-    }
-
-    /// Add a newly stored object. An object recovered after a restart keeps its frequency.
-    pub fn insert(self: *Policy, store: anytype, ref: u32) void {
-        if (self.moving != 0) self.moveSome(store);
-        self.count += 1;
-        self.put(store, ref);
-    }
-
-    /// Apply one hit immediately. Only for `flag_eager`; otherwise increment `store.hits(ref)`.
-    pub fn hit(self: *Policy, store: anytype, ref: u32) void {
-        const state = &self.states[store.node(ref).side()];
-        switch (state.kind) {
-            .gdsf, .adaptive => state.gdsf.hit(store, ref, 1),
-            .lru => state.lru.hit(store, ref),
-            .s3_fifo => {},
+        const usage = store.usage(ref);
+        const recent = usage.takeHits();
+        var history: History = .{
+            .frequency = node.frequency,
+            .first_tick = usage.first_tick,
+            .last_tick = usage.counted_tick,
+            .gap_ticks = usage.gap_ticks,
+        };
+        if (recent.hits == 0) return .{ history, recent };
+        // A hit that raced with the last review may be older than that review.
+        const span: u64 = @max(0, @as(i32, @bitCast(recent.tick -% usage.counted_tick)));
+        for (1..@as(usize, recent.hits) + 1) |hit| {
+            const tick = usage.counted_tick +% @as(u32, @intCast(span * hit / recent.hits));
+            self.traffic.countRequest(&history, node.traits.kind, tick);
+            self.cost.recordRequest(node.traits, history.frequency);
         }
+        saveHistory(store, ref, history);
+        return .{ history, recent };
     }
 
-    /// Report an access to any key, cached or not, to the adaptive policy's tuner.
-    pub fn observe(self: *Policy, hash: u64, bytes: u64) void {
-        const tuner = self.tuner orelse return;
-        if (!tuner.observe(hash, bytes, self.settings.goal_permille)) return;
-        self.follow(tuner.knobs());
-    }
-
-    /// Apply GDSF parameters chosen by a tuner, which may be shared with other policies.
-    pub fn follow(self: *Policy, knobs: Knobs) void {
-        self.current().gdsf.knobs = knobs;
-    }
-
-    /// Set the capacity, which changes as pages move between size classes.
-    pub fn resize(self: *Policy, capacity_bytes: u64) void {
-        if (capacity_bytes == self.capacity_bytes) return;
-        const knobs = self.current().gdsf.knobs;
-        self.capacity_bytes = capacity_bytes;
-        self.tune(self.current());
-        self.follow(knobs);
-    }
-
-    /// Return the mean size of the objects in the GDSF queues.
-    pub fn meanBytes(self: *const Policy) u64 {
-        return self.states[self.side].gdsf.meanBytes();
-    }
-
-    /// Return the current weight of object hits against byte hits, in permille.
-    pub fn objectWeight(self: *const Policy) u32 {
-        return self.states[self.side].gdsf.knobs.object_weight;
-    }
-
-    /// Return the value at which an object's hit counter saturates. Further hits write nothing.
-    pub fn hitsMax(self: *const Policy) u8 {
-        return switch (self.kind()) {
-            .lru => 1,
-            .s3_fifo => @intCast(@max(3, self.settings.promote_hits)),
-            .gdsf, .adaptive => hits_max_ranked,
+    fn describe(
+        self: *const Policy,
+        history: History,
+        traits: Traits,
+        bytes: u64,
+        lifetime_s: u32,
+    ) Candidate {
+        const size: f32 = @floatFromInt(@max(bytes, 1));
+        return .{
+            .history = history,
+            .kind = traits.kind,
+            .bytes = size,
+            .cost = self.cost.of(traits, size, history.frequency),
+            .lifetime_s = lifetime_s,
         };
     }
 
-    fn removeFrom(state: *State, store: anytype, ref: u32) void {
-        switch (state.kind) {
-            .s3_fifo => state.s3.remove(store, ref),
-            .gdsf, .adaptive => state.gdsf.remove(store, ref),
-            .lru => state.lru.remove(store, ref),
-        }
+    fn observe(self: *Policy, candidate: *const Candidate) actor_module.Features {
+        return self.traffic.observe(candidate, .{
+            .floor = self.ranks.floor,
+            .tick = self.now(),
+            .object_count = self.object_count,
+            .capacity_bytes = self.capacity_bytes,
+        });
     }
 
-    /// Remove an object for a reason other than eviction.
-    pub fn remove(self: *Policy, store: anytype, ref: u32) void {
-        const side = store.node(ref).side();
-        if (side != self.side) self.moving -= 1;
-        self.count -= 1;
-        removeFrom(&self.states[side], store, ref);
-    }
-
-    /// Remove an evicted object. Policies with a ghost queue record it there.
-    pub fn evict(self: *Policy, store: anytype, ref: u32) void {
-        const state = &self.states[store.node(ref).side()];
-        if (state == self.current()) switch (state.kind) {
-            .s3_fifo => s3_fifo.S3Fifo.remember(store, &self.ghost, ref),
-            .gdsf, .adaptive => state.gdsf.remember(store, &self.ghost, ref),
-            else => {},
-        };
-        self.remove(store, ref);
-    }
-
-    fn victimOf(state: *State, store: anytype) u32 {
-        return switch (state.kind) {
-            .s3_fifo => state.s3.victim(store),
-            .gdsf, .adaptive => state.gdsf.victim(store),
-            .lru => state.lru.victim(store),
-        };
-    }
-
-    /// Return the next object to evict, without removing it, or 0 if all candidates are pinned.
-    pub fn victim(self: *Policy, store: anytype) u32 {
-        if (self.moving != 0) self.moveSome(store);
-        const ref = victimOf(self.current(), store);
-        if (ref != 0 or self.moving == 0) return ref;
-        return victimOf(&self.states[1 - self.side], store);
-    }
-
-    /// Return the coldest known object without changing any state, or 0 if the policy is empty.
-    /// `prev()` leads from it to newer objects.
-    pub fn candidate(self: *const Policy) u32 {
-        const state = &self.states[self.side];
-        const refs: [2]u32 = switch (state.kind) {
-            .s3_fifo => .{ state.s3.small.oldest, state.s3.main.oldest },
-            .gdsf, .adaptive => .{ state.gdsf.ranks.lowest(), 0 },
-            .lru => .{ state.lru.queue.oldest, 0 },
-        };
-        for (refs) |ref| {
-            if (ref != 0) return ref;
-        }
-        return 0;
-    }
-
-    /// Whether an object should survive when its size class shrinks: it was hit since it was last
-    /// examined, or it is still far from eviction. Changes no state.
-    pub fn isWorthKeeping(self: *const Policy, store: anytype, ref: u32) bool {
-        if (store.hits(ref).load(.monotonic) != 0) return true;
-        const state = &self.states[store.node(ref).side()];
-        return switch (state.kind) {
-            .lru => false,
-            .s3_fifo => s3_fifo.S3Fifo.isInMain(store, ref),
-            .gdsf, .adaptive => state.gdsf.ranks.isFresh(store, ref),
-        };
-    }
-
-    /// Replace `from` with its relocated copy `to`, whose node must already be a copy.
-    pub fn replace(self: *Policy, store: anytype, from: u32, to: u32) void {
-        const state = &self.states[store.node(from).side()];
-        switch (state.kind) {
-            .s3_fifo => state.s3.listOf(store, from).replace(store, from, to),
-            .gdsf, .adaptive => state.gdsf.ranks.replace(store, from, to),
-            .lru => state.lru.queue.replace(store, from, to),
-        }
-    }
-
-    /// Whether an object of this size may be stored.
-    pub fn admits(self: *const Policy, bytes: u64) bool {
-        if (bytes > self.share(self.settings.admit_permille)) return false;
-        if (!self.has(flag_rigid)) return true;
-        const state = &self.states[self.side];
-        return switch (state.kind) {
-            .s3_fifo => bytes < state.s3.small_bytes_max,
-            else => true,
-        };
-    }
-
-    /// Whether new objects compete with cached ones by priority, and so may be evicted at once.
-    pub fn ranksNewcomers(self: *const Policy) bool {
-        return self.kind() == .gdsf or self.kind() == .adaptive;
+    fn computeFormula(self: *const Policy, candidate: *const Candidate) f32 {
+        const frequency = candidate.history.frequency;
+        const requests: f32 = if (frequency > 1) @floatFromInt(frequency) else first_request_weight;
+        const relative = requests * candidate.cost * self.cost.unit_bytes / candidate.bytes;
+        return relative * relative * relative / self.cost.unit_bytes;
     }
 };
+
+/// Whether an object stays whatever the actor says: its repeated requests have paid off, and its
+/// rent since the last request is below the cost of one miss. A scan makes every other object look
+/// idle, and an actor may be poorly trained. The guarantee costs at most that one miss.
+fn isProtected(candidate: *const Candidate, features: *const actor_module.Features) bool {
+    return candidate.history.frequency >= protected_frequency and
+        candidate.rent_granted < 1 and
+        observation.hasPaidOff(features);
+}
+
+fn saveHistory(store: anytype, ref: u32, history: History) void {
+    const usage = store.usage(ref);
+    store.node(ref).frequency = history.frequency;
+    usage.first_tick = history.first_tick;
+    usage.counted_tick = history.last_tick;
+    usage.gap_ticks = history.gap_ticks;
+}

@@ -117,7 +117,7 @@ pub const LoopContext = struct {
         self.now_ms = self.iteration_us / 1000;
         self.wall_s = self.wall_iteration_us / 1_000_000;
         wall_clock_offset.record(self.wall_iteration_us, sys.bootMicroseconds());
-        self.slab.eviction.clock_s.store(@intCast(self.wall_s), .monotonic);
+        self.slab.eviction.policy.clock.setWall(@intCast(self.wall_s));
     }
 
     pub fn readMonotonicClock(self: *LoopContext) void {

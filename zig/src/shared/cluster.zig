@@ -5,6 +5,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
 const binary_reader = @import("binary_reader.zig");
+const Rating = @import("../slab/admission.zig").Rating;
 const WriteHistory = @import("write_history.zig").WriteHistory;
 
 pub const NodeId = u16;
@@ -19,9 +20,6 @@ pub const Route = struct {
     slow: []const NodeId = &.{},
     is_origin_unreachable: bool = false,
 };
-
-/// What the eviction policy would do with an object that is not in the cache.
-pub const Rating = enum(u8) { cold, ordinary, popular };
 
 /// What a node does with a peer's object. Mirrored by `Handling` in neuro/peers/settings.py.
 pub const Handling = enum(u8) {
@@ -68,7 +66,7 @@ pub const Rules = struct {
         if (object.fits and object.rating == .popular) return .copy;
         if (is_large and object.rating != .cold and object.can_redirect) return .redirect;
         if (!object.fits) return .proxy;
-        if (is_small and object.rating != .cold) return .copy;
+        if (is_small and object.rating.isAdmitted()) return .copy;
         const has_use = (object.is_predicted and (!is_large or object.is_sliced)) or
             (object.is_needed and (is_small or object.is_sliced)) or
             (object.is_learned and size_bytes < self.learned_bytes_max);
@@ -182,16 +180,8 @@ pub const State = struct {
     invalidation_batch: Atomic(u64) = .init(0),
     recent_invalidations: [1024]Atomic(u64) = @splat(.init(0)),
     previous_owners: PreviousOwners = .{},
-    popularity: Popularity = .{},
     writes: WriteHistory = .{},
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),
-
-    /// Record a request for an object that is not in this cache, and return the policy's rating.
-    /// Call it at most once per client request. `hash` is `slab.hashKey(key).lo`.
-    pub fn rate(self: *State, hash: u64, size_bytes: u64) Rating {
-        _ = size_bytes;
-        return if (self.popularity.increment(hash) >= 8) .popular else .ordinary;
-    }
 
     pub fn read(self: *State, name: []const u8) ?u64 {
         const counter = std.meta.stringToEnum(Counter, name) orelse return null;
@@ -231,30 +221,6 @@ const PreviousOwners = struct {
     }
 };
 
-/// Count-min sketch of recent requests by key hash, with conservative updates. Each request also
-/// halves one column, so that the past fades. Concurrent updates may be lost.
-///
-/// Source: Einziger, Friedman and Manes, "TinyLFU", ACM TOS 13 (2017).
-const Popularity = struct {
-    rows: [4][1 << 16]Atomic(u8) = @splat(@splat(.init(0))),
-    next_aged: Atomic(u16) = .init(0),
-
-    /// Count a request, and return the estimate for its key.
-    pub fn increment(self: *Popularity, hash: u64) u8 {
-        const columns: [4]u16 = @bitCast(hash);
-        const aged = self.next_aged.fetchAdd(1, .monotonic);
-        var estimate: u8 = std.math.maxInt(u8);
-        for (&self.rows, columns) |*row, column| {
-            estimate = @min(estimate, row[column].load(.monotonic) +| 1);
-        }
-        for (&self.rows, columns) |*row, column| {
-            row[aged].store(row[aged].load(.monotonic) / 2, .monotonic);
-            row[column].store(@max(estimate, row[column].load(.monotonic)), .monotonic);
-        }
-        return estimate;
-    }
-};
-
 test "peer objects are copied, proxied or redirected by size and rating" {
     const rules = std.mem.zeroInit(Rules, .{
         .copy_bytes_max = 50,
@@ -289,6 +255,12 @@ test "peer objects are copied, proxied or redirected by size and rating" {
             try std.testing.expectEqual(expected, rules.decide(object));
         }
     }
+    // A full cache rejects almost every large object, which must not prevent its redirect.
+    for ([_]u64{ 50, 101 }, [_]Handling{ .proxy, .redirect }) |size, expected| {
+        const object: Rules.Candidate =
+            .{ .size_bytes = size, .rating = .rejected, .can_redirect = true };
+        try std.testing.expectEqual(expected, rules.decide(object));
+    }
 }
 
 test "peers that are previous owners are queried while they help, for a limited time" {
@@ -303,13 +275,4 @@ test "peers that are previous owners are queried while they help, for a limited 
     );
     previous.record(false);
     try std.testing.expect(!previous.areQueried(1));
-}
-
-test "peer popularity counts saturate and fade" {
-    var popularity = Popularity{};
-    for (1..300) |count| {
-        try std.testing.expectEqual(@min(count, 255), popularity.increment(0x1111_2222_3333_4444));
-    }
-    for (0..1 << 16) |_| _ = popularity.increment(0);
-    try std.testing.expectEqual(128, popularity.increment(0x1111_2222_3333_4444));
 }

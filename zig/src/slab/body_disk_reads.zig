@@ -69,7 +69,7 @@ pub inline fn recordAccess(
     end: u64,
     is_loading: bool,
 ) void {
-    if (!slab.arena.residency.is_memory_limited or slab.hitsOf(object).load(.monotonic) == 0) {
+    if (!slab.arena.residency.is_memory_limited or slab.usageOf(object).recent().hits == 0) {
         return;
     }
     var runs = Runs.of(slab, object, first, end);

@@ -17,6 +17,7 @@ const checksum = @import("checksum.zig");
 const deferred_removals = @import("deferred_removals.zig");
 const Precondition = @import("purge/purge_history.zig").Precondition;
 const Slab = @import("slab.zig").Slab;
+const Traits = @import("../eviction/miss_cost.zig").Traits;
 const Object = object_layout.Object;
 const Extent = object_layout.Extent;
 const ExtentHeader = object_layout.ExtentHeader;
@@ -55,6 +56,7 @@ pub const Spec = struct {
     stale_if_error: u32 = 0,
     flags: u32 = 0,
     status: u16 = 200,
+    traits: Traits = .{},
 };
 
 pub const BeginError = error{ Invalid, TooLarge } || reclaim.Error;
@@ -113,7 +115,7 @@ fn check(slab: *Slab, spec: *const Spec) BeginError!void {
         return error.TooLarge;
     }
     if (@as(u64, spec.etag_offset) + spec.etag_length > spec.headers.len) return error.Invalid;
-    if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) {
+    if (spec.body_length != length_unknown and spec.body_length > slab.object_bytes_max) {
         return error.TooLarge;
     }
 }
@@ -128,7 +130,8 @@ pub fn begin(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Obj
     return make(slab, spec, blocking);
 }
 
-fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
+/// Whether a body shares a slot with a head of `head` bytes.
+pub fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
     if (body_length == length_unknown or head + body_length > size_class.head_bytes_max) {
         return false;
     }
@@ -184,10 +187,11 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
 }
 
 fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inline: bool) void {
-    slab.hitsOf(object).store(0, .monotonic);
     object.saved_hits = 0;
-    object.rank = .{ .priority = 0, .place = 0, .frequency = 0 };
+    object.traits = spec.traits;
+    object.frequency = 0;
     object.size_class = class;
+    slab.usageOf(object).setRecent(slab.eviction.policy.clock.stamp(0));
     object.marks.store(if (is_inline) 0 else object_layout.mark_extents, .monotonic);
     object.setDeclaredLength(spec.body_length);
     object.hash = slab.hashKey(spec.key).lo;
@@ -310,8 +314,7 @@ pub fn buffer(slab: *Slab, object: *Object, blocking: Blocking) BufferError![]u8
     if (object.state() != .filling) return error.WrongState;
     if (slab.is_detached and object.isDamaged()) return error.NoSpace;
     const filled = object.filled();
-    // The admission limit may change at any time. Buffers already returned remain writable.
-    const left = if (is_known) length_unknown else slab.bodyBytesMax() -| filled;
+    const left = if (is_known) length_unknown else slab.object_bytes_max -| filled;
     if (left == 0) return error.TooLarge;
     var present = writableSpace(slab, object);
     if (present.len == 0) {
@@ -554,5 +557,6 @@ fn specOf(fill: *const Object) Spec {
         .stale_if_error = fill.staleIfError(),
         .flags = fill.flags(),
         .status = fill.status(),
+        .traits = fill.traits,
     };
 }

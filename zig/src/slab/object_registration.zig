@@ -1,4 +1,4 @@
-//! Adds objects to and removes them from the index, the eviction queues and the journal together.
+//! Adds objects to and removes them from the index, the eviction queue and the journal together.
 //!
 //! Slots are allocated and freed elsewhere (maintenance/reclaim.zig).
 
@@ -14,19 +14,10 @@ const reclaim = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const Index = @import("index.zig").Index;
 const Precondition = @import("purge/purge_history.zig").Precondition;
+const Removal = @import("../eviction/policy.zig").Removal;
 const Slab = @import("slab.zig").Slab;
 const Object = object_layout.Object;
 const Hash = object_layout.Hash;
-
-/// Return the size class whose eviction queue holds the object; evicting it frees at least one slot
-/// of that class. An object with extents is queued under its largest extent.
-pub fn queueClass(slab: *Slab, object: *Object) u8 {
-    if (!object.hasExtents()) return object.size_class;
-    const extents = slab.extents(object);
-    if (extents.len == 0) return object.size_class;
-    const first = slab.pages.classOf(extents[0].ref);
-    return @max(first, slab.pages.classOf(extents[extents.len - 1].ref));
-}
 
 /// Index a LIVE object, permanently replacing any older one with its key. Requires the slab lock.
 pub fn insert(slab: *Slab, object: *Object) void {
@@ -44,7 +35,7 @@ pub fn keep(slab: *Slab, object: *Object) void {
     slab.journal.append(.keep, object.hash, slab.refOf(object), object.generation.load(.monotonic));
 }
 
-/// Add an object to the index and its eviction queue, and return whether it replaced another.
+/// Add an object to the index and the eviction queue, and return whether it replaced another.
 /// Requires the slab lock.
 pub fn put(slab: *Slab, object: *Object) bool {
     const ref = slab.refOf(object);
@@ -54,7 +45,7 @@ pub fn put(slab: *Slab, object: *Object) bool {
         is_replacement = true;
         const old = slab.pages.object(found.ref);
         Index.replace(found.word, hash, ref);
-        leave(slab, old, false);
+        leave(slab, old, .replaced);
     } else {
         // Each eviction frees an entry in the bucket that needs one, so this loop is short.
         while (slab.index.insert(&slab.failpoint, slab.epochs.now(), hash, ref)) |victim| {
@@ -62,50 +53,27 @@ pub fn put(slab: *Slab, object: *Object) bool {
         }
     }
     _ = object.marks.fetchOr(object_layout.mark_indexed, .monotonic);
-    slab.eviction.insert(slab, object, queueClass(slab, object));
+    slab.eviction.insert(slab, object);
     stats.account(slab, object, .in);
     change_feed.record(slab, object, .stored);
-    demand(slab, object, true);
     return is_replacement;
 }
 
 /// Remove an object from the index and retire it. It stays LIVE, so pinned readers can finish
 /// sending it. Requires the slab lock.
 pub fn unlink(slab: *Slab, object: *Object) void {
-    take(slab, object, false);
-}
-
-/// Like `unlink`, but as an eviction, which the policy may record. Requires the slab lock.
-pub fn evict(slab: *Slab, object: *Object) void {
-    take(slab, object, true);
-}
-
-fn take(slab: *Slab, object: *Object, is_eviction: bool) void {
     if (slab.index.findRef(object.hash, slab.refOf(object))) |word| slab.index.remove(word);
-    leave(slab, object, is_eviction);
+    leave(slab, object, .gone);
 }
 
-fn leave(slab: *Slab, object: *Object, is_eviction: bool) void {
+fn leave(slab: *Slab, object: *Object, removal: Removal) void {
     _ = object.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);
     checksum.invalidate(object);
     slab.journal.removed.add(object.hash);
-    slab.eviction.remove(slab, object, queueClass(slab, object), is_eviction);
+    slab.eviction.remove(slab, object, removal);
     stats.account(slab, object, .out);
     change_feed.record(slab, object, .removed);
-    if (!is_eviction) demand(slab, object, false);
     reclaim.retire(slab, object);
-}
-
-/// Add or remove an object's slots in the per-class demand that drives slab rebalancing.
-fn demand(slab: *Slab, object: *Object, is_new: bool) void {
-    const pressure = &slab.pressure;
-    const bytes = slab.arena.bytes.len;
-    if (is_new) pressure.add(object.size_class, bytes) else pressure.cancel(object.size_class);
-    if (!object.hasExtents()) return;
-    for (slab.extents(object)) |extent| {
-        const class = slab.pages.classOf(extent.ref);
-        if (is_new) pressure.add(class, bytes) else pressure.cancel(class);
-    }
 }
 
 /// Delete the object for `key`; durable after `Slab.flush`. The removal is journaled even

@@ -1,6 +1,6 @@
 //! The slab: the cache's object store. This file has its lifecycle and its read path.
 //!
-//! A slab combines the arena (../arena), the index, epochs, eviction queues and counters. Reads
+//! A slab combines the arena (../arena), the index, epochs, the eviction policy and counters. Reads
 //! (`find`, `touch`, `pin`, `unpin`, `chunkAt`, `objectOf`) are lock-free and may run on any
 //! thread. Fills, deletes and evictions (fill.zig, object_registration.zig,
 //! maintenance/reclaim.zig) hold the single slab lock for short steps. The slab does not parse
@@ -21,6 +21,7 @@ const Mutex = @import("../threads.zig").Mutex;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");
+const admission = @import("admission.zig");
 const recovery_scan = @import("maintenance/recovery_scan.zig");
 const object_registration = @import("object_registration.zig");
 const change_feed = @import("change_feed.zig");
@@ -47,6 +48,7 @@ pub const Object = object_layout.Object;
 pub const State = object_layout.State;
 const revalidation_rounds = @import("revalidation_rounds.zig");
 const Pins = @import("../arena/access_counters.zig").Pins;
+const Usage = @import("../eviction/usage.zig").Usage;
 const Extent = object_layout.Extent;
 const ExtentHeader = object_layout.ExtentHeader;
 const unit_bytes = object_layout.unit_bytes;
@@ -68,7 +70,6 @@ pub const Options = struct {
     scrub_bytes_per_s: u64 = 0,
     /// For tests: makes residency independent of what the kernel evicts from the page cache.
     skip_residency_audit: bool = false,
-    policy: eviction.Settings = eviction.Settings.of(.adaptive),
 };
 
 pub const OpenError = error{ NoMemory, System, Invalid };
@@ -85,7 +86,7 @@ pub const Slab = struct {
     counters: stats.Counters = .{},
     retired: reclaim.Retired = .{},
     deferred: deferred_removals.Queue = .{},
-    pressure: page_rebalance.Pressure = .{},
+    rebalancing: page_rebalance.State = .{},
     mover: relocation.Mover = .{},
     /// Size classes for heads, chosen by the memory budget because heads stay in memory.
     head_grain: size_class.Grain,
@@ -139,7 +140,7 @@ pub const Slab = struct {
             removals = try removal_journal.Journal.open(&failpoint, self.arena.journalArea());
         }
         errdefer removals.deinit();
-        var queues = try eviction.Eviction.init(&failpoint, options.policy, length);
+        var queues = try eviction.Eviction.init(&failpoint, length, memory_bytes);
         errdefer queues.deinit();
         const hash_key: [16]u8 = @bitCast(arena.block.hash_key);
         self.* = .{
@@ -266,7 +267,7 @@ pub const Slab = struct {
     fn saveHits(self: *Slab) void {
         var cursor: u64 = 0;
         while (object_registration.scan(self, &cursor)) |object| {
-            const hits = self.hitsOf(object).load(.monotonic);
+            const hits = self.usageOf(object).recent().hits;
             if (object.saved_hits != hits) object.saved_hits = hits;
             self.unpin(object);
         }
@@ -278,13 +279,6 @@ pub const Slab = struct {
         if (!self.deferred.isEmpty() and self.arena.probe.check() == .frozen) return error.System;
         deferred_removals.apply(self);
         try self.journal.flush();
-    }
-
-    /// Return the largest body that may be stored, under both the slab's and the policy's limit.
-    pub fn bodyBytesMax(self: *const Slab) u64 {
-        const permille = @atomicLoad(u32, &self.eviction.settings.admit_permille, .monotonic);
-        if (permille == 1000) return self.object_bytes_max;
-        return @min(self.object_bytes_max, self.arena.bytes.len / 1000 * permille);
     }
 
     pub fn lock(self: *Slab) void {
@@ -326,6 +320,7 @@ pub const Slab = struct {
         return if (self.purge.match(object) == .none) object else null;
     }
 
+    pub const rate = admission.rate;
     pub const findMany = batched_lookup.findMany;
     pub const needsRevalidation = revalidation_rounds.isDue;
     pub const markRevalidated = revalidation_rounds.markRevalidated;
@@ -352,8 +347,10 @@ pub const Slab = struct {
         return previous & object_layout.flag_prefetched != 0;
     }
 
-    pub inline fn hitsOf(self: *const Slab, object: *const Object) *Atomic(u8) {
-        return self.pages.counters.hitsAt(self.refOf(object));
+    pub inline fn usageOf(self: *const Slab, object: *const Object) *Usage {
+        // With a corrupt size class, the result is still a record of the same page.
+        const class = @min(object.size_class, size_class.page_class);
+        return self.pages.usageAt(self.refOf(object), class);
     }
 
     pub inline fn pinsOf(self: *const Slab, object: *const Object) *Pins {

@@ -91,6 +91,8 @@ pub const FillSpec = extern struct {
     stale_if_error_s: u32,
     flags: u32,
     status: u16,
+    kind: u8,
+    fetch_time_us: u32,
 };
 
 pub const ObjectInfo = extern struct {
@@ -211,6 +213,7 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
         .stale_if_error = spec.stale_if_error_s,
         .flags = spec.flags,
         .status = spec.status,
+        .traits = .of(spec.fetch_time_us, spec.kind),
     }, blockingOf(may_wait)) catch |reason| return statusOf(reason);
     out.* = slab.handleOf(object);
     return .ok;

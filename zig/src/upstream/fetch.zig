@@ -130,6 +130,8 @@ pub const Fetch = struct {
 
     started_us: u64 = 0,
     first_byte_us: u64 = 0,
+    /// The time from the start to the latest bytes of the response.
+    last_byte_us: u64 = 0,
     moved_ms: u64 = 0,
     /// Overrides the origin's between-bytes timeout if it is longer.
     body_timeout_ms: u64 = 0,
@@ -547,9 +549,10 @@ pub const Fetch = struct {
         if (self.reading.state != .head or self.reading.interim_count != interim_count) {
             self.moved_ms = self.fetches.loop.now_ms;
         }
+        self.last_byte_us = self.fetches.loop.now_us -| self.started_us;
         if (had_head or self.reading.state == .head) return;
         const status = self.reading.head.status;
-        self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
+        self.first_byte_us = self.last_byte_us;
         self.stats().recordHead(status, self.first_byte_us);
         // The origin would parse any unread part of this request as the next one.
         const is_read = self.hasSentRequest() and

@@ -169,6 +169,5 @@ class Simulation:
         return NodeStats(
             requests=counters.requests,
             hits=counters.requests - counters.waits,
-            sent_bytes=counters.sent_bytes,
             first_bytes={"": tuple(self.cache.origin.histogram)},
         )

@@ -1,7 +1,7 @@
 """Tuning controller that sets a node's knobs once per traffic window.
 
 Cumulative counters go in and knob values come out; `neuro.learning.tuning.service` does the I/O.
-The knobs affect only what RFC 9111 leaves open: eviction and prefetching.
+The knobs affect only prefetching and refresh-ahead.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from neuro.learning.tuning.core.knobs import OFF, By, Knobs
 from neuro.learning.tuning.core.origin_slowdown_cost import Histogram, OriginSlowdown
 from neuro.learning.tuning.core.prefetch_guardrail import TRIP_REASON, Guardrail
 from neuro.learning.tuning.core.prefetch_reward import RewardLedger
-from neuro.learning.tuning.core.presets import budgets_of, eviction_goal_of, parse_origin_cost
+from neuro.learning.tuning.core.presets import budgets_of, parse_origin_cost
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.tuning import Policy
@@ -50,7 +50,6 @@ class NodeStats:
     requests: int = 0
     """Requests that were looked up in the cache."""
     hits: int = 0
-    sent_bytes: int = 0
     first_bytes: Mapping[str, Histogram] = field(default_factory=dict)
     """Time-to-first-byte histogram of each kind of response."""
 
@@ -65,8 +64,7 @@ class TuningController:
         self._busy_windows = 0
         self._settings = settings
         self._slowdown = OriginSlowdown()
-        self._mean_bytes = self._requests_per_s = 0.0
-        self._goal = 100
+        self._requests_per_s = 0.0
         self._before = NodeStats()
         self._began_s = 0.0
         self.configure(settings, now_s)
@@ -89,7 +87,6 @@ class TuningController:
         if requests < WINDOW_REQUESTS or passed_s < WINDOW_S:
             return False
         self._before, self._began_s = stats, monotonic_s
-        self._mean_bytes = (stats.sent_bytes - before.sent_bytes) / requests
         self._requests_per_s = requests / passed_s
         self._slowdown.observe(stats.first_bytes, passed_s)
         is_slow = self._slowdown.now >= BUSY_SLOWDOWN
@@ -133,10 +130,6 @@ class TuningController:
     def _decide(self, now_s: float) -> None:
         """Set the knobs that the operator has not fixed."""
         self._set_origin_cost(now_s)
-        self._goal, goal_reason = eviction_goal_of(
-            self._settings.goal, self._mean_bytes, self._goal
-        )
-        self.knobs.decide("eviction_goal", self._goal, "baseline", goal_reason, now_s)
         # Powers of 2 keep the knob from changing with every window.
         doublings = ceil(log2(max(1, PREFETCH_SHARE * self._requests_per_s / PREFETCH_RATE_MIN)))
         rate, reason = (

@@ -42,11 +42,6 @@ KNOBS: Final = {
     knob.name: knob
     for knob in (
         Knob(
-            "eviction_goal",
-            "what eviction optimizes: object hit ratio (100) or byte hit ratio (0)",
-            *("%", 0, 100, 100),
-        ),
-        Knob(
             "origin_cost",
             "cost of one origin request, relative to one client waiting for a miss",
             *("", 0.01, 100, 0.25),

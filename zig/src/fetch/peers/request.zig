@@ -33,6 +33,7 @@ const Error = @import("../state/error.zig").Error;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
 const Origin = @import("../../upstream/origin_state.zig").Origin;
+const Rating = @import("../../slab/admission.zig").Rating;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A stale copy up to this size is replaced from its owner. For a larger one, the origin's 304 is
@@ -56,7 +57,7 @@ pub const State = struct {
     /// Whether the predictor may learn from the client's request.
     is_learned: bool = false,
     /// The policy's rating of the object. A request counts once, however many peers it tries.
-    rating: ?cluster.Rating = null,
+    rating: ?Rating = null,
     /// Why the origin has failed, if that is the reason for trying peers.
     origin_failure: ?Cause = null,
 

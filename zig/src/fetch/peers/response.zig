@@ -432,7 +432,7 @@ fn chooseHandling(
     const stored_bytes = if (copy.meta.slice_bytes != 0) copy.meta.slice_bytes else size_bytes;
     if (self.rating == null and !input.is_background) {
         const hash = input.event.event.hash[0];
-        self.rating = loop.shared.cluster.rate(hash, stored_bytes orelse assumed_bytes);
+        self.rating = loop.slab.rate(hash, stored_bytes orelse assumed_bytes);
     }
     const is_repeated = cache.stale != null or
         cache.hasWaiters() or

@@ -8,6 +8,7 @@ const metadata = @import("../../http/caching/metadata.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const fill = @import("../../slab/fill.zig");
 const memory_account = @import("../../memory_account.zig");
+const assumed_bytes_per_us = @import("../../eviction/miss_cost.zig").assumed_bytes_per_us;
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
 const File = @import("file.zig").File;
 const Object = object_layout.Object;
@@ -59,11 +60,15 @@ pub const SliceFill = struct {
         const slab = self.file.loop.slab;
         if (self.object == null) {
             var key: [object_layout.key_bytes_max]u8 = undefined;
+            const length = self.file.spanOf(self.number).length;
+            const head_time = self.file.manifest.traits.fetch_time;
+            const first_byte_us: u64 = @intFromFloat(head_time.microseconds());
             self.object = try fill.begin(slab, &.{
                 .key = self.file.writeKey(self.number, &key) orelse return error.TooLarge,
                 .status = 206,
                 .meta = self.meta,
-                .body_length = self.file.spanOf(self.number).length,
+                .body_length = length,
+                .traits = .{ .fetch_time = .of(first_byte_us + length / assumed_bytes_per_us) },
                 .born = self.file.manifest.born(),
                 // Only the manifest expires.
                 .expires = abi_types.time_never,

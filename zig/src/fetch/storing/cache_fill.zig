@@ -10,8 +10,10 @@
 //! drivers/filling.zig calls the steps of a fill, and acts on their results.
 
 const std = @import("std");
+const admission = @import("../../slab/admission.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const fill = @import("../../slab/fill.zig");
+const miss_cost = @import("../../eviction/miss_cost.zig");
 const object_registration = @import("../../slab/object_registration.zig");
 const purge_by_key = @import("../../slab/purge/purge_by_key.zig");
 const response_commands = @import("../../downstream/response_commands.zig");
@@ -94,6 +96,11 @@ pub fn noPurgeOfStale(input: *const Input, cache: *const CacheUse) Precondition 
     return condition;
 }
 
+fn isHtml(header_lines: []const u8) bool {
+    const media_type = Lines.find(header_lines, "content-type") orelse return false;
+    return std.ascii.startsWithIgnoreCase(media_type.value, "text/html");
+}
+
 pub const CacheFill = struct {
     input: *const Input,
     cache: *const CacheUse,
@@ -120,6 +127,9 @@ pub const CacheFill = struct {
 
     /// The result of `writeBlocking`, until the next step has used it.
     job_result: ?WriteError!void = null,
+    job_started_us: u64 = 0,
+    /// The time spent in jobs, during which the origin may have had to wait for this node.
+    waited_us: u64 = 0,
     slot: ?*Slot = null,
     handle: u64 = 0,
     /// Whether the first client gets only a part of the body.
@@ -144,15 +154,48 @@ pub const CacheFill = struct {
         if (!self.input.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
     }
 
-    /// Check the node's limits on fills, and reserve space. Returns why the fill cannot start.
+    /// Ask the eviction policy, check the node's limits on fills, and reserve space. Returns why
+    /// the fill cannot start.
     pub fn admit(self: *CacheFill) ?Reason {
         if (self.objects.rejection) |rejection| return rejection;
+        self.objects.response.traits = self.describe();
+        if (self.objects.marker) |*marker| marker.traits = self.objects.response.traits;
+        if (!self.countRequest()) return .not_admitted;
         if (!self.isStreamed()) return null;
         const fill_count = self.input.loop().shared.active_fills.count.load(.monotonic);
         if (fill_count >= self.input.snapshot.settings.fills_max) return .too_many_fills;
         const length = self.body.length;
         if (isDiskBehind(self.input, length) or !self.charge(length orelse 0)) return .slab_full;
         return null;
+    }
+
+    /// Return what the eviction policy needs to know. The rest of a body's transfer is estimated.
+    fn describe(self: *const CacheFill) miss_cost.Traits {
+        const spec = &self.objects.response;
+        const left_bytes = if (self.isStreamed()) self.body.length orelse 0 else 0;
+        const fetch_us = self.fetch.last_byte_us + left_bytes / miss_cost.assumed_bytes_per_us;
+        return .{
+            .fetch_time = if (self.source) |source| source.traits.fetch_time else .of(fetch_us),
+            .kind = .{
+                .is_page = isHtml(spec.headers),
+                .has_query = std.mem.indexOfScalar(u8, self.input.primaryKey(), '?') != null,
+                .is_prefetched = self.input.is_background,
+            },
+        };
+    }
+
+    /// Count a client's request for the eviction policy, and return whether it admits the response.
+    /// A new version takes the place of the old one, and a peer's object has been rated already.
+    fn countRequest(self: *const CacheFill) bool {
+        if (self.input.is_background or self.cache.store_attempts > 0) return true;
+        const slab = self.input.loop().slab;
+        const stale = self.cache.stale orelse {
+            if (self.reason == .peer) return true;
+            // The waiting requests would otherwise all go to the origin.
+            return admission.admits(slab, &self.objects.response) or self.cache.hasWaiters();
+        };
+        slab.touch(stale);
+        return true;
     }
 
     /// Allocate the objects, and publish the response or open it for readers.
@@ -208,10 +251,12 @@ pub const CacheFill = struct {
     fn write(self: *CacheFill) ?WriteError!void {
         if (self.job_result) |result| {
             self.job_result = null;
+            self.waited_us += self.input.loop().now_us -| self.job_started_us;
             return result;
         }
         const result = self.writeToSlab(.none);
         if (result != error.WouldWait) return result;
+        self.job_started_us = self.input.loop().now_us;
         return null;
     }
 
@@ -333,6 +378,8 @@ pub const CacheFill = struct {
     pub fn publishStreamed(self: *CacheFill) ?Finished {
         const slab = self.input.loop().slab;
         var object = self.object.?;
+        const fetch_us = @max(self.fetch.first_byte_us, self.fetch.last_byte_us -| self.waited_us);
+        (self.compacted orelse object).traits.fetch_time = .of(fetch_us);
         const is_stored = self.isIntact() and
             fill.publishIf(slab, object, self.compacted, self.condition());
         if (is_stored) {
@@ -356,9 +403,7 @@ pub const CacheFill = struct {
     /// Whether the response is silent, and may be a live stream. A cacheable HTML page is none: its
     /// origin has stalled.
     pub fn mayBeLiveStream(self: *const CacheFill) bool {
-        if (!self.fetch.is_silent) return false;
-        const media_type = Lines.find(self.object.?.headers(), "content-type") orelse return true;
-        return !std.ascii.startsWithIgnoreCase(media_type.value, "text/html");
+        return self.fetch.is_silent and !self.objects.response.traits.kind.is_page;
     }
 
     /// Return the time until `checkUnread` is due.

@@ -149,6 +149,7 @@ pub const Reason = enum {
     incomplete,
     too_many_fills,
     slab_full,
+    not_admitted,
     /// The response is a peer's. fetch/report.zig appends the node ID.
     peer,
 

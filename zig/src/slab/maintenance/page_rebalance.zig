@@ -1,5 +1,8 @@
 //! Slab rebalancing: decides when a size class gets a page from another class, and which page.
 //!
+//! The eviction policy releases objects in one order for all classes. A class gives up a page once
+//! its free and released slots add up to one, so space moves to where it is worth the most.
+//!
 //! relocation.zig empties the chosen page. Everything requires the slab lock, and every search is
 //! bounded.
 
@@ -10,82 +13,92 @@ const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object_layout.zig").Object;
 
-/// Search limits for a page to move: eviction candidates, then arena pages, and donor classes.
-const candidates_max = 64;
+/// Search limits for a page to move: pages of the arena, and those of them that are tried.
 const pages_scanned_max = 4096;
-const donors_max = 4;
-/// A class is compared with the others this many times per page's worth of requests for space.
-const calls_per_page = 8;
+const candidates_max = 4;
+/// A donor keeps some spare slots, so that it does not need the page back at once: a quarter of a
+/// page, plus a page for each `pages_per_slack_page` that it owns.
+const pages_per_slack_page = 64;
+const slack_pages_max = 3;
+/// At the memory limit for heads, a class is compared with the others this many times per page's
+/// worth of evictions. It gets a page from one whose objects are `idleness_factor` times as idle.
+const comparisons_per_page = 8;
+const idleness_factor = 3;
 
-/// Recent slot demand of each class, halved whenever fills have consumed a quarter of the arena.
-/// Removing an object for a reason other than eviction cancels its demand, because its replacement
-/// needs no extra slot.
-pub const Pressure = struct {
-    demand: [size_class.count]u64 = @splat(0),
-    demanded_bytes: u64 = 0,
-    /// Requests for space since each class was last compared with the others.
-    calls: [size_class.count]u32 = @splat(0),
+pub const State = struct {
+    /// Evictions at the memory limit since each class was last compared with the others.
+    evictions: [size_class.head_count]u32 = @splat(0),
     page_cursor: u32 = 0,
+};
 
-    /// Record that a newly stored object uses a slot of `class`.
-    pub fn add(self: *Pressure, class: u8, arena_bytes: u64) void {
-        self.demand[class] += 1;
-        self.demanded_bytes += size_class.slotBytes(class);
-        if (self.demanded_bytes < arena_bytes / 4) return;
-        self.demanded_bytes = 0;
-        for (&self.demand) |*count| count.* /= 2;
+/// Return the slots of a class that are free or hold a released object.
+pub fn countSpare(slab: *Slab, class: u8) u64 {
+    return slab.pages.countFree(class) + slab.eviction.countReleased(class);
+}
+
+/// One search for a slot of the class `recipient`.
+pub const Search = struct {
+    recipient: u8,
+    /// Slots of the objects that were removed during the search. Readers may still hold them.
+    freed: [size_class.count]u32 = @splat(0),
+    /// The classes that had no page to move.
+    failed: std.StaticBitSet(size_class.count) = .empty,
+
+    /// Record that an object is about to be removed. Returns whether that ends the search.
+    pub fn recordRemoval(self: *Search, slab: *Slab, object: *Object) bool {
+        self.freed[object.size_class] += 1;
+        if (object.hasExtents()) {
+            for (slab.extents(object)) |extent| self.freed[slab.pages.classOf(extent.ref)] += 1;
+        }
+        return self.freed[self.recipient] > 0 or
+            (self.freed[size_class.page_class] > 0 and !slab.pages.isAtBound(self.recipient));
     }
 
-    /// Cancel the demand for one slot of `class`.
-    pub fn cancel(self: *Pressure, class: u8) void {
-        self.demand[class] -|= 1;
+    /// Start moving a page from a class that can spare one, and return whether there was any.
+    pub fn moveSparePage(self: *Search, slab: *Slab) bool {
+        for (0..size_class.count) |at| {
+            const class: u8 = @intCast(at);
+            const pages: u64 = slab.pages.page_counts[class].load(.monotonic);
+            const slots: u64 = size_class.slotCount(class);
+            const slack_pages = @min(pages / pages_per_slack_page, slack_pages_max);
+            const slack = slots / 4 + 1 + slots * slack_pages;
+            const spare = countSpare(slab, class) + self.freed[class];
+            if (pages == 0 or spare < @min(slots + slack, pages * slots)) continue;
+            if (self.failed.isSet(class) or !mayDonate(slab, class, self.recipient)) continue;
+            if (moveEmptiestPage(slab, class)) return true;
+            self.failed.set(class);
+        }
+        return false;
     }
 };
 
-/// Return the turnover rate of a class with `pages` pages, weighted by its value per byte. The
-/// allocation of pages is optimal when this is equal for all classes.
-fn turnover(slab: *Slab, class: u8, pages: u32) u64 {
-    if (pages == 0) return std.math.maxInt(u64);
-    const bytes = slab.pressure.demand[class] *| size_class.slotBytes(class);
-    return bytes / pages *| slab.eviction.densityOf(slab, class) >> 10;
-}
-
-/// Whether the class, with one more page, would still turn over faster than a donor with one fewer.
-/// Only every few calls perform the comparison; the rest return false.
-pub fn isStarved(slab: *Slab, class: u8) bool {
-    const calls = &slab.pressure.calls[class];
-    calls.* += 1;
-    if (calls.* < size_class.slotCount(class) / calls_per_page) return false;
-    calls.* = 0;
-    const donor = coldest(slab, class, 0) orelse return false;
-    const own = slab.pages.page_counts[class].load(.monotonic);
-    const others = slab.pages.page_counts[donor].load(.monotonic);
-    return turnover(slab, class, own + 1) / 3 > turnover(slab, donor, others - 1) / 2;
-}
-
-/// Return the class with the lowest turnover after losing a page, preferring the largest on a tie.
-/// Classes in the bit mask `tried` are skipped.
-fn coldest(slab: *Slab, recipient: u8, tried: u64) ?u8 {
-    var best: ?u8 = null;
-    var best_turnover: u64 = 0;
-    var best_pages: u32 = 0;
-    for (0..size_class.count) |at| {
+/// For a head class at the memory limit, where the policy's order by total size does not apply:
+/// start moving a page from a class whose objects are far more idle, and return whether one was.
+pub fn moveIdlePage(slab: *Slab, recipient: u8, own_idleness: u32) bool {
+    const evictions = &slab.rebalancing.evictions[recipient];
+    evictions.* += 1;
+    if (evictions.* < size_class.slotCount(recipient) / comparisons_per_page) return false;
+    evictions.* = 0;
+    var donor: ?u8 = null;
+    var highest = (own_idleness +| 1) *| idleness_factor;
+    for (0..size_class.head_count) |at| {
         const class: u8 = @intCast(at);
-        const pages = slab.pages.page_counts[class].load(.monotonic);
-        if (!mayDonate(slab, class, recipient) or pages == 0 or tried >> @intCast(class) & 1 != 0) {
-            continue;
-        }
-        const value = turnover(slab, class, pages - 1);
-        if (best == null or
-            value < best_turnover or
-            (value == best_turnover and pages > best_pages))
-        {
-            best = class;
-            best_turnover = value;
-            best_pages = pages;
-        }
+        if (class == recipient or slab.pages.page_counts[class].load(.monotonic) < 2) continue;
+        const idle = slab.eviction.findIdle(slab, class) orelse continue;
+        if (idle.idleness > highest) donor, highest = .{ class, idle.idleness };
     }
-    return best;
+    return moveEmptiestPage(slab, donor orelse return false);
+}
+
+/// Start moving any page of another class, as the last resort. Returns whether one was found.
+pub fn moveAnyPage(slab: *Slab, recipient: u8) bool {
+    for (0..@min(pages_scanned_max, slab.arena.pageCount())) |_| {
+        const page = advanceCursor(slab);
+        const class = slab.pages.table.items[page].class.load(.monotonic);
+        if (class == size_class.none or !mayDonate(slab, class, recipient)) continue;
+        if (move(slab, page)) return true;
+    }
+    return false;
 }
 
 /// Whether a page may move between these classes. If the file is larger than memory, head pages are
@@ -97,55 +110,32 @@ fn mayDonate(slab: *const Slab, donor: u8, recipient: u8) bool {
     return !slab.pages.isAtBound(recipient);
 }
 
-/// Start emptying a page of another class, and return whether one was found. It becomes free
-/// through `reclaim`.
-pub fn movePage(slab: *Slab, recipient: u8, is_forced: bool) bool {
-    var tried: u64 = 0;
-    for (0..donors_max) |_| {
-        const donor = coldest(slab, recipient, tried) orelse break;
-        tried |= @as(u64, 1) << @intCast(donor);
-        const pages = slab.pages.page_counts[donor].load(.monotonic);
-        if (!is_forced and pages < 2) continue;
-        if (emptyColdPage(slab, donor)) return countMove(slab);
+/// Start moving one of the pages of `donor` that have the most free slots.
+fn moveEmptiestPage(slab: *Slab, donor: u8) bool {
+    const Candidate = struct { page: u32 = slot_allocator.none, free_count: i64 = -1 };
+    var candidates: [candidates_max]Candidate = @splat(.{});
+    for (0..@min(pages_scanned_max, slab.arena.pageCount())) |_| {
+        const page = advanceCursor(slab);
+        if (slab.pages.table.items[page].class.load(.monotonic) != donor) continue;
+        var next: Candidate = .{ .page = page, .free_count = slab.pages.freeCount(page, donor) };
+        for (&candidates) |*candidate| {
+            if (next.free_count > candidate.free_count) std.mem.swap(Candidate, candidate, &next);
+        }
     }
-    if (!is_forced) return false;
-    const total = slab.arena.pageCount();
-    for (0..@min(pages_scanned_max, total)) |_| {
-        slab.pressure.page_cursor = (slab.pressure.page_cursor + 1) % total;
-        const class = slab.pages.table.items[slab.pressure.page_cursor].class.load(.monotonic);
-        if (class == size_class.none or !mayDonate(slab, class, recipient)) continue;
-        if (relocation.begin(slab, slab.pressure.page_cursor)) return countMove(slab);
+    for (candidates) |candidate| {
+        if (candidate.page != slot_allocator.none and move(slab, candidate.page)) return true;
     }
     return false;
 }
 
-fn countMove(slab: *Slab) bool {
+fn advanceCursor(slab: *Slab) u32 {
+    slab.rebalancing.page_cursor = (slab.rebalancing.page_cursor + 1) % slab.arena.pageCount();
+    return slab.rebalancing.page_cursor;
+}
+
+/// Start emptying a page, which becomes free through `reclaim`.
+fn move(slab: *Slab, page: u32) bool {
+    if (!relocation.begin(slab, page)) return false;
     slab.counters.pages_moved.add(1);
     return true;
-}
-
-/// Try to empty a page that holds one of the donor's next eviction victims.
-fn emptyColdPage(slab: *Slab, donor: u8) bool {
-    var ref = slab.eviction.policies.items[donor].candidate();
-    var last_page = slot_allocator.none;
-    for (0..candidates_max) |_| {
-        if (ref == 0) return false;
-        const object = slab.pages.object(ref);
-        const newer = object.prev();
-        const page = pageOfClass(slab, object, donor);
-        if (page != slot_allocator.none and page != last_page) {
-            if (relocation.begin(slab, page)) return true;
-            last_page = page;
-        }
-        ref = newer;
-    }
-    return false;
-}
-
-fn pageOfClass(slab: *Slab, object: *Object, class: u8) u32 {
-    if (size_class.isHead(class)) return slot_allocator.pageOf(slab.refOf(object));
-    for (slab.extents(object)) |extent| {
-        if (slab.pages.classOf(extent.ref) == class) return slot_allocator.pageOf(extent.ref);
-    }
-    return slot_allocator.none;
 }

@@ -26,6 +26,8 @@ const nap_ns = 100_000;
 /// Reclaim passes needed to free a moved page if no reader delays it: one each for its evicted
 /// objects, its relocated objects and the page itself.
 const reclaims_per_move = 3;
+/// Objects released in one step, which limits how long the lock is held.
+const releases_max = 1024;
 
 /// Limits on slots freed in advance: 1/ahead_share of a class unless the pool has spare pages, and
 /// never more than ahead_max.
@@ -202,7 +204,7 @@ fn evictAhead(slab: *Slab, class: u8, count: u64) bool {
         if (waiting.count >= target_count) break;
         // `freeSpace` would abandon a page move.
         const has_freed = if (slab.mover.isActive() or slab.pages.hasRetired())
-            evictFrom(slab, class)
+            evictReleased(slab, class)
         else
             freeSpace(slab, class);
         if (!has_freed) break;
@@ -283,44 +285,66 @@ fn freeSpace(slab: *Slab, class: u8) bool {
     }
     if (slab.pages.emptyMagazines()) return true;
     if (slab.pages.retireIdle(slab.epochs.now())) return true;
-    const owned = slab.pages.page_counts[class].load(.monotonic);
-    if (owned == 0 or page_rebalance.isStarved(slab, class)) {
-        if (page_rebalance.movePage(slab, class, owned == 0)) return true;
-    }
-    return evictFrom(slab, class) or page_rebalance.movePage(slab, class, true);
-}
-
-/// Remove expired objects or the next victims of `class`, and return whether the class had any.
-/// Requires the slab lock.
-fn evictFrom(slab: *Slab, class: u8) bool {
-    var reclaimed = false;
+    var search: page_rebalance.Search = .{ .recipient = class };
     while (slab.eviction.nextExpired(slab)) |object| {
-        reclaimed = reclaimed or object_registration.queueClass(slab, object) == class;
+        const is_enough = search.recordRemoval(slab, object);
         slab.counters.expirations.add(1);
         object_registration.unlink(slab, object);
-        if (reclaimed) return true;
+        if (is_enough) return true;
     }
-    // A head class's queue omits objects with extents, which may be all of its objects.
-    if (slab.pages.isAtBound(class)) {
-        if (slab.eviction.leastHit(slab, class)) |object| {
-            evict(slab, object);
-            return true;
-        }
+    const has_freed = if (slab.pages.isAtBound(class))
+        evictAtBound(slab, &search)
+    else
+        evictInOrder(slab, &search);
+    return has_freed or page_rebalance.moveAnyPage(slab, class);
+}
+
+/// Release objects in the policy's order until one has a slot of the recipient's class, or another
+/// class can spare a page. Returns false if no object is left to release.
+fn evictInOrder(slab: *Slab, search: *page_rebalance.Search) bool {
+    for (0..releases_max) |_| {
+        if (evictReleased(slab, search.recipient) or search.moveSparePage(slab)) break;
+        const object = slab.eviction.release(slab) orelse return false;
+        if (!object.hasExtents()) continue;
+        const is_enough = search.recordRemoval(slab, object);
+        evict(slab, object);
+        if (is_enough) break;
     }
+    return true;
+}
+
+/// Free a slot of a head class that may not grow, because heads have used up their memory.
+fn evictAtBound(slab: *Slab, search: *page_rebalance.Search) bool {
+    const class = search.recipient;
+    if (evictReleased(slab, class) or search.moveSparePage(slab)) return true;
+    const idle = slab.eviction.findIdle(slab, class) orelse return false;
+    if (!page_rebalance.moveIdlePage(slab, class, idle.idleness)) evict(slab, idle.object);
+    return true;
+}
+
+/// Evict released objects of `class`, several if they are small. Returns whether it had any.
+fn evictReleased(slab: *Slab, class: u8) bool {
     const wanted: u32 = if (size_class.slotBytes(class) <= 4096) 8 else 1;
-    var evicted: u32 = 0;
-    while (evicted < wanted) : (evicted += 1) {
-        evict(slab, slab.eviction.victim(slab, class) orelse break);
+    for (0..wanted) |evicted| {
+        evict(slab, slab.eviction.findReleased(slab, class) orelse return evicted != 0);
     }
-    return evicted != 0;
+    return true;
 }
 
 /// Evict an object and update the counters. Requires the slab lock.
 pub fn evict(slab: *Slab, object: *Object) void {
-    slab.counters.classes[object_registration.queueClass(slab, object)].evictions.add(1);
+    slab.counters.classes[findLargestClass(slab, object)].evictions.add(1);
     slab.counters.evictions.add(1);
     slab.counters.evicted_bytes.add(object.bodyLength());
-    object_registration.evict(slab, object);
+    object_registration.unlink(slab, object);
+}
+
+/// Return the class of an object's largest extent, or of its head if it has none.
+fn findLargestClass(slab: *Slab, object: *Object) u8 {
+    const extents = if (object.hasExtents()) slab.extents(object) else return object.size_class;
+    if (extents.len == 0) return object.size_class;
+    const first = slab.pages.classOf(extents[0].ref);
+    return @max(first, slab.pages.classOf(extents[extents.len - 1].ref));
 }
 
 /// Return the object that owns an allocated slot, or null if it has no owner yet.

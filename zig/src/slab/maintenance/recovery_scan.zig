@@ -235,7 +235,7 @@ fn restore(slab: *Slab, object: *Object) bool {
     }
     if (!claimAll(slab, object)) return supersede(self);
     slab.pinsOf(object).reset(true);
-    slab.hitsOf(object).store(object.saved_hits, .monotonic);
+    slab.usageOf(object).setRecent(slab.eviction.policy.clock.stamp(object.saved_hits));
     const lasting = object_layout.mark_extents | object_layout.mark_unverified |
         object_layout.mark_any_cookie | object_layout.mark_retained;
     object.marks.store(object.marks.load(.monotonic) & lasting, .monotonic);

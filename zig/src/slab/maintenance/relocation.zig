@@ -1,6 +1,6 @@
 //! Empties a page that is changing size class, by relocating its live objects.
 //!
-//! The class first evicts a page's worth of objects in normal policy order, wherever they are.
+//! The class first evicts released objects wherever they are, until the rest fit elsewhere.
 //! Objects left on the page are then copied into the freed slots, and the originals are retired
 //! like any removed object. A copy keeps the generation, eviction queue position and body checksum,
 //! so purges apply to it unchanged. Its handle differs, so pinned objects are never copied. A pin
@@ -16,7 +16,6 @@
 //! until the old head has no readers.
 
 const body_disk_reads = @import("../body_disk_reads.zig");
-const object_registration = @import("../object_registration.zig");
 const change_feed = @import("../change_feed.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const slot_allocator = @import("../../arena/slot_allocator.zig");
@@ -92,13 +91,13 @@ fn mayCopy(slab: *const Slab) bool {
     return !slab.recovery.is_scanning and slab.mover.walks == 0;
 }
 
-/// Evict in policy order until the objects remaining on the page fit elsewhere.
+/// Evict released objects, or else idle ones, until the rest of the page fits elsewhere.
 fn evictForRelocation(slab: *Slab) void {
     const class = slab.mover.class;
     var staying = Tally.of(slab);
     var free_slots = spareSlots(slab, class);
     while (free_slots < staying.slots) {
-        const victim = slab.eviction.victim(slab, class) orelse break;
+        const victim = slab.eviction.findVictim(slab, class) orelse break;
         const here = slotsOnPage(slab, victim, slab.mover.page);
         free_slots += slotsOfClass(slab, victim, class) - here;
         staying.slots -|= here;
@@ -110,7 +109,7 @@ fn evictForRelocation(slab: *Slab) void {
     for (staying.heads, 0..) |wanted, head_class| {
         var spare = spareSlots(slab, @intCast(head_class));
         while (spare < wanted) : (spare += 1) {
-            reclaim.evict(slab, slab.eviction.victim(slab, @intCast(head_class)) orelse break);
+            reclaim.evict(slab, slab.eviction.findVictim(slab, @intCast(head_class)) orelse break);
         }
     }
 }
@@ -297,10 +296,9 @@ fn journalCopy(slab: *Slab, copy: *Object) void {
 
 /// Retire the old head, and give its position in the eviction queue to the copy.
 fn retireOriginal(slab: *Slab, object: *Object, copy: *Object) void {
-    const class = object_registration.queueClass(slab, object);
     _ = object.marks.fetchAnd(~object_layout.mark_indexed, .release);
     checksum.invalidate(object);
-    slab.eviction.replace(slab, object, copy, class);
+    slab.eviction.replace(slab, object, copy);
     // The handle changes, so the change feed reports a replacement.
     change_feed.record(slab, object, .removed);
     change_feed.record(slab, copy, .stored);
@@ -328,10 +326,10 @@ pub fn unpinCopy(slab: *Slab, object: *Object) void {
 /// copied individually because concurrent hits modify some of them.
 fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     const to = slab.pages.object(ref);
-    slab.hitsOf(to).store(slab.hitsOf(from).load(.monotonic), .monotonic);
     revalidation_rounds.copyMark(slab, from, to);
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
+    slab.usageOf(to).copyFrom(slab.usageOf(from));
     const lasting = object_layout.mark_extents | object_layout.mark_any_cookie |
         object_layout.mark_retained;
     to.marks.store(from.marks.load(.monotonic) & lasting, .monotonic);
@@ -343,7 +341,8 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     to.meta_length = from.meta_length;
     to.etag_offset = from.etag_offset;
     to.etag_length = from.etag_length;
-    to.rank = from.rank;
+    to.traits = from.traits;
+    to.frequency = from.frequency;
     to.setNext(from.next());
     to.setPrev(from.prev());
     to.last_modified_word = from.last_modified_word;

@@ -1,0 +1,195 @@
+"""Replays a real log against full caches of the same size: NeuroCache, nginx and Varnish.
+
+Run `python -m bench.eviction.live --traces DIR`. The origin's pages are slow, and its other files
+are fast. Nothing expires, and nothing is prefetched or compressed, so only admission and eviction
+differ. The exit code is 1 if a target is missed. docs/benchmarks/eviction.md has the results.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import uvloop
+
+from bench import servers
+from bench.eviction.workloads import LOGS, Workload, load_workload
+from bench.results import write_section
+from neuro.learning.eviction.traces import IS_PAGE
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+REQUESTS_PER_S: Final = 1_000
+WAIT_SHARE_MAX: Final = 0.8
+"""The target: visitors' waiting time, relative to that with each of the other caches."""
+_TIMER_INTERVAL: Final = 100
+_LENGTH: Final = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
+
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class Nginx(servers.Nginx):
+    """nginx, with the second zone that makes it keep its size; see `bench.comparison.servers`."""
+
+    def sites(self) -> str:
+        """Return the configuration."""
+        zone = f"proxy_cache_path {self.folder}/timer keys_zone=timer:1m max_size=1"
+        timer = "location = /timer { proxy_cache timer; proxy_pass http://origin; }"
+        sites = super().sites().replace(" inactive=", " manager_files=10000 inactive=")
+        sites = sites.replace("location / {", f"{timer}\nlocation / {{")
+        return f"{zone} manager_files=1 manager_sleep=250ms;{sites}"
+
+
+class Varnish(servers.Server):
+    """Varnish with malloc storage and its built-in configuration."""
+
+    name = "varnish"
+    program = "varnishd"
+
+    def command(self) -> list[str]:
+        """Return the command."""
+        return [
+            *("varnishd", "-F", "-j", "none", "-n", f"{self.folder}/work"),
+            *("-a", f"127.0.0.1:{self.port}", "-b", f"127.0.0.1:{self.origin_port}"),
+            *("-s", f"malloc,{self.disk_bytes}", "-p", "timeout_idle=300"),
+            *("-p", "nuke_limit=10000"),
+        ]
+
+
+class Node(servers.Node):
+    """A node without prediction."""
+
+    def command(self) -> list[str]:
+        """Return the command."""
+        origin = ("--origin", f"http://127.0.0.1:{self.origin_port}")
+        return [*super().command(), *origin, "--set", "prediction.enabled=false"]
+
+
+CACHES: Final[dict[str, type[servers.Server]]] = {
+    "NeuroCache": Node,
+    "nginx": Nginx,
+    "Varnish": Varnish,
+}
+
+
+class Result(NamedTuple):
+    """Totals after the first third of the requests, which warms the cache."""
+
+    waited_s: float
+    origin_requests: int
+    origin_bytes: int
+
+
+class Replay:
+    """The origin and the visitors of one cache."""
+
+    def __init__(self, workload: Workload) -> None:
+        self._requests = workload.requests[["hash", "bytes", "kind"]].tolist()
+        latencies_s = (workload.latency_ms / 1_000).tolist()
+        self._objects = {
+            b"/%x" % number: (size, bool(kind & IS_PAGE), latency_s)
+            for (number, size, kind), latency_s in zip(self._requests, latencies_s, strict=True)
+        }
+        self._idle: list[Connection] = []
+        self._is_scored = False
+        self._waited_s = 0.0
+        self._origin_requests = self._origin_bytes = 0
+        self.origin = ScriptedOrigin(is_recording=False)
+        self.origin.default = self._respond
+
+    async def run(self, port: int) -> Result:
+        """Send the requests in the order of the log, at a constant rate."""
+        started_s = time.monotonic()
+        async with asyncio.TaskGroup() as tasks:
+            for index, (number, _, _) in enumerate(self._requests):
+                await asyncio.sleep(started_s + index / REQUESTS_PER_S - time.monotonic())
+                self._is_scored = index >= len(self._requests) // 3
+                tasks.create_task(self._visit(port, b"/%x" % number, is_scored=self._is_scored))
+                if index % _TIMER_INTERVAL == 0:
+                    tasks.create_task(self._visit(port, b"/timer?%d" % index, is_scored=False))
+        for _, writer in self._idle:
+            writer.close()
+        return Result(self._waited_s, self._origin_requests, self._origin_bytes)
+
+    async def _visit(self, port: int, target: bytes, *, is_scored: bool) -> None:
+        connection = self._idle.pop() if self._idle else None
+        if connection is None or connection[0].at_eof():
+            connection = await asyncio.open_connection("127.0.0.1", port, limit=1 << 20)
+        (reader, writer), began_s = connection, time.monotonic()
+        writer.write(b"GET %b HTTP/1.1\r\nHost: site.test\r\n\r\n" % target)
+        head = await reader.readuntil(b"\r\n\r\n")
+        length = _LENGTH.search(head)
+        if not head.startswith(b"HTTP/1.1 200") or length is None:
+            raise RuntimeError(f"unexpected response to {target!r}: {head!r}")
+        await reader.readexactly(int(length[1]))
+        self._waited_s += is_scored * (time.monotonic() - began_s)
+        if b"\r\nconnection: close" in head.lower():
+            writer.close()
+        else:
+            self._idle.append(connection)
+
+    async def _respond(self, request: OriginRequest) -> None:
+        size, is_page, latency_s = self._objects.get(request.target, (1, False, 0))
+        self._origin_requests += self._is_scored and request.target in self._objects
+        self._origin_bytes += self._is_scored * size
+        await asyncio.sleep(latency_s)
+        media_type = b"text/html" if is_page else b"image/gif"
+        await request.respond(
+            bytes(size), b"Cache-Control: max-age=86400", b"Content-Type: " + media_type
+        )
+
+
+async def measure(workload: Workload, server: servers.Server) -> Result:
+    """Replay a workload against a server that has not been started."""
+    replay = Replay(workload)
+    await replay.origin.start(backlog=1_024)
+    server.origin_port = replay.origin.port
+    try:
+        await asyncio.to_thread(server.start)
+        return await replay.run(server.port)
+    finally:
+        await asyncio.to_thread(server.stop)
+        await replay.origin.stop()
+
+
+def format_table(results: dict[str, Result]) -> Iterator[str]:
+    """Yield the lines of a Markdown table."""
+    yield "| Cache | Total waiting time | Origin requests | Origin traffic |"
+    yield "|---|---:|---:|---:|"
+    for name, (waited_s, requests, size) in results.items():
+        yield f"| {name} | {waited_s:,.0f} s | {requests:,} | {size / 1e6:,.0f} MB |"
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the benchmark from the command line, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="bench.eviction.live", description=__doc__)
+    parser.add_argument("--traces", type=Path, required=True, help="directory with public traces")
+    parser.add_argument("--site", choices=LOGS, default="wordpress-2016")
+    parser.add_argument("--mebibytes", type=int, default=64, help="size of each cache")
+    parser.add_argument("--program", type=Path, help="the single binary; default: the source tree")
+    parser.add_argument("--write", action="store_true", help="update the page")
+    options = parser.parse_args(arguments)
+    workload, results = load_workload(options.site, options.traces), {}
+    with tempfile.TemporaryDirectory() as directory:
+        for name, kind in CACHES.items():
+            server = kind(Path(directory, name), 0, 0, disk_bytes=options.mebibytes << 20)
+            if isinstance(server, Node) and options.program:
+                server.binary = str(options.program.resolve())
+            results[name] = uvloop.run(measure(workload, server))
+    print(table := "\n".join(format_table(results)))
+    if options.write:
+        write_section("eviction.md", "live", table)
+    own_s = results.pop("NeuroCache").waited_s
+    return int(any(own_s > WAIT_SHARE_MAX * other.waited_s for other in results.values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

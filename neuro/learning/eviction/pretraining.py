@@ -1,0 +1,28 @@
+"""Pretrains the eviction actor on generated traffic, for `make models`.
+
+The engine embeds the result, so it has to be rebuilt afterward.
+"""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Final
+
+from neuro.learning.eviction.generated_traffic import draw_scenario
+from neuro.learning.eviction.training import train_actor
+from neuro.learning.ppo.ppo import Schedule
+
+WEIGHTS_FILE: Final = Path(__file__).parents[3] / "zig/src/eviction/pretrained_actor.f32"
+SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficient=0.02)
+SEED: Final = 1
+
+
+def main() -> None:
+    """Pretrain the actor, and replace the shipped weights."""
+    WEIGHTS_FILE.write_bytes(train_actor(draw_scenario, SCHEDULE, lambda _: None, seed=SEED))
+    sys.stdout.write(f"models: wrote {WEIGHTS_FILE.name}\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,159 @@
+"""Admission and eviction in the real slab, under the PPO actor and under the formula."""
+
+from __future__ import annotations
+
+import random
+import struct
+from collections.abc import Iterable, Iterator
+
+import pytest
+
+from neuro._core.slab import Simulator, Slab, pretrained_eviction_weights
+from neuro.errors import InvalidArgument
+from tests.engine.slab.slab_driver import MIB, put, request_object, store_fetched
+
+REQUEST = struct.Struct("QQIIII")
+FAST_US, SLOW_US = 2_000, 400_000
+DAY_S = 86_400
+
+
+@pytest.fixture(params=["actor", "formula"])
+def weights(request: pytest.FixtureRequest) -> bytes | None:
+    return pretrained_eviction_weights() if request.param == "actor" else None
+
+
+@pytest.fixture
+def slab(weights: bytes | None) -> Iterator[Slab]:
+    slab = Slab(16 * MIB, hash_key=(1, 2))
+    slab.set_policy("latency", weights)
+    yield slab
+    slab.close()
+
+
+def count_cached(slab: Slab, keys: Iterable[bytes]) -> int:
+    return sum(slab.acquire(key, touch=False) is not None for key in keys)
+
+
+def make_keys(prefix: bytes, count: int) -> list[bytes]:
+    return [b"%b%d" % (prefix, number) for number in range(count)]
+
+
+@pytest.mark.parametrize(("goal", "prefers_slow"), [("latency", True), ("hits", False)])
+def test_only_the_goal_latency_prefers_slow_objects(
+    slab: Slab, weights: bytes | None, goal: str, prefers_slow: bool
+) -> None:
+    slab.set_policy(goal, weights)
+    keys = make_keys(b"", 1_600)
+    slow = set(keys[::8])
+    for key in random.Random(1).choices(keys, k=6_000):
+        request_object(slab, key, fetch_us=SLOW_US if key in slow else FAST_US)
+    lead = count_cached(slab, slow) / 200 - count_cached(slab, set(keys) - slow) / 1_400
+    assert (lead > 0.3) == prefers_slow
+
+
+def test_slow_objects_that_are_requested_once_do_not_displace_popular_ones(slab: Slab) -> None:
+    popular, rng = make_keys(b"popular", 200), random.Random(1)
+    for key in popular * 10:
+        request_object(slab, key)
+    hits = 0
+    for key in make_keys(b"once", 3_000):
+        request_object(slab, key, fetch_us=20_000_000)
+        hits += request_object(slab, rng.choice(popular))
+    assert hits > 0.97 * 3_000
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_access_count_survives_a_new_version_and_a_purge(slab: Slab, is_purged: bool) -> None:
+    for _ in range(10):
+        request_object(slab, b"page")
+    if is_purged:
+        slab.delete(b"page")
+        request_object(slab, b"page", fetch_us=SLOW_US)
+    else:
+        store_fetched(slab, b"page", 100, SLOW_US)
+    found = slab.acquire(b"page", touch=False)
+    assert found is not None
+    usage = found.usage()
+    found.release()
+    assert usage["access_count"] == 10 + is_purged
+    assert usage["fetch_time_us"] == pytest.approx(SLOW_US, rel=0.03)
+
+
+def test_a_large_object_enters_a_full_cache_only_if_it_is_popular(slab: Slab) -> None:
+    keys, rng = make_keys(b"", 900), random.Random(1)
+    assert slab.admit(b"early", 3 * MIB, fetch_time_us=FAST_US, lifetime_s=DAY_S) == "ordinary"
+    for key in rng.choices(keys, k=5_000):
+        request_object(slab, key)
+    evictions = slab.stats()["evictions"]
+    ratings = [
+        slab.admit(b"large", MIB, fetch_time_us=FAST_US, lifetime_s=DAY_S) for _ in range(99)
+    ]
+    assert (ratings[0], ratings[-1]) == ("cold", "popular")
+    assert slab.stats()["evictions"] == evictions
+
+
+def test_pages_move_to_the_size_class_whose_objects_are_requested() -> None:
+    slab, rng = Slab(16 * MIB, hash_key=(1, 2)), random.Random(1)
+    for size, count in ((100_000, 100), (12_000, 800), (60_000, 160), (400_000, 16)):
+        keys = make_keys(b"%d-" % size, count)
+        hits = [request_object(slab, key, size) for key in rng.choices(keys, k=8_000)]
+        assert sum(hits[-500:]) > 450, size
+    slab.close()
+
+
+def test_a_new_upload_outlasts_a_scan_of_the_same_size(slab: Slab) -> None:
+    for key in make_keys(b"before", 1_500):
+        request_object(slab, key)
+    put(slab, b"upload", bytes(30_000)).release()
+    for key in make_keys(b"after", 500):
+        request_object(slab, key)
+    assert count_cached(slab, [b"upload"]) == 1
+
+
+def test_the_sample_in_the_simulator_has_the_hit_ratio_of_the_slab(
+    slab: Slab, weights: bytes | None
+) -> None:
+    rng, cursor = random.Random(4), slab.start_sample(0)
+    keys = [
+        b"%d" % (int(rng.paretovariate(0.25)) % 20_000 + rng.randrange(300)) for _ in range(15_000)
+    ]
+    misses = sum(not request_object(slab, key, 20_000) for key in keys)
+    sample, _ = slab.read_sample(cursor, len(keys))
+    assert slab.eviction()["has_been_full"]
+    assert REQUEST.unpack_from(sample)[0] == slab.hash(keys[0])[0]
+    simulator = Simulator(slab.eviction()["object_count"] * 20_100)
+    simulator.set_policy("latency", weights)
+    simulator.run(sample)
+    assert simulator.totals()["misses"] == pytest.approx(misses, rel=0.05)
+
+
+@pytest.mark.parametrize("invalid", [b"", b"\0" * 2_835, struct.pack("f", float("nan")) * 709])
+def test_invalid_weights_and_goals_are_rejected(invalid: bytes) -> None:
+    slab = Slab(8 * MIB)
+    for target in (slab, Simulator(MIB)):
+        with pytest.raises(InvalidArgument, match="weights"):
+            target.set_policy("latency", invalid)
+        with pytest.raises(InvalidArgument, match="unknown goal `speed`"):
+            target.set_policy("speed", None)
+    slab.close()
+
+
+def test_simulator_accepts_any_requests_and_weights() -> None:
+    rng = random.Random(1)
+    for _ in range(20):
+        simulator = Simulator(rng.choice([0, 1, 10_000, 1 << 63]))
+        values = (rng.uniform(-1_000, 1_000) for _ in range(709))
+        goal = rng.choice(["latency", "hits", "bytes"])
+        simulator.set_policy(goal, rng.choice([None, struct.pack("709f", *values)]))
+        requests = b"".join(
+            REQUEST.pack(
+                rng.randrange(200),
+                rng.getrandbits(rng.choice([1, 10, 40, 64])),
+                *(rng.getrandbits(rng.choice([1, 16, 32])) for _ in range(4)),
+            )
+            for _ in range(1_000)
+        )
+        simulator.run(bytearray(requests))
+        assert simulator.totals()["requests"] == 1_000
+    with pytest.raises(InvalidArgument, match="32 bytes"):
+        Simulator(MIB).run(bytearray(33))

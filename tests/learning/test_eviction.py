@@ -1,0 +1,144 @@
+"""The eviction policy of a node: its inputs, its reports, its weights and their fine-tuning."""
+
+from __future__ import annotations
+
+import argparse
+import random
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from neuro import native
+from neuro.config import load_config
+from neuro.learning.eviction.service import FILE_NAME, EvictionService
+from neuro.learning.train import eviction_job
+from neuro.learning.train.eviction_task import EvictionTask
+from tests.engine.slab.slab_driver import MIB, request_object
+from tests.support.node_process import request, served, start_ctl, wait_until
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+
+ADMITS_NOTHING = bytes(len(native.pretrained_eviction_weights()))
+"""All leases tie, so the first one wins, which is 0."""
+
+
+def make_service(directory: Path, slab: native.Slab) -> EvictionService:
+    (file := directory / "empty.toml").touch()
+    config = load_config({"node.data_dir": str(directory)}, {}, config_file=file).config
+    return EvictionService(config, slab)
+
+
+async def send_sessions(service: EvictionService, slab: native.Slab, count: int) -> None:
+    """Request new objects, each of them twice within a short time."""
+    for number in range(count):
+        request_object(slab, b"%d" % number)
+        request_object(slab, b"%d" % (number - 50))
+        if number % 500 == 0:
+            await service.compare()
+
+
+async def test_savings_are_negative_for_a_bad_actor_and_zero_before_the_cache_is_full(
+    tmp_path: Path,
+) -> None:
+    slab, rng = native.Slab(8 * MIB), random.Random(1)
+    service = make_service(tmp_path, slab)
+    await service.compare()
+    assert service.describe_savings()["note"] == "no effect until the cache is full"
+    await service.activate(ADMITS_NOTHING)
+    for number in range(4_000):
+        key = rng.randrange(600)
+        request_object(slab, b"%d" % key, fetch_us=400_000 if key % 8 == 0 else 2_000)
+        if number % 500 == 0:
+            await service.compare()
+    savings = service.describe_savings()
+    assert savings["saved_s"] < -1
+    assert (savings["is_active"], savings["note"]) == (True, "")
+    assert make_service(tmp_path, slab).weights == ADMITS_NOTHING
+    slab.close()
+
+
+@pytest.mark.slow
+async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip("torch", reason="the extra `train` is not installed")
+    (tmp_path / FILE_NAME).write_bytes(b"\xff" * len(ADMITS_NOTHING))
+    slab = native.Slab(8 * MIB)
+    task = EvictionTask(service := make_service(tmp_path, slab))
+    assert service.describe()["policy"] == "formula"
+    assert "so the formula decides" in task.status().load_error
+
+    await send_sessions(service, slab, 8_000)
+    assert task.status().collected > eviction_job.REQUESTS_MIN
+    _, goal, _, capacity, _, active, requests = await task.prepare(tmp_path)
+    monkeypatch.setattr(eviction_job, "ITERATIONS", 6)
+    options = argparse.Namespace(
+        goal=goal, capacity=int(capacity), active=Path(active), requests=Path(requests)
+    )
+    result = await task.accept(eviction_job.run(options), tmp_path)
+    assert result.is_better, result.summary
+    assert service.describe()["policy"] == "PPO, fine-tuned"
+    assert task.status() == (0, task.status().required, True, "", "standby", "")
+    slab.close()
+
+
+@pytest.mark.slow
+def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path: Path) -> None:
+    def respond_slowly(received: RecordedRequest) -> None:
+        received.send(
+            b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 2\r\n\r\na"
+        )
+        time.sleep(1)
+        received.send(b"b")
+
+    def explain(path: str) -> tuple[int, float]:
+        text, _ = start_ctl(node, "explain", f"http://{node.edge}{path}").communicate()
+        found = re.search(r"access count: (\d+); fetch time: (\S+) ms\n *eviction policy: ", text)
+        assert found, text
+        return int(found[1]), float(found[2])
+
+    with RecordingOrigin() as origin, ThreadPoolExecutor() as pool:
+        origin.responses[b"/slow"] = respond_slowly
+        origin.responses[b"/queued"] = lambda each: each.respond(b"", b"Cache-Control: max-age=600")
+        limit = ("--set", "origin.connections_max=1", "--set", "prediction.enabled=false")
+        with served(tmp_path, "--origin", origin.url, *limit) as node:
+            slow = pool.submit(request, node.edge, "GET", "/slow")
+            wait_until(lambda: origin.count(b"/slow"), "the origin has the first request")
+            for _ in range(3):
+                assert node.get("/queued")[0] == 200
+            assert slow.result()[2] == b"ab"
+            (_, slow_ms), (count, queued_ms) = explain("/slow"), explain("/queued")
+    assert count == 3
+    assert slow_ms > 950
+    assert queued_ms < slow_ms / 2
+
+
+def test_weights_survive_loading_into_torch() -> None:
+    pytest.importorskip("torch", reason="the extra `train` is not installed")
+    from neuro.learning.eviction import training
+    from neuro.learning.ppo import ppo
+
+    agent = ppo.Agent(training.FEATURE_COUNT, training.HIDDEN_COUNT, training.ACTION_COUNT)
+    training.load_weights(agent, weights := native.pretrained_eviction_weights())
+    assert training.export_weights(agent) == weights
+
+
+def test_engine_samples_actions_with_the_probabilities_that_torch_computes() -> None:
+    torch = pytest.importorskip("torch", reason="the extra `train` is not installed")
+    import numpy as np
+
+    from neuro.learning.eviction import generated_traffic, training
+    from neuro.learning.ppo import ppo
+
+    torch.manual_seed(0)
+    agent = ppo.Agent(training.FEATURE_COUNT, training.HIDDEN_COUNT, training.ACTION_COUNT)
+    scenario = generated_traffic.draw_scenario(np.random.default_rng(0))
+    rollout = training.explore(scenario, training.export_weights(agent), 1)
+    expected = agent.actor(rollout.observation).softmax(-1).mean(0).tolist()
+    assert (rollout.action.bincount() / len(rollout.action)).tolist() == pytest.approx(
+        expected, abs=0.015
+    )
+    assert rollout.observation.abs().max() <= 4
+    assert rollout.reward.max() <= 1
