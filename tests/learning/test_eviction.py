@@ -39,9 +39,10 @@ async def send_sessions(service: EvictionService, slab: native.Slab, count: int)
             await service.compare()
 
 
-async def test_savings_are_negative_for_a_bad_actor_and_zero_before_the_cache_is_full(
-    tmp_path: Path,
+async def test_formula_replaces_a_bad_actor_until_a_good_one_is_activated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("neuro.learning.eviction.service.WINDOW_REQUESTS", 4_000)
     slab, rng = native.Slab(8 * MIB), random.Random(1)
     service = make_service(tmp_path, slab)
     await service.compare()
@@ -54,8 +55,13 @@ async def test_savings_are_negative_for_a_bad_actor_and_zero_before_the_cache_is
             await service.compare()
     savings = service.describe_savings()
     assert savings["saved_s"] < -1
-    assert (savings["is_active"], savings["note"]) == (True, "")
+    assert not savings["is_active"]
+    assert service.describe()["policy"] == "formula"
     assert make_service(tmp_path, slab).weights == ADMITS_NOTHING
+
+    await service.activate(native.pretrained_eviction_weights())
+    await send_sessions(service, slab, 6_000)
+    assert service.describe()["policy"] == "PPO, fine-tuned"
     slab.close()
 
 
@@ -64,7 +70,7 @@ async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
-    (tmp_path / FILE_NAME).write_bytes(b"\xff" * len(ADMITS_NOTHING))
+    (tmp_path / FILE_NAME).write_bytes(ADMITS_NOTHING + bytes(32))
     slab = native.Slab(8 * MIB)
     task = EvictionTask(service := make_service(tmp_path, slab))
     assert service.describe()["policy"] == "formula"
@@ -113,6 +119,37 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
     assert count == 3
     assert slow_ms > 950
     assert queued_ms < slow_ms / 2
+
+
+@pytest.mark.slow
+def test_full_cache_passes_a_cold_response_through_but_still_caches_ranges(tmp_path: Path) -> None:
+    fresh, video = b"Cache-Control: max-age=600", random.Random(1).randbytes(3 * MIB)
+
+    def respond(received: RecordedRequest) -> None:
+        if received.target != b"/video":
+            received.respond(bytes(2 * MIB if received.target == b"/cold" else 100_000), fresh)
+            return
+        first, last = map(int, (received.get(b"range") or b"")[6:].split(b"-"))
+        span = b"Content-Range: bytes %d-%d/%d" % (first, min(last, len(video) - 1), len(video))
+        lines = (fresh, span, b'ETag: "1"')
+        received.respond(video[first : last + 1], *lines, status=b"206 Partial Content")
+
+    def get_range() -> str:
+        status, headers, body = request(node.edge, "GET", "/video", headers={"Range": "bytes=5-9"})
+        assert (status, body) == (206, video[5:10])
+        return headers["cache-status"]
+
+    with RecordingOrigin() as origin:
+        origin.default = respond
+        args = ("--origin", origin.url, "--set", "prediction.enabled=false")
+        with served(tmp_path, *args, memory="16MiB") as node:
+            for number in random.Random(1).choices(range(200), k=1_000):
+                node.get(f"/{number}")
+            status, headers, body = node.get("/cold")
+            assert (status, len(body)) == (200, 2 * MIB)
+            assert "not-admitted" in headers["cache-status"]
+            assert "not-admitted" not in get_range()
+            wait_until(lambda: "; hit" in get_range(), "the range is cached")
 
 
 def test_weights_survive_loading_into_torch() -> None:

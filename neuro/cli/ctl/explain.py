@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from fractions import Fraction
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -42,6 +41,7 @@ _APPLY_CLUSTER: Final = (
 _INDENT: Final = "  "
 _MS: Final = 1_000
 _EXACT_ACCESS_COUNT_MAX: Final = 31
+_LEASES: Final = (1 / 64, 1 / 16, 1 / 4, 1)
 _TIMESTAMPS: Final = ("expires", "born", "date")
 
 app = App()
@@ -295,12 +295,12 @@ def _describe_state(response: "ExplainResponse") -> list[str]:
 
 
 def _describe_eviction(state: "EvictionState") -> list[str]:
-    fetch_ms, lease = state["fetch_time_ms"], Fraction(state["lease"])
+    fetch_ms, lease = state["fetch_time_ms"], state["lease"]
     fetch_time = "none, because it was uploaded" if fetch_ms is None else f"{fetch_ms:g} ms"
     if state["is_released"]:
         decision = "evict when the space is needed, unless it is requested first"
     elif lease:
-        decision = f"keep, and review after it has displaced {lease} of its miss cost"
+        decision = f"keep, with priority {_LEASES.index(lease) + 1} of {len(_LEASES)}"
     else:
         decision = "evict in order of value, unless it is requested first"
     bound = "at least " if state["access_count"] > _EXACT_ACCESS_COUNT_MAX else ""

@@ -15,12 +15,11 @@ from neuro.learning.ppo.ppo import Schedule
 
 WEIGHTS_FILE: Final = Path(__file__).parents[3] / "zig/src/eviction/pretrained_actor.f32"
 SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficient=0.02)
-SEED: Final = 1
 
 
 def main() -> None:
     """Pretrain the actor, and replace the shipped weights."""
-    WEIGHTS_FILE.write_bytes(train_actor(draw_scenario, SCHEDULE, lambda _: None, seed=SEED))
+    WEIGHTS_FILE.write_bytes(train_actor(draw_scenario, SCHEDULE, lambda _: None))
     sys.stdout.write(f"models: wrote {WEIGHTS_FILE.name}\n")
 
 

@@ -96,10 +96,11 @@ class BudgetPool:
         had_peers = False
         while (peers := self._peers) is not None:
             nodes = peers.list_peers() if self.budgets else {}
-            for budget in self.budgets.values() if nodes or had_peers else ():
-                budget.record_requests(0, self._get_now_s())  # An idle node's income decays too.
-                for node in budget.peer_balances.keys() - nodes:
-                    budget.set_peer_balance(node, None)
+            if nodes or had_peers:
+                for budget in self.budgets.values():
+                    budget.record_requests(0, self._get_now_s())  # An idle node's income decays.
+                    for node in budget.peer_balances.keys() - nodes:
+                        budget.set_peer_balance(node, None)
             had_peers = bool(nodes)
             await asyncio.gather(*map(self._poll, nodes))
             await asyncio.sleep(max(POLL_S, len(nodes) / POLLS_PER_S_MAX))

@@ -185,7 +185,7 @@ class StaleRegistry:
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
         budgets = (each for site in self._budgets.values() for each in site.values())
         active = self.pool.budgets = {each.name: each for each in budgets if each.is_active}
-        self.staleness.learner.unused_reason = "" if active else "No site has a staleness budget"
+        self.staleness.learner.unused_reason = "" if active else "no site has a staleness budget"
 
     def find_site(self, key: bytes) -> SiteStaleness | None:
         """Return the staleness budget handler of the site that a cache key belongs to, if any."""

@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     weights = training.train_actor(
         draw_scenario,
         Schedule(ITERATIONS, learning_rate=0.005, entropy_coefficient=0.005, critic_iterations=4),
-        lambda share: progress.step("training", share),
+        lambda share: progress.step("PPO", share),
         weights=active or native.pretrained_eviction_weights(),
         rollout_count=3,
     )
@@ -85,8 +85,8 @@ def evaluate(scenario: Scenario, first: int, weights: bytes, rival: bytes | None
     gain = float(1 - own.sum() / previous.sum())
     lower, upper = find_bounds(((previous - own) / previous.mean()).tolist())
     summary = (
-        f"on {len(costs) - first:,} test requests, the miss cost of the fine-tuned actor differed "
-        f"by {-gain:+.1%} from that of the previous policy (95% CI: {-upper:+.1%} to "
-        f"{-lower:+.1%}), and by {own.sum() / formula.sum() - 1:+.1%} from that of the formula"
+        f"on {len(costs) - first:,} test requests, the fine-tuned actor had {1 - gain:.1%} of the "
+        f"previous policy's miss cost (95% CI: {1 - upper:.1%} to {1 - lower:.1%}), and "
+        f"{own.sum() / formula.sum():.1%} of the formula's"
     )
     return {"is_won": lower > 0 and gain >= GAIN_MIN, "summary": summary}

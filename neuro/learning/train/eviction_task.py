@@ -26,7 +26,7 @@ class EvictionTask:
     name = "eviction"
     title = "Eviction policy fine-tuning"
     unit = "sampled requests to a full cache"
-    memory_bytes = 420 << 20
+    memory_bytes = 450 << 20
 
     def __init__(self, eviction: EvictionService) -> None:
         self._eviction = eviction

@@ -62,6 +62,25 @@ def test_slow_objects_that_are_requested_once_do_not_displace_popular_ones(slab:
     assert hits > 0.97 * 3_000
 
 
+def test_objects_with_six_requests_outlast_a_scan_during_which_they_get_none(slab: Slab) -> None:
+    popular = make_keys(b"popular", 300)
+    for key in popular * 6:
+        request_object(slab, key)
+    for key in make_keys(b"once", 1_500):
+        request_object(slab, key, fetch_us=200_000)
+    assert count_cached(slab, popular) > 290
+
+
+def test_large_uploads_displace_proxied_objects_instead_of_each_other() -> None:
+    slab, uploads = Slab(32 * MIB, hash_key=(1, 2)), make_keys(b"upload", 4)
+    for key in random.Random(1).choices(make_keys(b"", 10_000), k=8_000):
+        request_object(slab, key, 8_000)
+    for key in uploads:
+        put(slab, key, bytes(2 * MIB)).release()
+    assert count_cached(slab, uploads) == len(uploads)
+    slab.close()
+
+
 @pytest.mark.parametrize("is_purged", [False, True])
 def test_access_count_survives_a_new_version_and_a_purge(slab: Slab, is_purged: bool) -> None:
     for _ in range(10):
@@ -98,6 +117,31 @@ def test_pages_move_to_the_size_class_whose_objects_are_requested() -> None:
         keys = make_keys(b"%d-" % size, count)
         hits = [request_object(slab, key, size) for key in rng.choices(keys, k=8_000)]
         assert sum(hits[-500:]) > 450, size
+    slab.close()
+
+
+def test_a_pinned_large_object_does_not_block_the_queue(slab: Slab) -> None:
+    popular = make_keys(b"popular", 100)
+    for key in popular * 10:
+        request_object(slab, key)
+    store_fetched(slab, b"download", 3 * MIB)
+    pinned = slab.acquire(b"download")
+    assert pinned is not None
+    for key in make_keys(b"once", 1_500):
+        store_fetched(slab, key, 8_000)
+    pinned.release()
+    assert count_cached(slab, popular) == len(popular)
+
+
+def test_objects_of_the_formula_leave_after_a_switch_to_the_actor() -> None:
+    slab, old = Slab(16 * MIB, hash_key=(1, 2)), make_keys(b"old", 500)
+    slab.set_policy("latency", None)
+    for key in old * 20 + make_keys(b"once", 500):
+        request_object(slab, key)
+    slab.set_policy("latency", pretrained_eviction_weights())
+    for key in random.Random(1).choices(make_keys(b"new", 800), k=15_000):
+        request_object(slab, key)
+    assert count_cached(slab, old) == 0
     slab.close()
 
 

@@ -69,7 +69,7 @@ async def check_every_page(page: Page, root: str) -> None:
     await page.emulate_media(color_scheme="light")
     await page.get_by_role("table", name="learned online").get_by_text("projected").wait_for()
     savings = page.get_by_role("table", name="Waiting time saved")
-    await savings.get_by_text("No site has a staleness budget").wait_for()
+    await savings.get_by_text("no site has a staleness budget").wait_for()
     await page.get_by_role("table", name="Automatic training").get_by_text("GPT-2").first.wait_for()
     await page.get_by_text("Policy details").click()
     await page.get_by_text("not set; projected for 1 in 1,000").wait_for()

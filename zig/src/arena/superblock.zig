@@ -174,7 +174,7 @@ fn layoutChecksum() u32 {
     }
     inline for (@typeInfo(Object).@"struct".field_names) |name| {
         const offset: u32 = @offsetOf(Object, name);
-        sum = crc32c.extend(sum, std.mem.asBytes(&offset));
+        sum = crc32c.extend(crc32c.extend(sum, name), std.mem.asBytes(&offset));
     }
     return sum;
 }

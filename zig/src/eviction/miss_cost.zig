@@ -106,7 +106,8 @@ pub const MissCost = struct {
     pub fn of(self: *const MissCost, traits: Traits, bytes: f32, frequency: u16) f32 {
         const weight: f32 = if (traits.fetch_time == .none) upload_cost else 1;
         if (self.goal == .bytes) return weight * bytes / self.unit_bytes;
-        if (self.goal == .hits or traits.fetch_time == .none or self.all_us.count == 0) return weight;
+        const has_time = traits.fetch_time != .none and self.all_us.count != 0;
+        if (self.goal == .hits or !has_time) return weight;
         return @min(0.5 + 0.5 * self.limitTime(traits, frequency) / self.all_us.value, cost_max);
     }
 

@@ -166,9 +166,9 @@ pub const Traffic = struct {
     }
 };
 
-/// Whether the requests so far have been worth several times the rent for that time.
+/// Whether the requests so far have been worth more than twice the rent for that time.
 pub fn hasPaidOff(features: *const Features) bool {
-    return features[rate_feature] > squash(4);
+    return features[rate_feature] > squash(2);
 }
 
 fn toFloat(number: anytype) f32 {

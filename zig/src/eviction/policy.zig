@@ -29,14 +29,21 @@ const Traits = miss_cost.Traits;
 const leases = actor_module.leases;
 
 /// Reviews per victim, after which the head of the queue leaves without one.
-const reviews_max = 256;
+const reviews_max = 2048;
+const pinned_max = 2048;
+const conversions_per_insert = 8;
 /// A ghost is forgotten after this many ticks per stored object, and `ghost_ticks_min` at least.
 const ghost_ticks_per_object = 25;
 const ghost_ticks_min = 64;
+/// The minimum for a ghost whose object may still be on its way into the cache.
+const counted_ghost_ticks_min = 1 << 16;
 /// The formula's weight of an object's first request.
 const first_request_weight = 0.6;
 /// The number of requests from which an object's own rate is trusted; see `isProtected`.
-const protected_frequency = 8;
+const protected_frequency = 4;
+/// The rent that is guaranteed for each of its requests, and in total, in miss costs.
+const protected_rent_per_request = 0.25;
+const protected_rent_max = 3.9;
 /// These three are indexes into `leases`.
 const shortest_lease = 1;
 const protected_lease = 2;
@@ -62,6 +69,9 @@ pub const Policy = struct {
     used_bytes: u64 = 0,
     /// How often the actor has chosen each lease.
     lease_counts: [leases.len]u64 = @splat(0),
+    review_count: u64 = 0,
+    /// The highest queue that may still hold objects of the formula, or 0.
+    unconverted_queue: u16 = 0,
 
     /// Create a policy with the pretrained actor. `memory_bytes` sizes the table of ghosts.
     pub fn init(
@@ -87,6 +97,9 @@ pub const Policy = struct {
         if (has_changed and self.object_count > 0) {
             self.cost.unit_bytes = @floatFromInt(@max(1, self.used_bytes / self.object_count));
         }
+        if (actor == null or self.actor == null) {
+            self.unconverted_queue = if (actor == null) 0 else self.ranks.queues.len - 1;
+        }
         self.cost.goal = goal;
         self.actor = actor;
     }
@@ -110,7 +123,8 @@ pub const Policy = struct {
             return false;
         });
         const features = self.observe(candidate);
-        return isProtected(candidate, &features) or
+        // Requests in quick succession would otherwise each fetch a large object again.
+        return observation.hasPaidOff(&features) or
             actor_module.findBest(&actor.evaluate(&features)) != 0;
     }
 
@@ -121,10 +135,9 @@ pub const Policy = struct {
     /// Remove and return what is known about a key.
     fn recall(self: *Policy, hash: u64) Ghost {
         const ghost = self.ghosts.take(hash) orelse return .{};
-        const ticks_max = @max(ghost_ticks_min, ghost_ticks_per_object * self.object_count);
-        const is_old = self.now() -% ghost.history.last_tick > ticks_max;
-        if (is_old and !ghost.is_counted) return .{};
-        return ghost;
+        const ticks_min: u64 = if (ghost.is_counted) counted_ghost_ticks_min else ghost_ticks_min;
+        const ticks_max = @max(ticks_min, ghost_ticks_per_object * self.object_count);
+        return if (self.now() -% ghost.history.last_tick > ticks_max) .{} else ghost;
     }
 
     fn countNew(self: *Policy, history: *History, traits: Traits) void {
@@ -140,6 +153,7 @@ pub const Policy = struct {
     /// Add a stored object, whose usage holds its hits so far. An object that was recovered after a
     /// restart keeps its frequency. One that was not offered to `admits` gets a lease in any case.
     pub fn insert(self: *Policy, store: anytype, ref: u32) void {
+        self.convertSome(store);
         const node = store.node(ref);
         var known = self.recall(store.hash(ref));
         if (node.frequency != 0) {
@@ -172,18 +186,42 @@ pub const Policy = struct {
     /// Review objects at the head of the queue until one gets no lease, and return that one. It is
     /// released: still stored, but in no queue. Returns null if all candidates are pinned.
     pub fn release(self: *Policy, store: anytype) ?u32 {
-        for (1..reviews_max + 1) |count| {
-            const ref = self.ranks.pop(store) orelse return null;
-            const usage = store.usage(ref);
+        // Pinned objects are set aside, because a low value would put them at the head again.
+        var pinned: [pinned_max]u32 = undefined;
+        var pinned_count: usize = 0;
+        defer for (pinned[0..pinned_count]) |ref| {
+            _ = self.review(store, ref, .{ .lease_min = shortest_lease });
+        };
+        var reviews_left: u32 = reviews_max;
+        while (pinned_count < pinned_max) {
+            const ref = self.ranks.pop(store) orelse break;
             if (store.isPinned(ref)) {
-                _ = self.review(store, ref, .{ .lease_min = shortest_lease });
-            } else if ((usage.lease == 0 and usage.recent().hits == 0) or count == reviews_max) {
-                return ref;
-            } else if (!self.review(store, ref, .{})) {
-                return ref;
+                pinned[pinned_count] = ref;
+                pinned_count += 1;
+                continue;
             }
+            const usage = store.usage(ref);
+            reviews_left -= 1;
+            if ((usage.lease == 0 and usage.recent().hits == 0) or reviews_left == 0) return ref;
+            if (!self.review(store, ref, .{})) return ref;
         }
         return null;
+    }
+
+    /// After a switch from the formula, give a few of its objects a lease. Its values for popular
+    /// objects are so high that they would otherwise never be reviewed.
+    fn convertSome(self: *Policy, store: anytype) void {
+        var count: u32 = 0;
+        while (self.unconverted_queue != 0 and count < conversions_per_insert) {
+            const ref = self.ranks.queues[self.unconverted_queue].oldest;
+            if (ref == 0 or store.usage(ref).lease != 0) {
+                self.unconverted_queue -= 1;
+                continue;
+            }
+            self.ranks.remove(store, ref);
+            _ = self.review(store, ref, .{ .lease_min = shortest_lease });
+            count += 1;
+        }
     }
 
     /// Review a released object that has been hit. Returns false if it stays released.
@@ -199,6 +237,7 @@ pub const Policy = struct {
     fn review(self: *Policy, store: anytype, ref: u32, options: Review) bool {
         const usage = store.usage(ref);
         const history, const recent = self.countHits(store, ref);
+        self.review_count += 1;
         const wall_s = self.clock.wall_s.load(.monotonic);
         const lifetime_s = store.uselessFrom(ref) -| wall_s;
         const traits = store.node(ref).traits;
@@ -214,7 +253,9 @@ pub const Policy = struct {
         });
         const features = self.observe(&candidate);
         const logits = actor.evaluate(&features);
-        const chosen = store.choose(ref, &candidate, &features, &logits);
+        var chosen = store.choose(ref, &candidate, &features, &logits);
+        // After one request, an object is reviewed often, so that a scan is noticed in time.
+        if (history.frequency == 1) chosen = @min(chosen, shortest_lease);
         // An upload that is read must not leave before a newer one that is not.
         const is_read_upload = traits.fetch_time == .none and recent.hits != 0;
         var guaranteed: u8 = if (isProtected(&candidate, &features)) protected_lease else 0;
@@ -259,11 +300,17 @@ pub const Policy = struct {
         lifetime_s: u32,
     ) Candidate {
         const size: f32 = @floatFromInt(@max(bytes, 1));
+        var cost = self.cost.of(traits, size, history.frequency);
+        if (traits.fetch_time == .none) {
+            // An upload cannot be fetched again, so its size must not make it the first victim.
+            const mean_bytes: f32 = @floatFromInt(1 + self.used_bytes / @max(1, self.object_count));
+            cost = @max(cost, size / mean_bytes);
+        }
         return .{
             .history = history,
             .kind = traits.kind,
             .bytes = size,
-            .cost = self.cost.of(traits, size, history.frequency),
+            .cost = cost,
             .lifetime_s = lifetime_s,
         };
     }
@@ -285,12 +332,14 @@ pub const Policy = struct {
     }
 };
 
-/// Whether an object stays whatever the actor says: its repeated requests have paid off, and its
-/// rent since the last request is below the cost of one miss. A scan makes every other object look
-/// idle, and an actor may be poorly trained. The guarantee costs at most that one miss.
+/// Whether an object stays whatever the actor chooses: its repeated requests have paid off, and its
+/// rent since the last one is small compared with their number. A scan makes every other object
+/// look idle, and an actor may be poorly trained.
 fn isProtected(candidate: *const Candidate, features: *const actor_module.Features) bool {
-    return candidate.history.frequency >= protected_frequency and
-        candidate.rent_granted < 1 and
+    const frequency: f32 = @floatFromInt(candidate.history.frequency);
+    const rent_max = @min(protected_rent_per_request * frequency, protected_rent_max);
+    return frequency >= protected_frequency and
+        candidate.rent_granted < rent_max and
         observation.hasPaidOff(features);
 }
 

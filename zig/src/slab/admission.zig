@@ -14,6 +14,8 @@ const Slab = @import("slab.zig").Slab;
 
 /// An admitted object is popular from this many requests on.
 const popular_frequency = 8;
+/// The size that is assumed for a body of unknown length.
+const assumed_bytes = 64 << 10;
 /// What is assumed about a peer's object before it is fetched.
 const peer_first_byte_us = 1000;
 const peer_lifetime_s = 86_400;
@@ -33,7 +35,7 @@ pub const Rating = enum(u8) {
 
 /// Count the request that has fetched a response, and return whether to store it. A body of
 /// unknown length is always stored.
-pub fn admits(slab: *Slab, spec: *const fill.Spec) bool {
+pub fn admits(slab: *Slab, spec: *const fill.Spec, may_refuse: bool) bool {
     const is_known = spec.body_length != object_layout.length_unknown;
     const lifetimes: Lifetimes = .{
         .born = spec.born,
@@ -44,11 +46,11 @@ pub fn admits(slab: *Slab, spec: *const fill.Spec) bool {
     const head = object_layout.header_bytes + spec.key.len + spec.headers.len + spec.meta.len;
     const request: Request = .{
         .hash = slab.hashKey(spec.key).lo,
-        .bytes = head + spec.headers_304.len + if (is_known) spec.body_length else 0,
+        .bytes = head + spec.headers_304.len + if (is_known) spec.body_length else assumed_bytes,
         .traits = spec.traits,
         .lifetime_s = lifetimes.uselessFrom() -| spec.born,
     };
-    return decide(slab, request, is_known).isAdmitted();
+    return decide(slab, request, may_refuse and is_known).isAdmitted();
 }
 
 /// Count a request for an object that only a peer has, and return the policy's rating of it.
@@ -64,7 +66,7 @@ pub fn rate(slab: *Slab, hash: u64, size_bytes: u64) Rating {
 
 pub fn decide(slab: *Slab, request: Request, may_refuse: bool) Rating {
     const eviction = &slab.eviction;
-    if (may_refuse and eviction.sample.includes(request.hash)) eviction.addToSample(request);
+    if (eviction.sample.includes(request.hash)) eviction.addToSample(request);
     slab.lock();
     defer slab.unlock();
     const candidate = eviction.policy.countMiss(request);

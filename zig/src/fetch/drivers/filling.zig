@@ -49,10 +49,21 @@ pub fn begin(
         .unwritten = miss.body.complete orelse "",
     };
     miss.enter(.{ .filling = fill });
-    if (fill.admit()) |refusal| return restart(miss, refusal);
+    if (fill.admit(isNeeded(miss))) |refusal| return restart(miss, refusal);
     const has_ttl = objects.response.expires > objects.response.born;
     if (source == null) miss.samplePage(if (has_ttl) .stored else .passed);
     try advance(miss, fill);
+}
+
+/// Whether passing the response through would cost more than one miss. Requests that wait for it,
+/// here or on a peer, would each go to the origin. A file could not be sliced, and an image would
+/// be converted again.
+fn isNeeded(miss: *const Miss) bool {
+    return miss.cache.hasWaiters() or
+        miss.input.isForPeer() or
+        miss.slices.layout != null or
+        miss.slices.range != null or
+        miss.image.result != null;
 }
 
 /// Write what has arrived. Fails only before the response has started.

@@ -428,7 +428,7 @@ fn chooseHandling(
         fetch.reading.body.items.len
     else
         fetch.reading.head.content_length;
-    // The slab admits each slice as an object of its own.
+    // The slab evicts each slice as an object of its own.
     const stored_bytes = if (copy.meta.slice_bytes != 0) copy.meta.slice_bytes else size_bytes;
     if (self.rating == null and !input.is_background) {
         const hash = input.event.event.hash[0];

@@ -154,13 +154,13 @@ pub const CacheFill = struct {
         if (!self.input.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
     }
 
-    /// Ask the eviction policy, check the node's limits on fills, and reserve space. Returns why
-    /// the fill cannot start.
-    pub fn admit(self: *CacheFill) ?Reason {
+    /// Apply the eviction policy and the node's limits on fills, and reserve space. Returns why the
+    /// fill cannot start. The policy cannot refuse a response that `is_needed`.
+    pub fn admit(self: *CacheFill, is_needed: bool) ?Reason {
         if (self.objects.rejection) |rejection| return rejection;
         self.objects.response.traits = self.describe();
         if (self.objects.marker) |*marker| marker.traits = self.objects.response.traits;
-        if (!self.countRequest()) return .not_admitted;
+        if (!self.countRequest(is_needed)) return .not_admitted;
         if (!self.isStreamed()) return null;
         const fill_count = self.input.loop().shared.active_fills.count.load(.monotonic);
         if (fill_count >= self.input.snapshot.settings.fills_max) return .too_many_fills;
@@ -186,13 +186,12 @@ pub const CacheFill = struct {
 
     /// Count a client's request for the eviction policy, and return whether it admits the response.
     /// A new version takes the place of the old one, and a peer's object has been rated already.
-    fn countRequest(self: *const CacheFill) bool {
+    fn countRequest(self: *const CacheFill, is_needed: bool) bool {
         if (self.input.is_background or self.cache.store_attempts > 0) return true;
         const slab = self.input.loop().slab;
         const stale = self.cache.stale orelse {
-            if (self.reason == .peer) return true;
-            // The waiting requests would otherwise all go to the origin.
-            return admission.admits(slab, &self.objects.response) or self.cache.hasWaiters();
+            return self.reason == .peer or
+                admission.admits(slab, &self.objects.response, !is_needed);
         };
         slab.touch(stale);
         return true;

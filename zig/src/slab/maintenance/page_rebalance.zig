@@ -20,14 +20,15 @@ const candidates_max = 4;
 /// page, plus a page for each `pages_per_slack_page` that it owns.
 const pages_per_slack_page = 64;
 const slack_pages_max = 3;
-/// At the memory limit for heads, a class is compared with the others this many times per page's
+/// At the memory limit for heads, a class is compared with another this many times per page's
 /// worth of evictions. It gets a page from one whose objects are `idleness_factor` times as idle.
 const comparisons_per_page = 8;
 const idleness_factor = 3;
 
 pub const State = struct {
-    /// Evictions at the memory limit since each class was last compared with the others.
+    /// Evictions at the memory limit since each class was last compared with another.
     evictions: [size_class.head_count]u32 = @splat(0),
+    compared_class: u8 = 0,
     page_cursor: u32 = 0,
 };
 
@@ -79,15 +80,15 @@ pub fn moveIdlePage(slab: *Slab, recipient: u8, own_idleness: u32) bool {
     evictions.* += 1;
     if (evictions.* < size_class.slotCount(recipient) / comparisons_per_page) return false;
     evictions.* = 0;
-    var donor: ?u8 = null;
-    var highest = (own_idleness +| 1) *| idleness_factor;
-    for (0..size_class.head_count) |at| {
-        const class: u8 = @intCast(at);
-        if (class == recipient or slab.pages.page_counts[class].load(.monotonic) < 2) continue;
-        const idle = slab.eviction.findIdle(slab, class) orelse continue;
-        if (idle.idleness > highest) donor, highest = .{ class, idle.idleness };
+    const donor = &slab.rebalancing.compared_class;
+    for (0..size_class.head_count) |_| {
+        donor.* = (donor.* + 1) % size_class.head_count;
+        if (donor.* == recipient or slab.pages.page_counts[donor.*].load(.monotonic) < 2) continue;
+        const idle = slab.eviction.findIdle(slab, donor.*) orelse return false;
+        return idle.idleness > (own_idleness +| 1) *| idleness_factor and
+            moveEmptiestPage(slab, donor.*);
     }
-    return moveEmptiestPage(slab, donor orelse return false);
+    return false;
 }
 
 /// Start moving any page of another class, as the last resort. Returns whether one was found.

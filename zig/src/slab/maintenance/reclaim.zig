@@ -26,8 +26,19 @@ const nap_ns = 100_000;
 /// Reclaim passes needed to free a moved page if no reader delays it: one each for its evicted
 /// objects, its relocated objects and the page itself.
 const reclaims_per_move = 3;
-/// Objects released in one step, which limits how long the lock is held.
-const releases_max = 1024;
+/// Releases and reviews in one step, which limits how long the lock is held.
+const step_work_max = 2048;
+/// Unfinished steps per allocation, after which any page is moved.
+const unfinished_steps_max = 256;
+
+/// The result of one step toward a free slot.
+const Step = enum {
+    /// A slot becomes free once its readers have left.
+    freed,
+    /// Objects were released, but not yet enough.
+    unfinished,
+    failed,
+};
 
 /// Limits on slots freed in advance: 1/ahead_share of a class unless the pool has spare pages, and
 /// never more than ahead_max.
@@ -206,7 +217,7 @@ fn evictAhead(slab: *Slab, class: u8, count: u64) bool {
         const has_freed = if (slab.mover.isActive() or slab.pages.hasRetired())
             evictReleased(slab, class)
         else
-            freeSpace(slab, class);
+            freeSpace(slab, class) == .freed;
         if (!has_freed) break;
     }
     return true;
@@ -228,8 +239,8 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
             slab.pages.hasRetired() or
             slab.mover.isActive();
         if (!pending or waits % 16 == 15) {
-            const made = freeSpace(slab, class);
-            if (!made and !pending) return error.NoSpace;
+            const step = if (blocking == .none) freeSpace(slab, class) else finishSteps(slab, class);
+            if (step == .failed and !pending) return error.NoSpace;
             for (0..reclaims_per_move) |_| _ = reclaim(slab, 0);
             if (try takeFree(slab, class, blocking)) |ref| return ref;
         }
@@ -276,41 +287,57 @@ fn pause(waits: u32) void {
     }
 }
 
-/// Take one step toward freeing a slot of `class`. Returns false if nothing can be freed. Requires
-/// the slab lock.
-fn freeSpace(slab: *Slab, class: u8) bool {
+/// Repeat `freeSpace` until it has a result. Requires the slab lock, but releases it between steps.
+fn finishSteps(slab: *Slab, class: u8) Step {
+    for (0..unfinished_steps_max) |_| {
+        const step = freeSpace(slab, class);
+        if (step != .unfinished) return step;
+        slab.unlock();
+        pause(0);
+        slab.arena.probe.awaitThaw();
+        slab.lock();
+        // Another thread may have started a move meanwhile, which the next step would abandon.
+        if (slab.mover.isActive()) return .freed;
+    }
+    return if (page_rebalance.moveAnyPage(slab, class)) .freed else .failed;
+}
+
+/// Take one step toward freeing a slot of `class`. Requires the slab lock.
+fn freeSpace(slab: *Slab, class: u8) Step {
     if (slab.mover.isActive()) {
         relocation.abandon(slab);
-        return true;
+        return .freed;
     }
-    if (slab.pages.emptyMagazines()) return true;
-    if (slab.pages.retireIdle(slab.epochs.now())) return true;
+    if (slab.pages.emptyMagazines() or slab.pages.retireIdle(slab.epochs.now())) return .freed;
     var search: page_rebalance.Search = .{ .recipient = class };
     while (slab.eviction.nextExpired(slab)) |object| {
         const is_enough = search.recordRemoval(slab, object);
         slab.counters.expirations.add(1);
         object_registration.unlink(slab, object);
-        if (is_enough) return true;
+        if (is_enough) return .freed;
     }
-    const has_freed = if (slab.pages.isAtBound(class))
-        evictAtBound(slab, &search)
-    else
-        evictInOrder(slab, &search);
-    return has_freed or page_rebalance.moveAnyPage(slab, class);
+    const step: Step = if (!slab.pages.isAtBound(class))
+        evictInOrder(slab, &search)
+    else if (evictAtBound(slab, &search)) .freed else .failed;
+    return if (step == .failed and page_rebalance.moveAnyPage(slab, class)) .freed else step;
 }
 
 /// Release objects in the policy's order until one has a slot of the recipient's class, or another
-/// class can spare a page. Returns false if no object is left to release.
-fn evictInOrder(slab: *Slab, search: *page_rebalance.Search) bool {
-    for (0..releases_max) |_| {
-        if (evictReleased(slab, search.recipient) or search.moveSparePage(slab)) break;
-        const object = slab.eviction.release(slab) orelse return false;
+/// class can spare a page. Fails if no object is left to release.
+fn evictInOrder(slab: *Slab, search: *page_rebalance.Search) Step {
+    const first_review = slab.eviction.policy.review_count;
+    var release_count: u64 = 0;
+    while (!evictReleased(slab, search.recipient) and !search.moveSparePage(slab)) {
+        const review_count = slab.eviction.policy.review_count - first_review;
+        if (release_count + review_count >= step_work_max) return .unfinished;
+        const object = slab.eviction.release(slab) orelse return .failed;
+        release_count += 1;
         if (!object.hasExtents()) continue;
         const is_enough = search.recordRemoval(slab, object);
         evict(slab, object);
         if (is_enough) break;
     }
-    return true;
+    return .freed;
 }
 
 /// Free a slot of a head class that may not grow, because heads have used up their memory.
