@@ -20,20 +20,20 @@ ANY_COOKIE: Final[int]
 CACHE_REQUEST_BYTES: Final[int]
 SAMPLE_REQUESTS_MAX: Final[int]
 
-class EvictionState(TypedDict):
+class _EvictionState(TypedDict):
     lease_counts: list[int]
     refusal_count: int
     object_count: int
     used_bytes: int
     has_been_full: bool
 
-class ObjectUsage(TypedDict):
+class _ObjectUsage(TypedDict):
     access_count: int
     fetch_time_us: int
     lease: float
     is_released: bool
 
-class SimulatorTotals(TypedDict):
+class _SimulatorTotals(TypedDict):
     requests: int
     misses: int
     missed_bytes: int
@@ -139,7 +139,7 @@ class Slab:
         self, key: bytes, size_bytes: int, *, fetch_time_us: int, lifetime_s: int, kind: int = 0
     ) -> Literal["cold", "rejected", "ordinary", "popular"]:
         """Count a miss, and return the policy's rating. The first two are not admitted."""
-    def eviction(self) -> EvictionState: ...
+    def eviction(self) -> _EvictionState: ...
     def start_sample(self, shift: int) -> int:
         """Record the requests for one key in 2^shift, and return the cursor of the next one."""
     def read_sample(self, cursor: int, count_max: int) -> tuple[bytearray, int]:
@@ -159,7 +159,7 @@ class Slab:
 class Object:
     """A pinned stored object. `release` (idempotent) or garbage collection unpins it."""
 
-    def usage(self) -> ObjectUsage: ...
+    def usage(self) -> _ObjectUsage: ...
     @property
     def handle(self) -> int: ...
     @property
@@ -317,7 +317,7 @@ class Simulator:
     def __init__(self, capacity_bytes: int) -> None: ...
     def set_policy(self, goal: str, weights: bytes | None) -> None:
         """See `Slab.set_policy`."""
-    def totals(self) -> SimulatorTotals: ...
+    def totals(self) -> _SimulatorTotals: ...
     def run(self, requests: bytearray | memoryview, hits: memoryview | None = None) -> None:
         """Replay requests. `hits` receives a byte for each one, which is 1 for a hit."""
     def explore(self, requests: memoryview, seed: int, steps: memoryview) -> int:

@@ -41,7 +41,13 @@ ALLOWED_IMPORTERS = {
     "pyvips": {"images/worker.py"},
     "rich": {"cli"},
     "starlette": {"admin"},
-    "torch": {"learning/gpt", "learning/ppo/ppo.py", "learning/ppo/reference.py", "learning/train"},
+    "torch": {
+        "learning/eviction/training.py",
+        "learning/gpt",
+        "learning/ppo/ppo.py",
+        "learning/ppo/reference.py",
+        "learning/train",
+    },
     "uvicorn": {"admin", "server"},
     "uvloop": {"server", "cli", "testbed"},
 }

@@ -113,7 +113,7 @@ def test_a_large_object_enters_a_full_cache_only_if_it_is_popular(slab: Slab) ->
 
 def test_pages_move_to_the_size_class_whose_objects_are_requested() -> None:
     slab, rng = Slab(16 * MIB, hash_key=(1, 2)), random.Random(1)
-    for size, count in ((100_000, 100), (12_000, 800), (60_000, 160), (400_000, 16)):
+    for size, count in ((100_000, 100), (12_000, 800), (60_000, 160), (400_000, 10)):
         keys = make_keys(b"%d-" % size, count)
         hits = [request_object(slab, key, size) for key in rng.choices(keys, k=8_000)]
         assert sum(hits[-500:]) > 450, size

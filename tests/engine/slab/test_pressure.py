@@ -22,19 +22,22 @@ def test_slab_matches_a_dictionary(seed: int, arena_mib: int) -> None:
     slab = Slab(arena_mib * MIB, hash_key=(seed, seed))
     reference: dict[bytes, bytes] = {}
     held: list[tuple[Object, bytes]] = []
-    hits = rejections = 0
+    hits = 0
     for version in range(4000):
         key = b"key%d" % rng.randrange(150)
         match rng.randrange(10):
             case 0 | 1 | 2 | 3:
                 length = int(rng.choice(LENGTHS) * rng.uniform(0.5, 1))
                 body = body_of(key, version, length)
+                is_length_known = rng.random() < 0.5
                 try:
-                    put(slab, key, body, is_length_known=rng.random() < 0.5).release()
+                    put(slab, key, body, is_length_known=is_length_known).release()
                 except SlabFull:
-                    rejections += 1
-                else:
-                    reference[key] = body
+                    # Six pins can hold every page of the smallest arena, but not of the others.
+                    assert arena_mib == 8
+                    release_all(held)
+                    put(slab, key, body, is_length_known=is_length_known).release()
+                reference[key] = body
             case 4:
                 was_there = slab.delete(key)
                 assert not was_there or key in reference
@@ -57,11 +60,7 @@ def test_slab_matches_a_dictionary(seed: int, arena_mib: int) -> None:
                     hits += 1
                     assert body_now == reference[key]
     assert hits > 60
-    # Six pinned objects can stand on each page of the smallest arena, never on those of the others.
-    assert rejections < 60 if arena_mib == 8 else rejections == 0
-    for found, body in held:
-        assert found.read() == body
-        found.release()
+    release_all(held)
     assert_stats_agree(slab, reference)
     for key in list(reference):
         slab.delete(key)
@@ -72,6 +71,13 @@ def test_slab_matches_a_dictionary(seed: int, arena_mib: int) -> None:
     assert stats["body_bytes_live"] == 0
     assert all(row["slots_live"] == row["bytes_requested"] == 0 for row in stats["size_classes"])
     slab.close()
+
+
+def release_all(held: list[tuple[Object, bytes]]) -> None:
+    while held:
+        found, body = held.pop()
+        assert found.read() == body
+        found.release()
 
 
 def assert_stats_agree(slab: Slab, reference: dict[bytes, bytes]) -> None:

@@ -15,18 +15,19 @@
 
 const std = @import("std");
 const anonymous_mappings = @import("../anonymous_mappings.zig");
-const actor_module = @import("actor.zig");
+const eviction_actor = @import("actor.zig");
 const miss_cost = @import("miss_cost.zig");
 const observation = @import("observation.zig");
-const usage_module = @import("usage.zig");
-const Actor = actor_module.Actor;
+const eviction_usage = @import("usage.zig");
+const Actor = eviction_actor.Actor;
 const Candidate = observation.Candidate;
 const Ghost = @import("ghosts.zig").Ghost;
 const Ghosts = @import("ghosts.zig").Ghosts;
-const History = usage_module.History;
+const History = eviction_usage.History;
 const Ranks = @import("priority_queues.zig").Ranks;
+const Recent = eviction_usage.Recent;
 const Traits = miss_cost.Traits;
-const leases = actor_module.leases;
+const leases = eviction_actor.leases;
 
 /// Reviews per victim, after which the head of the queue leaves without one.
 const reviews_max = 2048;
@@ -57,7 +58,7 @@ pub const Request = struct { hash: u64, bytes: u64, traits: Traits, lifetime_s: 
 pub const Removal = enum { gone, replaced };
 
 pub const Policy = struct {
-    clock: usage_module.Clock = .{},
+    clock: eviction_usage.Clock = .{},
     /// Null selects the formula.
     actor: ?Actor,
     cost: miss_cost.MissCost = .{},
@@ -125,7 +126,7 @@ pub const Policy = struct {
         const features = self.observe(candidate);
         // Requests in quick succession would otherwise each fetch a large object again.
         return observation.hasPaidOff(&features) or
-            actor_module.findBest(&actor.evaluate(&features)) != 0;
+            eviction_actor.findBest(&actor.evaluate(&features)) != 0;
     }
 
     fn now(self: *const Policy) u32 {
@@ -175,7 +176,7 @@ pub const Policy = struct {
 
     /// Remove an object, whether it is released or not, and keep its history.
     pub fn remove(self: *Policy, store: anytype, ref: u32, removal: Removal) void {
-        if (store.usage(ref).queue != usage_module.Usage.released) self.ranks.remove(store, ref);
+        if (store.usage(ref).queue != eviction_usage.Usage.released) self.ranks.remove(store, ref);
         const history, _ = self.countHits(store, ref);
         const ghost: Ghost = .{ .history = history, .is_counted = removal == .replaced };
         self.ghosts.put(store.hash(ref), ghost, self.now());
@@ -270,7 +271,7 @@ pub const Policy = struct {
 
     /// Add an object's hits to its history. Only the time of the last one is known, so the others
     /// count as evenly spaced.
-    fn countHits(self: *Policy, store: anytype, ref: u32) struct { History, usage_module.Recent } {
+    fn countHits(self: *Policy, store: anytype, ref: u32) struct { History, Recent } {
         const node = store.node(ref);
         const usage = store.usage(ref);
         const recent = usage.takeHits();
@@ -315,7 +316,7 @@ pub const Policy = struct {
         };
     }
 
-    fn observe(self: *Policy, candidate: *const Candidate) actor_module.Features {
+    fn observe(self: *Policy, candidate: *const Candidate) eviction_actor.Features {
         return self.traffic.observe(candidate, .{
             .floor = self.ranks.floor,
             .tick = self.now(),
@@ -335,7 +336,7 @@ pub const Policy = struct {
 /// Whether an object stays whatever the actor chooses: its repeated requests have paid off, and its
 /// rent since the last one is small compared with their number. A scan makes every other object
 /// look idle, and an actor may be poorly trained.
-fn isProtected(candidate: *const Candidate, features: *const actor_module.Features) bool {
+fn isProtected(candidate: *const Candidate, features: *const eviction_actor.Features) bool {
     const frequency: f32 = @floatFromInt(candidate.history.frequency);
     const rent_max = @min(protected_rent_per_request * frequency, protected_rent_max);
     return frequency >= protected_frequency and

@@ -6,11 +6,11 @@ const std = @import("std");
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const actor = @import("actor.zig");
 const exploration = @import("exploration.zig");
-const policy_module = @import("policy.zig");
+const eviction_policy = @import("policy.zig");
 const Candidate = @import("observation.zig").Candidate;
 const Node = @import("list.zig").Node;
-const Policy = policy_module.Policy;
-const Removal = policy_module.Removal;
+const Policy = eviction_policy.Policy;
+const Removal = eviction_policy.Removal;
 const Usage = @import("usage.zig").Usage;
 
 const allocator = std.heap.c_allocator;
@@ -28,7 +28,7 @@ pub const Request = extern struct {
     /// See `Kind` in miss_cost.zig.
     kind: u32,
 
-    pub fn toMiss(self: *const Request) policy_module.Request {
+    pub fn toMiss(self: *const Request) eviction_policy.Request {
         return .{
             .hash = self.hash,
             .bytes = self.bytes,

@@ -239,7 +239,8 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
             slab.pages.hasRetired() or
             slab.mover.isActive();
         if (!pending or waits % 16 == 15) {
-            const step = if (blocking == .none) freeSpace(slab, class) else finishSteps(slab, class);
+            const step =
+                if (blocking == .none) freeSpace(slab, class) else finishSteps(slab, class);
             if (step == .failed and !pending) return error.NoSpace;
             for (0..reclaims_per_move) |_| _ = reclaim(slab, 0);
             if (try takeFree(slab, class, blocking)) |ref| return ref;
