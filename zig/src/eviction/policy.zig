@@ -98,8 +98,13 @@ pub const Policy = struct {
         if (has_changed and self.object_count > 0) {
             self.cost.unit_bytes = @floatFromInt(@max(1, self.used_bytes / self.object_count));
         }
-        if (actor == null or self.actor == null) {
-            self.unconverted_queue = if (actor == null) 0 else self.ranks.queues.len - 1;
+        if (actor == null) {
+            self.unconverted_queue = 0;
+        } else if (self.actor == null) {
+            self.unconverted_queue = self.ranks.queues.len - 1;
+            // Under the formula, the rise of the floor is no rent.
+            self.traffic.rise = 0;
+            self.traffic.last_floor = self.ranks.floor;
         }
         self.cost.goal = goal;
         self.actor = actor;
