@@ -21,8 +21,8 @@ root = pathlib.Path(neuro.__path__[0])
 for file in root.rglob("*.py"):
     parts = file.relative_to(root.parent).with_suffix("").parts
     is_training = parts[-1] in ("network", "examples", "training", "pretraining", "generated_sites") or (
-        parts[-2] == "ppo" and parts[-1] in ("reference", "ppo", "environment")
-    )
+        parts[-2] == "ppo" and parts[-1] in ("reference", "ppo")
+    ) or parts[-2:] in (("eviction", "traces"), ("eviction", "generated_traffic"))
     if parts[-1] != "__main__" and (not is_training or parts[-1] == "job"):
         importlib.import_module(".".join(parts).removesuffix(".__init__"))
 """
