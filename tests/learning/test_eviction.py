@@ -65,6 +65,19 @@ async def test_formula_replaces_a_bad_actor_until_a_good_one_is_activated(
     slab.close()
 
 
+async def test_job_waits_for_requests_of_the_current_sample(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slab = native.Slab(8 * MIB)
+    task = EvictionTask(service := make_service(tmp_path, slab))
+    await send_sessions(service, slab, 1_001)
+    assert task.status().collected > 0
+    monkeypatch.setattr("neuro.learning.eviction.service.SAMPLED_OBJECTS", 16)
+    await service.compare()  # The cache now has too many objects for the old sample.
+    assert task.status().collected == len(service.read_sample()[0]) == 0
+    slab.close()
+
+
 @pytest.mark.slow
 async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -115,9 +115,10 @@ class EvictionService:
         return self.weights is not None and not self._is_losing
 
     @property
-    def sampled_count(self) -> int:
-        """The number of requests that have been sampled since the node started."""
-        return 0 if self._comparison is None else self._comparison.cursor
+    def sampled(self) -> range:
+        """The positions of the current sample's requests among all that the node has sampled."""
+        comparison = self._comparison
+        return range(0) if comparison is None else range(comparison.first, comparison.cursor)
 
     async def compare(self) -> None:
         """Start the sample if the cache is full, replay its new requests, and choose the policy."""

@@ -36,7 +36,7 @@ class EvictionTask:
         """Return the number of requests that no job has used."""
         eviction = self._eviction
         return TaskStatus(
-            eviction.sampled_count - self._used_count,
+            min(len(eviction.sampled), eviction.sampled.stop - self._used_count),
             REQUESTS_MIN,
             eviction.is_fine_tuned and eviction.is_enabled,
             standby_reason="" if eviction.is_enabled else "`policy.online_learning` is false",
@@ -60,7 +60,7 @@ class EvictionTask:
 
     async def accept(self, result: dict[str, Any], directory: Path) -> TrainingResult:  # noqa: ARG002
         """Activate a winner."""
-        self._used_count = self._eviction.sampled_count
+        self._used_count = self._eviction.sampled.stop
         if result["is_won"]:
             await self._eviction.activate(bytes.fromhex(result["weights"]))
         return TrainingResult(result["is_won"], result["summary"])
