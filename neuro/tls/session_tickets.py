@@ -143,8 +143,12 @@ class TicketKeys:
         if generation is not None:
             self._spare = None  # A failed write may still have replicated it.
         records = [self._get_spare(now_s), *self._records][: 1 if generation else KEY_COUNT]
+        # All nodes of a new cluster make a first key at once. A late one must not replace the key
+        # that has already signed cookies.
+        is_first = generation is None and _NAME not in self._secret_store.items(_NAME)
+        write = self._secret_store.create if is_first else self._secret_store.put
         try:
-            await self._secret_store.put(_NAME, b"".join(_RECORD.pack(*each) for each in records))
+            await write(_NAME, b"".join(_RECORD.pack(*each) for each in records))
             if generation is not None:
                 await self._secret_store.put(_GENERATION_NAME, generation)
         except (OSError, NeuroCacheError) as error:

@@ -62,6 +62,14 @@ class ClusterSecrets:
         """Store a secret, or delete it if `value` is None. Returns once a quorum has it."""
         await self._propose(name, value or b"", ANY_REVISION)
 
+    async def create(self, name: str, value: bytes) -> None:
+        """Like `put`, but keep an existing secret."""
+        try:
+            await self._propose(name, value, 0)
+        except CommandRejected as error:
+            if error.reason != COMPARE_FAILED:
+                raise
+
     async def import_secret(self, name: str, value: bytes, *, is_newest: bool) -> bool:
         """Copy a local secret into the cluster, overwriting an existing one only if `is_newest`.
 

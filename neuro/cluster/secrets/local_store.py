@@ -43,6 +43,10 @@ class SecretStore(Protocol):
         """
         ...
 
+    async def create(self, name: str, value: bytes) -> None:
+        """Like `put`, but keep an existing secret. Of concurrent calls, the first one wins."""
+        ...
+
     async def try_lock(self, seconds: int) -> bool:
         """Try to lock ACME issuance to this node for `seconds`; return whether that worked."""
         ...
@@ -90,6 +94,11 @@ class LocalSecretStore:
     def items(self, prefix: str) -> dict[str, bytes]:
         """Return the secrets whose names start with `prefix`."""
         return {name: value for name, value in self._values.items() if name.startswith(prefix)}
+
+    async def create(self, name: str, value: bytes) -> None:
+        """Write a secret's file, unless the secret exists."""
+        if name not in self._values:
+            await self.put(name, value)
 
     async def put(self, name: str, value: bytes | None) -> None:
         """Write a secret's file durably, or delete it if `value` is None."""

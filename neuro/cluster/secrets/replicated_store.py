@@ -100,6 +100,13 @@ class ReplicatedSecretStore:
             await self._local.put(name, value)
             self._on_change()
 
+    async def create(self, name: str, value: bytes) -> None:
+        """Like `put`, but keep an existing secret."""
+        try:
+            await (await self._get_backend()).create(name, value)
+        except CommandRejected:  # The cluster's store is full.
+            await self.put(name, value)
+
     async def try_lock(self, seconds: int) -> bool:
         """Try to lock ACME issuance to this node for `seconds`; return whether that worked."""
         backend = await self._get_backend()

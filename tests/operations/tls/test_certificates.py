@@ -8,7 +8,7 @@ import socket
 import ssl
 import stat
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -315,6 +315,47 @@ async def test_nodes_that_start_before_their_cluster_agree_once_it_is_there(
     assert engines[0].keys != engines[1].keys
     group.has_leader = True
     await wait_for(lambda: engines[0].keys == engines[1].keys)
+    for node in nodes:
+        await node.close()
+
+
+class SlowCluster(LocalSecretStore):
+    """Secret store whose writes take effect one at a time, when the test permits."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.pending: list[tuple[asyncio.Event, asyncio.Event]] = []
+
+    async def put(self, name: str, value: bytes | None) -> None:
+        await self._delay(LocalSecretStore.put(self, name, value))
+
+    async def create(self, name: str, value: bytes) -> None:
+        async def write() -> None:
+            if name not in self.items(name):
+                await LocalSecretStore.put(self, name, value)
+
+        await self._delay(write())
+
+    async def _delay(self, write: Awaitable[None]) -> None:
+        may_start, is_done = asyncio.Event(), asyncio.Event()
+        self.pending.append((may_start, is_done))
+        await may_start.wait()
+        await write
+        is_done.set()
+
+
+async def test_late_first_key_of_another_node_does_not_replace_the_one_in_use(
+    tmp_path: Path,
+) -> None:
+    store, shared = SlowCluster(tmp_path), list[bytes]()
+    nodes = [TicketKeys(store, KeyEngine(), shared.extend) for _ in range(2)]
+    for node in nodes:
+        node.start()
+    await wait_for(lambda: len(store.pending) == 2)
+    for may_start, is_done in store.pending:
+        may_start.set()
+        await is_done.wait()
+    assert len(set(shared)) == 1
     for node in nodes:
         await node.close()
 
