@@ -49,8 +49,8 @@ include "parts/navigation_sessions.pxi"
 include "parts/navigation_next_pages.pxi"
 include "parts/navigation_prefetch.pxi"
 
-cdef enum Verdict:
-    LEARNED, FROM_BOT, INELIGIBLE, WITH_COOKIE, NOT_STORED, PRIVATE_URL, TOO_MANY, VERDICT_COUNT
+cdef enum Decision:
+    LEARNED, FROM_BOT, INELIGIBLE, WITH_COOKIE, NOT_STORED, PRIVATE_URL, TOO_MANY, DECISION_COUNT
 
 cdef enum:
     # Relative costs of the work for one request, for fairness among clients and sites.
@@ -74,7 +74,7 @@ ctypedef struct Allowance:
     double share
 
 
-cdef inline Verdict classify_record(const nc_access *record, bint with_cookies) noexcept:
+cdef inline Decision classify_record(const nc_access *record, bint with_cookies) noexcept:
     if not record.flags & NC_ACCESS_OPEN:
         return FROM_BOT if record.flags & NC_ACCESS_BOT else INELIGIBLE
     if record.flags & NC_ACCESS_ABORTED:
@@ -102,7 +102,7 @@ cdef class Navigation:
     cdef double time_scale, horizon_s_max
     cdef Allowance general, protected
     cdef bint is_busy
-    cdef uint64_t verdicts[<int>VERDICT_COUNT]
+    cdef uint64_t decisions[<int>DECISION_COUNT]
 
     def __cinit__(self, int64_t bytes_max, double horizon_s=300, double time_scale=1):
         self.urls = UrlTable(bytes_max * 2 // 3)
@@ -132,18 +132,18 @@ cdef class Navigation:
 
     def count_records(self):
         names = ("learned", "bot", "ineligible", "cookie", "not_stored", "private_url", "too_many")
-        return {name: self.verdicts[i] for i, name in enumerate(names)}
+        return {name: self.decisions[i] for i, name in enumerate(names)}
 
     def read_records(self, bytes records not None, read_object, parse_object):
         cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
-        cdef Verdict verdict
+        cdef Decision decision
         cdef Py_ssize_t i, count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
         self.is_busy = count >= BUSY_RECORDS
         for i in range(count):
-            verdict = classify_record(&record[i], self.with_cookies)
-            if verdict == LEARNED:
-                verdict = self.read_record(&record[i], read_object, parse_object)
-            self.verdicts[<int>verdict] += 1
+            decision = classify_record(&record[i], self.with_cookies)
+            if decision == LEARNED:
+                decision = self.read_record(&record[i], read_object, parse_object)
+            self.decisions[<int>decision] += 1
 
     def record(self, uint64_t client, Url url not None, double at_s, *, bint is_remote=False,
                bint is_shared=False):
@@ -254,8 +254,8 @@ cdef class Navigation:
     cdef inline Allowance *get_allowance(self, Url url) noexcept:
         return &self.protected if url is not None and url.site.is_protected else &self.general
 
-    cdef Verdict read_record(self, const nc_access *record, read_object,
-                             parse_object) except VERDICT_COUNT:
+    cdef Decision read_record(self, const nc_access *record, read_object,
+                             parse_object) except DECISION_COUNT:
         cdef Url url = self.urls.find(record.hash[0])
         cdef const Allowance *allowance = self.get_allowance(url)
         if url is not None:

@@ -22,7 +22,7 @@ SAMPLE_REQUESTS_MAX: Final[int]
 
 class _EvictionState(TypedDict):
     lease_counts: list[int]
-    refusal_count: int
+    rejection_count: int
     object_count: int
     used_bytes: int
     has_been_full: bool

@@ -33,7 +33,7 @@ ctypedef struct Considered:
     uint32_t id
     int link  # index among the page's links, or -1
     float shares[<int>SOURCE_COUNT]
-    float nearness  # 1/n for the n-th URL after the page in alphabetical order, -1/n before it
+    float proximity  # 1/n for the n-th URL after the page in alphabetical order, -1/n before it
     float recency  # 1/n if the session viewed it n pages ago
     float score
 
@@ -354,10 +354,10 @@ cdef class PageCandidates:
         cdef Considered *item
         for i in range(after, min(after + NEIGHBORS_AFTER, len(pages))):
             if (item := self.consider(pages[i])) != NULL:
-                item.nearness = 1.0 / (i - after + 1)
+                item.proximity = 1.0 / (i - after + 1)
         for i in range(max(0, at - NEIGHBORS_BEFORE), at):
             if (item := self.consider(pages[i])) != NULL:
-                item.nearness = -1.0 / (at - i)
+                item.proximity = -1.0 / (at - i)
         return 0
 
     cdef int apply_rule(self, Considered *item) except -1:
@@ -369,9 +369,9 @@ cdef class PageCandidates:
         item.score = 0.1 * url.recent_clicks / (url.site.clicks + 5)
         for i in range(<int>SOURCE_COUNT):
             item.score += RULE_WEIGHTS[i] * item.shares[i]
-        if item.nearness:
+        if item.proximity:
             compare_text(self.page, url, similarities)
-            item.score += 0.06 * max(item.nearness, -item.nearness / 2) * similarities[0]
+            item.score += 0.06 * max(item.proximity, -item.proximity / 2) * similarities[0]
         if item.recency:
             item.score += 0.15 * item.recency
             item.score *= min(1, 2 * estimate_repeat_rate(url.site))
@@ -449,8 +449,8 @@ cdef class PageCandidates:
         out[4] = item.recency
         out[5] = is_seen * 2 * sqrtf((url.repeats + 3 * estimate_repeat_rate(site))
                                      / (url.recent_clicks + 3))
-        out[6] = max(0, item.nearness)
-        out[7] = max(0, -item.nearness)
+        out[6] = max(0, item.proximity)
+        out[7] = max(0, -item.proximity)
         out[8] = compare_words(previous, url)
         out[9] = is_linked
         out[10] = page.link_count > 0 and not is_linked

@@ -22,6 +22,7 @@ from bench.prediction.log_formats import read_log
 from bench.results import write_section
 from neuro import native
 from neuro.learning.eviction.traces import Scenario, count_distinct_bytes, simulate
+from tests.engine.slab.slab_driver import store_fetched
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -67,29 +68,16 @@ def replay_in_slab(workload: Workload, mebibytes: int, weights: bytes | None) ->
     """Replay a workload in a real slab, as the edge uses it. Nothing expires."""
     slab, hits = native.Slab(mebibytes << 20, hash_key=(1, 2)), []
     slab.set_policy("latency", weights)
-    body = memoryview(bytes((mebibytes << 20) // 4))
+    length_max = (mebibytes << 20) // 4
     for number, size, _, _, fetch_time_us, kind in workload.requests.tolist():
         key, length = b"/%d" % number, size - _OBJECT_HEADER_BYTES
         hits.append((found := slab.acquire(key)) is not None)
         if found is not None:
             found.release()
-        elif length <= len(body) and slab.admit(
+        elif length <= length_max and slab.admit(
             key, size, fetch_time_us=fetch_time_us, lifetime_s=1 << 30, kind=kind
         ) in ("ordinary", "popular"):
-            fill = slab.begin_fill(
-                key,
-                status=200,
-                headers=b"",
-                headers_304=b"",
-                meta=b"",
-                body_length=length,
-                born=1,
-                expires=native.TIME_NEVER,
-                fetch_time_us=fetch_time_us,
-                kind=kind,
-            )
-            fill.write(body[:length])
-            fill.publish().release()
+            store_fetched(slab, key, length, fetch_time_us, kind)
     slab.close()
     return workload.score(np.array(hits))
 

@@ -105,11 +105,14 @@ async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
 
 @pytest.mark.slow
 def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path: Path) -> None:
+    released_s: list[float] = []
+
     def respond_slowly(received: RecordedRequest) -> None:
         received.send(
             b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 2\r\n\r\na"
         )
         time.sleep(1)
+        released_s.append(time.monotonic())
         received.send(b"b")
 
     def explain(path: str) -> tuple[int, float]:
@@ -127,11 +130,12 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
             wait_until(lambda: origin.count(b"/slow"), "the origin has the first request")
             for _ in range(3):
                 assert node.get("/queued")[0] == 200
+            since_release_ms = 1_000 * (time.monotonic() - released_s[0])
             assert slow.result()[2] == b"ab"
             (_, slow_ms), (count, queued_ms) = explain("/slow"), explain("/queued")
     assert count == 3
     assert slow_ms > 950
-    assert queued_ms < slow_ms / 2
+    assert queued_ms < 1.1 * since_release_ms + 1  # Fetch times are rounded.
 
 
 @pytest.mark.slow

@@ -15,7 +15,6 @@ pub const slab = struct {
     pub const object_registration = @import("slab/object_registration.zig");
     pub const crc32c = @import("crc32c.zig");
     pub const epoch = @import("slab/epoch.zig");
-    pub const admission = @import("slab/admission.zig");
     pub const fill = @import("slab/fill.zig");
     pub const index = @import("slab/index.zig");
     pub const anonymous_mappings = @import("anonymous_mappings.zig");

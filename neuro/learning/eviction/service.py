@@ -168,7 +168,7 @@ class EvictionService:
             "policy": f"PPO, {weights}" if self.is_actor_in_effect else "formula",
             "leases": sum(state["lease_counts"][1:]),
             "releases": state["lease_counts"][0],
-            "not_admitted": state["refusal_count"],
+            "not_admitted": state["rejection_count"],
         }
 
     def describe_savings(self) -> DecisionSavings:
@@ -181,7 +181,7 @@ class EvictionService:
             "name": "eviction",
             "title": "Admission and eviction",
             "baseline": "GDSF with fetch times",
-            "decisions": sum(state["lease_counts"]) + state["refusal_count"],
+            "decisions": sum(state["lease_counts"]) + state["rejection_count"],
             "saved_s": round(self._saved_s, 3),
             "is_active": self.is_actor_in_effect,
             "note": self.load_error or note,

@@ -1,6 +1,6 @@
 """Random websites and visitors, so that GPT-2 is pretrained without third-party data.
 
-Each site draws its own structure, URL style and visitor habits from wide ranges. The model must
+Each site draws its own structure, URL style and visitor behavior from wide ranges. The model must
 therefore infer from its inputs what kind of site it is on.
 """
 
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from neuro.learning.gpt.examples import View
 
 LINK_KINDS: Final = ("children", "parent", "siblings", "next", "menu", "related")
-_HABIT_RANGES: Final = ((0.5, 5), (0.05, 0.6), (0.03, 2), (0.02, 1), (0.05, 1), (0.1, 1.5))
+_BEHAVIOR_RANGES: Final = ((0.5, 5), (0.05, 0.6), (0.03, 2), (0.02, 1), (0.05, 1), (0.1, 1.5))
 """Range of a site's weight for clicks on each kind of link."""
 _SESSION_VIEWS_MAX: Final = 100
 _SESSION_GAP_S: Final = 10.0
@@ -39,12 +39,12 @@ def generate_site(seed: int) -> GeneratedSite:
     random = Random(seed)
     section_count = random.choice((1, 1, 1, 1, 1, 1, 3, 12))
     view_count = _draw_between(random, 600, 20_000) / section_count**0.5
-    has_links, habit_seed = random.random() < 0.5, random.getrandbits(32)
+    has_links, behavior_seed = random.random() < 0.5, random.getrandbits(32)
     views: list[View] = []
     links: dict[bytes, list[bytes]] = {}
     for _ in range(section_count):
         section = _Section(random, "http://site" + ("/" + _draw_word(random)) * (section_count > 1))
-        visitors = _Visitors(random, Random(habit_seed), section)
+        visitors = _Visitors(random, Random(behavior_seed), section)
         count, at_s = len(views) + view_count, 0.0
         while len(views) < count:
             client, at_s = len(views) + 1, at_s + _SESSION_GAP_S
@@ -147,19 +147,19 @@ class _Section:
 
 
 class _Visitors:
-    """The visitors of one section. Each one varies the habits of the site."""
+    """The visitors of one section. Each one varies the behavior of the site."""
 
-    def __init__(self, random: Random, habits: Random, section: _Section) -> None:
+    def __init__(self, random: Random, behavior: Random, section: _Section) -> None:
         self._random, self._section = random, section
-        self._kinds = [_draw_between(habits, *bounds) for bounds in _HABIT_RANGES]
-        self._leaving = _draw_between(habits, 0.02, 6)  # These five are odds.
-        self._bouncing = _draw_between(habits, 1, 12)
-        self._going_back = _draw_between(habits, 0.05, 1.5)
-        self._repeating = _draw_between(habits, 0.03, 1.5)
-        self._searching = _draw_between(habits, 0.005, 0.3)
-        self._home_share = habits.uniform(0, 0.6)
-        self._drift = _draw_between(habits, 0.001, 0.05)
-        spread = habits.uniform(0.4, 1.6)
+        self._kinds = [_draw_between(behavior, *bounds) for bounds in _BEHAVIOR_RANGES]
+        self._leaving = _draw_between(behavior, 0.02, 6)  # These five are odds.
+        self._bouncing = _draw_between(behavior, 1, 12)
+        self._going_back = _draw_between(behavior, 0.05, 1.5)
+        self._repeating = _draw_between(behavior, 0.03, 1.5)
+        self._searching = _draw_between(behavior, 0.005, 0.3)
+        self._home_share = behavior.uniform(0, 0.6)
+        self._drift = _draw_between(behavior, 0.001, 0.05)
+        spread = behavior.uniform(0.4, 1.6)
         self._exits = [
             random.lognormvariate(0, spread) * (0.6 if children else 1.3)
             for children in section.children

@@ -50,7 +50,7 @@ def read(slab: Slab, key: bytes) -> bytes | None:
         found.release()
 
 
-def store_fetched(slab: Slab, key: bytes, size: int, fetch_us: int = 2_000) -> None:
+def store_fetched(slab: Slab, key: bytes, size: int, fetch_us: int = 2_000, kind: int = 0) -> None:
     """Store an object that has come from an origin, and never expires."""
     fill = slab.begin_fill(
         key,
@@ -62,6 +62,7 @@ def store_fetched(slab: Slab, key: bytes, size: int, fetch_us: int = 2_000) -> N
         born=1,
         expires=TIME_NEVER,
         fetch_time_us=fetch_us,
+        kind=kind,
     )
     fill.write(bytes(size))
     fill.publish().release()

@@ -34,7 +34,7 @@ pub const Queue = struct {
 
     /// Returns false if the ring is 3/4 full. The rest is for the requests that it has accepted.
     pub fn pushRequest(self: *Queue, head: *const Head, texts: *const access_log_ring.Texts) bool {
-        return self.ring.hasRoom(self.ring.bytes.len / 4) and self.ring.push(head, texts);
+        return self.ring.hasSpace(self.ring.bytes.len / 4) and self.ring.push(head, texts);
     }
 
     pub fn pushNote(self: *Queue, serial: u64, note: Note) void {

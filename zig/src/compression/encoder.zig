@@ -68,7 +68,7 @@ pub const Encoder = struct {
             compact_bytes + bytes_per_window_byte * window_bytes,
             full_size_bytes,
         );
-        const is_compact = known == .gzip or !budget.hasRoomForEncoder(wanted_bytes);
+        const is_compact = known == .gzip or !budget.hasSpaceForEncoder(wanted_bytes);
         const parameters: Parameters = .{
             .account = account,
             .window_log = if (is_compact) @min(window_log, compact_window_log) else window_log,

@@ -1,7 +1,7 @@
 //! The eviction policy: decides which objects enter the cache, and how long each one stays.
 //!
 //! All objects are in one Greedy-Dual queue (priority_queues.zig), whatever their size class. The
-//! rise of its floor is the rent for one byte: it is the value of what had to leave to make room.
+//! rise of its floor is the rent for one byte: it is the value of what was evicted for space.
 //! When an object is stored, the PPO actor grants it a lease: an amount of rent, as a share of what
 //! missing the object would cost. When that is used up, the object reaches the head of the queue,
 //! and the actor reviews it. A lease of 0 releases the object for eviction, and keeps a new object
@@ -231,7 +231,7 @@ pub const Policy = struct {
     }
 
     /// Review a released object that has been hit. Returns false if it stays released.
-    pub fn renew(self: *Policy, store: anytype, ref: u32) bool {
+    pub fn reviewReleased(self: *Policy, store: anytype, ref: u32) bool {
         const is_pinned = store.isPinned(ref);
         if (!is_pinned and store.usage(ref).recent().hits == 0) return false;
         return self.review(store, ref, .{ .lease_min = if (is_pinned) shortest_lease else 0 });

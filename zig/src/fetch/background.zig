@@ -236,7 +236,7 @@ pub fn reject(miss: *Miss) void {
     // The page may be gone or private now, so the next client must wait for the origin.
     const ends_stale_window = miss.background.kind == .revalidation and
         classification.isSpecificToUrl(status) and
-        miss.cache.store_refusal == null;
+        miss.cache.store_rejection == null;
     if (ends_stale_window) {
         if (miss.cache.stale) |stale| {
             if (stale.expires() <= miss.loop().wall_s) {

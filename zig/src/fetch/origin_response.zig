@@ -344,8 +344,8 @@ fn store(
     entry: *const evaluation.Entry,
     reason: Reason,
 ) Error!void {
-    if (miss.cache.store_refusal) |refusal| {
-        return pass(miss, scratch, response, refusal, refusal == .too_large);
+    if (miss.cache.store_rejection) |rejection| {
+        return pass(miss, scratch, response, rejection, rejection == .too_large);
     }
     if (fetch.phase == .failed) {
         // The response was cacheable, so the waiting requests collapse again.
@@ -510,10 +510,10 @@ fn update(
             spec.stale_while_revalidate,
             spec.stale_if_error,
         );
-    } else if (miss.cache.store_refusal == null and condition.holds(slab, stale)) {
+    } else if (miss.cache.store_rejection == null and condition.holds(slab, stale)) {
         return filling.begin(miss, &objects, stale, head, reason);
     }
-    sendRevalidated(miss, head, miss.cache.store_refusal orelse reason);
+    sendRevalidated(miss, head, miss.cache.store_rejection orelse reason);
 }
 
 /// Create the head for the body of the stale response. Only this client gets the cookies that the

@@ -42,7 +42,7 @@ pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason)
     sampleForHistory(miss, command, reason, "");
     const unreported = &miss.input.context.unreported.local_responses;
     const weight = control_plane.sample(&miss.input, unreported, &message_budgets.local_responses);
-    logReason(&miss.input, codeOf(miss, reason), miss.peer.progress.refusal);
+    logReason(&miss.input, codeOf(miss, reason), miss.peer.progress.rejection);
     if (weight > 0) {
         control_plane.notifyPacked(
             &miss.input,
@@ -59,7 +59,7 @@ fn sampleForHistory(miss: *Miss, command: *const Command, reason: Reason, lines:
     const loop, const input = .{ miss.loop(), &miss.input };
     const history = loop.history orelse return;
     if (input.isForPeer() or input.is_background) return;
-    const peer_reason, const peer_causes, const peer_lines = miss.peer.progress.refusal;
+    const peer_reason, const peer_causes, const peer_lines = miss.peer.progress.rejection;
     const is_peers = peer_reason.len > 0 and command.response.outcome != abi_types.Outcome.err;
     var response = request_history.Response{
         .status = command.response.status,

@@ -168,7 +168,7 @@ fn continueBuffering(miss: *Miss, policy: request_buffering.Policy) error{OutOfM
         ) orelse return .no_space;
     }
     if (self.spill) |spill| {
-        if (!spill.hasRoom()) {
+        if (!spill.hasSpace()) {
             if (!spill.isChanging()) return if (spill.isAtSizeLimit()) .too_large else .no_space;
             if (waitUpTo(miss, write_ms_max)) return .waiting;
             abi_types.bump(&miss.loop().stats.spill_errors, 1);

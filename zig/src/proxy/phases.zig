@@ -391,7 +391,7 @@ fn createEvent(
         return null;
     };
     if (routed.next == .control_plane) {
-        if (loop.shared.buffer_budget.hasRoomForMessages()) return blob;
+        if (loop.shared.buffer_budget.hasSpaceForMessages()) return blob;
         blob.destroy();
         return null;
     }

@@ -83,7 +83,7 @@ pub const Ring = struct {
         var length: usize = @sizeOf(Head);
         for (parts) |part| length += part.len;
         record.length = @intCast(length);
-        if (!self.hasRoom(length)) return false;
+        if (!self.hasSpace(length)) return false;
         var to = self.written.load(.monotonic);
         self.put(&to, std.mem.asBytes(&record));
         for (parts) |part| self.put(&to, part);
@@ -92,7 +92,7 @@ pub const Ring = struct {
     }
 
     /// Whether `count` bytes are free. Only the producer may call this.
-    pub fn hasRoom(self: *Ring, count: usize) bool {
+    pub fn hasSpace(self: *Ring, count: usize) bool {
         const end = self.written.load(.monotonic) + count;
         if (end - self.taken_seen > self.bytes.len) self.taken_seen = self.taken.load(.acquire);
         return end - self.taken_seen <= self.bytes.len;

@@ -35,7 +35,7 @@ pub const Rating = enum(u8) {
 
 /// Count the request that has fetched a response, and return whether to store it. A body of
 /// unknown length is always stored.
-pub fn admits(slab: *Slab, spec: *const fill.Spec, may_refuse: bool) bool {
+pub fn admits(slab: *Slab, spec: *const fill.Spec, may_reject: bool) bool {
     const is_known = spec.body_length != object_layout.length_unknown;
     const lifetimes: Lifetimes = .{
         .born = spec.born,
@@ -50,11 +50,12 @@ pub fn admits(slab: *Slab, spec: *const fill.Spec, may_refuse: bool) bool {
         .traits = spec.traits,
         .lifetime_s = lifetimes.uselessFrom() -| spec.born,
     };
-    return decide(slab, request, may_refuse and is_known).isAdmitted();
+    return decide(slab, request, may_reject and is_known).isAdmitted();
 }
 
 /// Count a request for an object that only a peer has, and return the policy's rating of it.
-pub fn rate(slab: *Slab, hash: u64, size_bytes: u64) Rating {
+pub fn rate(slab: *Slab, hash: u64, known_bytes: ?u64) Rating {
+    const size_bytes = known_bytes orelse assumed_bytes;
     const fetch_us = peer_first_byte_us + size_bytes / miss_cost.assumed_bytes_per_us;
     return decide(slab, .{
         .hash = hash,
@@ -64,15 +65,15 @@ pub fn rate(slab: *Slab, hash: u64, size_bytes: u64) Rating {
     }, true);
 }
 
-pub fn decide(slab: *Slab, request: Request, may_refuse: bool) Rating {
+pub fn decide(slab: *Slab, request: Request, may_reject: bool) Rating {
     const eviction = &slab.eviction;
     if (eviction.sample.includes(request.hash)) eviction.addToSample(request);
     slab.lock();
     defer slab.unlock();
     const candidate = eviction.policy.countMiss(request);
-    const must_displace = may_refuse and !fitsSpareSpace(slab, request.bytes);
+    const must_displace = may_reject and !fitsSpareSpace(slab, request.bytes);
     if (must_displace and !eviction.policy.admits(&candidate)) {
-        eviction.refusal_count += 1;
+        eviction.rejection_count += 1;
         return if (candidate.history.frequency == 1) .cold else .rejected;
     }
     return if (candidate.history.frequency >= popular_frequency) .popular else .ordinary;

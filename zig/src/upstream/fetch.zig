@@ -327,7 +327,7 @@ pub const Fetch = struct {
         if (self.phase == .exchanging) self.updateSpilling();
         if (self.phase == .exchanging and
             self.connection.?.transport.is_readable and
-            self.hasRoom())
+            self.hasSpace())
         {
             self.receive();
         }
@@ -337,7 +337,7 @@ pub const Fetch = struct {
         self.fetches.scheduleScan(self.step_ms);
         if (self.phase == .exchanging) {
             self.updateSpilling();
-            if (self.connection.?.transport.is_readable and self.hasRoom()) self.queue();
+            if (self.connection.?.transport.is_readable and self.hasSpace()) self.queue();
             self.fetches.scheduleScan(self.deadline().at_ms);
         }
         const is_over = self.phase == .draining or self.phase == .done or self.phase == .failed;
@@ -347,10 +347,10 @@ pub const Fetch = struct {
     }
 
     /// Whether more bytes may be read from the origin.
-    fn hasRoom(self: *const Fetch) bool {
+    fn hasSpace(self: *const Fetch) bool {
         // The listener takes an upgraded connection over.
         if (self.reading.head.status == 101) return false;
-        return if (self.spilling == .active) self.spill.?.hasRoom() else !self.isHeld();
+        return if (self.spilling == .active) self.spill.?.hasSpace() else !self.isHeld();
     }
 
     fn hasSpilledBytes(self: *const Fetch) bool {
@@ -628,7 +628,7 @@ pub const Fetch = struct {
             else
                 self.started_us / 1000 + options.total_ms,
         };
-        if (!self.hasRoom() or
+        if (!self.hasSpace() or
             (self.isSent() and self.flags.has_more_body and !self.is_send_aborted))
         {
             return total;

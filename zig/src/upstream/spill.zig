@@ -94,7 +94,7 @@ pub const Spill = struct {
         return self.taken == self.tail_start and self.tail.items.len == 0;
     }
 
-    pub fn hasRoom(self: *const Spill) bool {
+    pub fn hasSpace(self: *const Spill) bool {
         return self.tail.items.len < piece_bytes;
     }
 
@@ -172,7 +172,7 @@ pub const Spill = struct {
         if (self.may_punch and current_block > self.first_block) {
             return self.startChange(.{ .punch = current_block });
         }
-        if (self.hasRoom() or
+        if (self.hasSpace() or
             !self.may_write or
             !self.reserveUpTo(self.tail_start + self.tail.items.len))
         {

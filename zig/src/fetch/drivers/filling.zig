@@ -24,7 +24,7 @@ const Reason = @import("../../http/caching/types.zig").Reason;
 /// `head`, which is sent once the object can be read.
 ///
 /// If the fill cannot start, the response is evaluated again, now or in a later step. Then
-/// `cache.store_refusal` has the reason, or is null if the response must be placed under a newer
+/// `cache.store_rejection` has the reason, or is null if the response must be placed under a newer
 /// Vary marker.
 pub fn begin(
     miss: *Miss,
@@ -49,7 +49,7 @@ pub fn begin(
         .unwritten = miss.body.complete orelse "",
     };
     miss.enter(.{ .filling = fill });
-    if (fill.admit(isNeeded(miss))) |refusal| return restart(miss, refusal);
+    if (fill.admit(isNeeded(miss))) |rejection| return restart(miss, rejection);
     const has_ttl = objects.response.expires > objects.response.born;
     if (source == null) miss.samplePage(if (has_ttl) .stored else .passed);
     try advance(miss, fill);
@@ -70,7 +70,7 @@ fn isNeeded(miss: *const Miss) bool {
 pub fn advance(miss: *Miss, fill: *CacheFill) Error!void {
     if (fill.head != null) switch (fill.open()) {
         .needs_job => return miss.submit(runWrite, phases.onJobDone),
-        .refused => |refusal| return restart(miss, refusal),
+        .refused => |rejection| return restart(miss, rejection),
         .finished => |finished| {
             if (!finished.is_stored) peer_client.preventCopy(miss);
             client_response.sendStored(miss, fill.takeHead(), finished.object, fill.reason);
@@ -89,9 +89,9 @@ fn runWrite(job: *Job) void {
     Miss.ofJob(job).stage.filling.writeBlocking();
 }
 
-fn restart(miss: *Miss, refusal: ?Reason) Error!void {
+fn restart(miss: *Miss, rejection: ?Reason) Error!void {
     miss.enter(.buffering);
-    miss.cache.store_refusal = refusal;
+    miss.cache.store_rejection = rejection;
     miss.cache.store_attempts +|= 1;
     if (!miss.hasClient() and !miss.input.is_background) return miss.finish();
     var scratch = miss.input.context.scratch();

@@ -1,4 +1,4 @@
-//! Sends results, refusals and heartbeats to a client that is a peer. peers/serving.zig makes the
+//! Sends results, rejections and heartbeats to a client that is a peer. peers/serving.zig makes the
 //! decisions.
 
 const std = @import("std");

@@ -200,7 +200,7 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Err
     report.countClientResponse(miss);
     miss.slices.forgetResponse();
     miss.slices.setLock(null);
-    const may_store = miss.cache.store_refusal == null;
+    const may_store = miss.cache.store_rejection == null;
     const is_copied = miss.peer.progress.handling == .copy and !copy.needs_slices;
     if (may_store and (is_copied or try trySlice(miss, scratch, copy))) {
         return store(miss, scratch, copy);

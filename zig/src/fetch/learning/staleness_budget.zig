@@ -301,7 +301,9 @@ fn compare(state: *const State, ending: Ending, response_status: ?u16, current: 
     const previous = state.previous orelse return .unknown;
     const status = response_status orelse return .unknown;
     if (state.stored_key == null) {
-        if (ending.cache.store_refusal != null or ending.fetch.?.phase == .failed) return .unknown;
+        if (ending.cache.store_rejection != null or ending.fetch.?.phase == .failed) {
+            return .unknown;
+        }
         const is_gone_or_private = classification.isSpecificToUrl(status) and
             status != 206 and
             status != 304;

@@ -66,7 +66,7 @@ pub fn admit(input: *const Input, limits: []const rate_limit.Limit) bool {
 pub fn isResponsive(input: *const Input) bool {
     const shared = input.loop().shared;
     return shared.unread_events.load(.monotonic) < unread_messages_max and
-        shared.buffer_budget.hasRoomForMessages();
+        shared.buffer_budget.hasSpaceForMessages();
 }
 
 /// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a

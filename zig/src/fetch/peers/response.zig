@@ -44,8 +44,6 @@ const SiteFlag = @import("../../rules/site_table.zig").Flag;
 const Spec = @import("../../slab/fill.zig").Spec;
 
 const small_bytes_max = 256 << 10;
-/// The size at which a body of unknown length is rated. Most are generated pages.
-const assumed_bytes = 64 << 10;
 /// Smaller differences between two clocks may be ticks during the transfer, and do not shift any
 /// times.
 const clock_tolerance_s = 2;
@@ -60,7 +58,7 @@ pub const Progress = struct {
     check: PeerCheck = .{},
     /// If the peer has not stored the response, for reports: its reason, the causes in the request,
     /// and the header lines.
-    refusal: [3][]const u8 = @splat(""),
+    rejection: [3][]const u8 = @splat(""),
 };
 
 /// A peer's cached response, with the times of `meta` by this node's clock.
@@ -257,7 +255,7 @@ fn recordRefusal(
         unkeyed = try request_rules.findUnselecting(scratch, input.request, policy, headers, &.{});
     }
     const causes = input.findCauses(reason, unkeyed);
-    self.progress.refusal = .{ reason.code(), try memory.dupe(u8, causes.text()), lines };
+    self.progress.rejection = .{ reason.code(), try memory.dupe(u8, causes.text()), lines };
 }
 
 /// Commit to this response. `peer_now_s` is 0 unless it is an entry.
@@ -276,7 +274,7 @@ fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: 
         .immediate,
         "peer-response",
         &.{ self.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
-        &self.progress.refusal,
+        &self.progress.rejection,
     );
 }
 
@@ -432,7 +430,7 @@ fn chooseHandling(
     const stored_bytes = if (copy.meta.slice_bytes != 0) copy.meta.slice_bytes else size_bytes;
     if (self.rating == null and !input.is_background) {
         const hash = input.event.event.hash[0];
-        self.rating = loop.slab.rate(hash, stored_bytes orelse assumed_bytes);
+        self.rating = loop.slab.rate(hash, stored_bytes);
     }
     const is_repeated = cache.stale != null or
         cache.hasWaiters() or

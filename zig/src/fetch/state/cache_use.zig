@@ -29,7 +29,7 @@ pub const CacheUse = struct {
     has_verified: bool = false,
     has_invalidated: bool = false,
     /// Why a cacheable response could not be stored, and the number of failed attempts.
-    store_refusal: ?Reason = null,
+    store_rejection: ?Reason = null,
     store_attempts: u8 = 0,
     /// The unkeyed request headers that do not select the response, so that it is not shared.
     unshared_by: []const []const u8 = &.{},

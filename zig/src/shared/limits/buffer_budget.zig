@@ -31,11 +31,11 @@ pub const BufferBudget = struct {
     }
 
     /// Whether a full-size encoder that needs `bytes` may be created.
-    pub fn hasRoomForEncoder(self: *const BufferBudget, bytes: u64) bool {
+    pub fn hasSpaceForEncoder(self: *const BufferBudget, bytes: u64) bool {
         return self.encoder_bytes.load(.monotonic) + bytes <= self.bytes_max / share_divisor;
     }
 
-    pub fn hasRoomForMessages(self: *const BufferBudget) bool {
+    pub fn hasSpaceForMessages(self: *const BufferBudget) bool {
         return self.messages.usedBytes() <= self.bytes_max / share_divisor;
     }
 

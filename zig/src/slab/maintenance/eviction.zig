@@ -77,7 +77,7 @@ pub const Eviction = struct {
     released: [size_class.head_count]eviction_list.List = @splat(.{}),
     /// Whether space has ever been needed.
     has_been_full: bool = false,
-    refusal_count: u64 = 0,
+    rejection_count: u64 = 0,
     expiry_page: u32 = 0,
     expiry_slot: u32 = 0,
     /// Where `findIdle` continues in each head class.
@@ -160,7 +160,7 @@ pub const Eviction = struct {
         while (self.countReleased(class) != 0) {
             const ref = self.released[class].oldest;
             self.unlist(store, ref);
-            if (self.policy.renew(store, ref)) continue;
+            if (self.policy.reviewReleased(store, ref)) continue;
             self.list(store, ref);
             return slab.pages.object(ref);
         }

@@ -12,7 +12,7 @@ const Status = @import("../slab_abi.zig").Status;
 
 const State = extern struct {
     lease_counts: [actor.leases.len]u64,
-    refusal_count: u64,
+    rejection_count: u64,
     object_count: u64,
     used_bytes: u64,
     has_been_full: u64,
@@ -45,7 +45,7 @@ export fn nc_slab_read_eviction(slab: *Slab, out: *State) void {
     const policy = &slab.eviction.policy;
     out.* = .{
         .lease_counts = policy.lease_counts,
-        .refusal_count = slab.eviction.refusal_count,
+        .rejection_count = slab.eviction.rejection_count,
         .object_count = policy.object_count,
         .used_bytes = policy.used_bytes,
         .has_been_full = @intFromBool(slab.eviction.has_been_full),
