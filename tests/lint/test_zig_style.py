@@ -35,7 +35,6 @@ UNCOUNTED_MEMORY = {
     "dictionary/negotiation.zig": "one workspace per thread",
     "downstream/thread_state.zig": "one receive buffer per thread",
     "http3/endpoint.zig": "tables that the connection limit bounds",
-    "http3/gnutls_credentials.zig": "configuration",
     "net/geo_database.zig": "configuration",
     "net/struct_pool.zig": "a record is charged while it is in use",
     "proxy/event_loop_context.zig": "the rings of a thread",

@@ -26,13 +26,11 @@
 #include <zlib.h>
 #include <zstd.h>
 
-#include <gnutls/gnutls.h>
-#include <gnutls/x509.h>
 #include <nghttp2/nghttp2.h>
 #include <nghttp3/nghttp3.h>
 #include <ngtcp2/ngtcp2.h>
 #include <ngtcp2/ngtcp2_crypto.h>
-#include <ngtcp2/ngtcp2_crypto_gnutls.h>
+#include <ngtcp2/ngtcp2_crypto_boringssl.h>
 
 /* BoringSSL. */
 #include <openssl/err.h>

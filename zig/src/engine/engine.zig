@@ -27,6 +27,7 @@ const origin_tls = @import("../tls/origin_tls.zig");
 const certificate_table = @import("../tls/certificate_table.zig");
 const server_connection = @import("../tls/server_connection.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
+const http3_handshake = @import("../http3/handshake.zig");
 const datagrams = @import("../http3/datagrams.zig");
 const shared_cluster = @import("../shared/cluster.zig");
 const Listener = @import("../disk/io_threads.zig").Listener;
@@ -118,6 +119,7 @@ pub const Engine = struct {
         try self.pools.init();
         errdefer self.pools.deinit();
         if (!server_connection.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
+        if (!http3_handshake.prepare()) return error.NoMemory;
         const threads = sys.allocator.alloc(*Thread, options.thread_count) catch {
             return error.NoMemory;
         };

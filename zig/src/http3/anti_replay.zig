@@ -1,11 +1,9 @@
-//! 0-RTT anti-replay by ClientHello recording (RFC 8446 section 8.2), across threads and restarts.
+//! 0-RTT anti-replay by ClientHello recording (RFC 8446 section 8.2), which BoringSSL leaves to the
+//! application.
 //!
-//! A process-wide table holds a fingerprint of each ClientHello whose early data was accepted. A
-//! ticket older than the table gets a regular handshake.
-//!
-//! By default, GnuTLS would start a new window every ten seconds and reject early data for all
-//! older tickets, which is nearly all of them. So its window is made infinite, and the table starts
-//! a new generation when it is full.
+//! A process-wide table holds a fingerprint of each ClientHello that offered early data, and starts
+//! a new generation when it is full. A ticket permits early data only with the table and generation
+//! that issued it. On another node or after a restart, it resumes the session without early data.
 
 const std = @import("std");
 const c = @import("c");
@@ -14,93 +12,43 @@ const Atomic = std.atomic.Value;
 
 /// Table size: 4 MB, paged in as it fills.
 const slot_count = 1 << 19;
-/// Fingerprints per generation. At ten resumptions per second, this lasts for a ticket's lifetime.
+/// Fingerprints per generation. At 36 resumptions per second, this lasts for a ticket's lifetime.
 const fingerprint_count_max = slot_count / 2;
 /// Linear probing limit. If no slot is found, the client's early data is rejected.
 const steps_max = 256;
-/// GnuTLS rejects early data if the client's ticket age is even slightly greater than ours. Chrome
-/// counts whole seconds and would be rejected half the time, and clocks drift. Replay protection
-/// does not depend on the age here.
-const clock_tolerance_s = 10;
 
 /// The low byte of a fingerprint identifies its generation. Slots from earlier generations are
 /// free.
 var slots: [slot_count]Atomic(u64) = @splat(.init(0));
 var generation: Atomic(u64) = .init(1);
 var fingerprint_count: Atomic(u64) = .init(0);
+/// Identifies this process's table inside tickets, and keeps clients from choosing their slots.
+var table_key: [16]u8 = undefined;
 
-threadlocal var clock_offset_s: isize = 0;
-
-/// One thread's GnuTLS anti-replay state.
-pub const AntiReplay = struct {
-    /// Rejects early data for tickets issued before it was created.
-    handle: c.gnutls_anti_replay_t,
-    generation: u64,
-
-    /// Create the state for the current generation. Returns null if out of memory.
-    pub fn init() ?AntiReplay {
-        const now = generation.load(.acquire);
-        var made: c.gnutls_anti_replay_t = null;
-        if (c.gnutls_anti_replay_init(&made) != 0) return null;
-        c.gnutls_anti_replay_set_window(made.?, std.math.maxInt(c_uint));
-        c.gnutls_anti_replay_set_add_function(made.?, checkReplay);
-        return .{ .handle = made.?, .generation = now };
-    }
-
-    pub fn deinit(self: *AntiReplay) void {
-        c.gnutls_anti_replay_deinit(self.handle);
-    }
-
-    /// Enable replay checks and advance the GnuTLS clock. Call this while a ClientHello is
-    /// processed, before its ticket is read, and call `restoreClock` afterward.
-    pub fn watch(self: *AntiReplay, session: c.gnutls_session_t) void {
-        if (self.generation != generation.load(.monotonic)) {
-            if (init()) |next| {
-                self.deinit();
-                self.* = next;
-            }
-        }
-        c.gnutls_anti_replay_set_ptr(self.handle, self);
-        c.gnutls_anti_replay_enable(session, self.handle);
-        clock_offset_s = clock_tolerance_s;
-    }
-};
-
-/// Restore the GnuTLS clock after a ClientHello has been processed.
-pub fn restoreClock() void {
-    clock_offset_s = 0;
-}
-
-/// Install the adjustable GnuTLS clock. Runs on Python's thread before engine threads need it.
+/// Create the table's key. Call this once, before any thread starts.
 pub fn prepare() void {
-    if (setClock) |set| set(readClock);
+    sys.fillRandomRetrying(&table_key);
 }
 
-const Clock = fn (*std.c.timespec) callconv(.c) void;
-/// Replace the GnuTLS clock. No header declares this test hook. It is null if the library lacks it.
-const setClock = @extern(?*const fn (*const Clock) callconv(.c) void, .{
-    .name = "_gnutls_global_set_gettime_function",
-    .linkage = .weak,
-});
-
-fn readClock(out: *std.c.timespec) callconv(.c) void {
-    const now_us: isize = @intCast(sys.wallMicroseconds());
-    out.* = .{
-        .sec = @divFloor(now_us, 1_000_000) + clock_offset_s,
-        .nsec = @mod(now_us, 1_000_000) * 1000,
-    };
+/// Enable early data for a connection unless its ClientHello is a replay. Call this before the
+/// ticket is read.
+pub fn checkHello(hello: *const c.SSL_CLIENT_HELLO) void {
+    const now = generation.load(.acquire);
+    // The PSK binder covers the random value, so a replay cannot change it.
+    const random = hello.random[0..hello.random_len];
+    const mac = std.crypto.auth.siphash.SipHash64(1, 3).toInt(random, &table_key);
+    if (offersEarlyData(hello) and !isNew(now, mac)) return;
+    // BoringSSL stores this in new tickets, and rejects early data if the ticket's value differs.
+    const context = table_key ++ std.mem.toBytes(now);
+    if (c.SSL_set_quic_early_data_context(hello.ssl, &context, context.len) != 1) return;
+    c.SSL_set_early_data_enabled(hello.ssl, 1);
 }
 
-/// Return 0 to accept the early data. The key is a 12-byte timestamp followed by the PSK binder.
-fn checkReplay(
-    user_data: ?*anyopaque,
-    _: c_long,
-    name: ?*const c.gnutls_datum_t,
-    _: ?*const c.gnutls_datum_t,
-) callconv(.c) c_int {
-    const self: *const AntiReplay = @ptrCast(@alignCast(user_data.?));
-    if (isNew(self.generation, std.mem.readInt(u64, name.?.data[12..20], .little))) return 0;
-    return c.GNUTLS_E_DB_ENTRY_EXISTS;
+fn offersEarlyData(hello: *const c.SSL_CLIENT_HELLO) bool {
+    var start: [*c]const u8 = undefined;
+    var length: usize = 0;
+    const kind = c.TLSEXT_TYPE_early_data;
+    return c.SSL_early_callback_ctx_extension_get(hello, kind, &start, &length) == 1;
 }
 
 fn isNew(now: u64, mac: u64) bool {

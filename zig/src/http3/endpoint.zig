@@ -12,7 +12,6 @@ const c = @import("c");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const datagrams = @import("datagrams.zig");
-const gnutls_credentials = @import("gnutls_credentials.zig");
 const send_buffer = @import("send_buffer.zig");
 const timerfd = @import("timerfd.zig");
 const Timers = @import("timers.zig").Timers;
@@ -75,7 +74,6 @@ pub const Endpoint = struct {
     timers: Timers = .{},
     /// When the timer will fire, or `never` if it is not armed.
     armed_at: c.ngtcp2_tstamp = never,
-    tls: gnutls_credentials.CertificateCache,
     pool: send_buffer.Pool = .{},
     alt_svc: [48]u8 = undefined,
     alt_svc_length: usize = 0,
@@ -102,8 +100,6 @@ pub const Endpoint = struct {
         const timer = timerfd.createTimer();
         if (timer < 0) return error.System;
         errdefer _ = std.c.close(timer);
-        var tls = gnutls_credentials.CertificateCache.init() orelse return error.OutOfMemory;
-        errdefer tls.deinit();
         const head_buffer = try memory.alloc(u8, worker.buffers.large_bytes);
         errdefer memory.free(head_buffer);
         const self = try memory.create(Endpoint);
@@ -124,7 +120,6 @@ pub const Endpoint = struct {
             .address = address,
             .secret = secret,
             .context = .{ .key = secret[0..16].* },
-            .tls = tls,
             .head_buffer = head_buffer,
         };
         const named = worker.options.alt_svc_port;
@@ -152,7 +147,6 @@ pub const Endpoint = struct {
         self.closeAll();
         self.ids.deinit(memory);
         self.timers.deinit(memory);
-        self.tls.deinit();
         self.pool.deinit();
         memory.free(self.head_buffer);
         for ([_]c_int{ self.timer, self.fd }) |fd| {
@@ -217,10 +211,6 @@ pub const Endpoint = struct {
         var head: c.ngtcp2_pkt_hd = undefined;
         if (c.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
         if (!self.worker.tls.credentials.isEnabled()) return;
-        self.tls.follow(
-            self.worker.tls.credentials,
-            self.worker.tls.credentials_seen.load(.monotonic),
-        );
         var first = First{ .head = &head, .original = head.dcid };
         switch (self.readToken(route, &head, &first.original)) {
             .none => {

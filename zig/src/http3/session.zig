@@ -16,7 +16,6 @@ const abi_types = @import("../shared/abi_types.zig");
 const receive_window = @import("../downstream/receive_window.zig");
 const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const datagrams = @import("datagrams.zig");
-const gnutls_credentials = @import("gnutls_credentials.zig");
 const responses = @import("responses.zig");
 const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
@@ -25,13 +24,12 @@ const http3_endpoint = @import("endpoint.zig");
 const FloodBudget = @import("../http2/flood_limit.zig").FloodBudget;
 const timers = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
+const Handshake = @import("../tls/server_handshake.zig").Handshake;
 const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
 const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
 const packet_batch = @import("packet_batch.zig");
 const Id = c.ngtcp2_cid;
 
-/// Estimated state of a connection in GnuTLS, whose allocator is the same for the whole process.
-const tls_bytes = 32 << 10;
 /// Concurrent requests per connection, the minimum that RFC 9114 section 6.1 recommends.
 pub const streams_max = 100;
 /// Each side opens a control stream and two QPACK streams (RFC 9114 section 6.2). Some clients add
@@ -71,15 +69,11 @@ pub const Session = struct {
     is_address_validated: bool,
     /// Bytes held by incomplete request headers.
     partial_bytes: usize = 0,
-    tls: c.gnutls_session_t,
+    tls: *c.SSL,
     reference: c.ngtcp2_crypto_conn_ref,
-    identity: ?*gnutls_credentials.Certificate = null,
-    /// The TLS alert to send, if GnuTLS has none or a less specific one.
-    alert: ?u8 = null,
-    /// Whether a HelloRetryRequest was sent.
-    is_hello_retried: bool = false,
-    /// What is charged for GnuTLS's copies of the client's handshake messages.
-    handshake_bytes: u64 = 0,
+    handshake: Handshake,
+    /// Bytes of TLS messages received from the client.
+    crypto_bytes: u64 = 0,
     /// The destination connection ID that the client uses until it learns ours.
     first_id: Id,
     alarm: timers.Alarm = .{},
@@ -125,16 +119,12 @@ pub const Session = struct {
             },
             .memory = .{ .account = .{ .parent = thread_memory } },
             .tls = undefined,
+            .handshake = .{ .credentials = &endpoint.worker.tls.credentials },
             .reference = .{ .get_conn = findConnection, .user_data = self },
             .first_id = first.head.dcid,
             .is_address_validated = first.head.tokenlen > 0,
         };
-        self.memory.account.charge(tls_bytes);
-        self.tls = endpoint.tls.open(
-            &self.reference,
-            handshake.chooseCertificate,
-            handshake.checkRetry,
-        ) orelse {
+        self.tls = handshake.accept(self) orelse {
             self.free();
             return null;
         };
@@ -142,7 +132,7 @@ pub const Session = struct {
             if (self.register()) return self;
             c.ngtcp2_conn_del(self.quic);
         }
-        c.gnutls_deinit(self.tls);
+        c.SSL_free(self.tls);
         self.free();
         return null;
     }
@@ -150,7 +140,7 @@ pub const Session = struct {
     fn free(self: *Session) void {
         std.debug.assert(self.requests == null and self.parent.streams == null);
         self.library_memory.deinit();
-        self.memory.account.refund(tls_bytes + self.handshake_bytes);
+        self.memory.account.refund(self.handshake.charged_bytes);
         self.memory.account.assertEmpty();
         memory_account.free(self);
     }
@@ -246,8 +236,7 @@ pub const Session = struct {
         self.endHalfOpen();
         if (self.http) |http| c.nghttp3_conn_del(http);
         c.ngtcp2_conn_del(self.quic);
-        c.gnutls_deinit(self.tls);
-        if (self.identity) |identity| identity.release();
+        c.SSL_free(self.tls);
         _ = endpoint.worker.loop.shared.connection_count.fetchSub(1, .monotonic);
         abi_types.bump(&endpoint.worker.loop.stats.connections_open, @as(u64, 0) -% 1);
         self.free();
@@ -284,7 +273,7 @@ pub const Session = struct {
         if (self.http_error) |http_error| return self.close(http_error);
         var reason: c.ngtcp2_ccerr = undefined;
         if (code == c.NGTCP2_ERR_CRYPTO) {
-            const alert = self.alert orelse c.ngtcp2_conn_get_tls_alert(self.quic);
+            const alert = c.ngtcp2_conn_get_tls_alert(self.quic);
             c.ngtcp2_ccerr_set_tls_alert(&reason, alert, null, 0);
         } else {
             c.ngtcp2_ccerr_set_liberr(&reason, code, null, 0);

@@ -1,6 +1,4 @@
 //! Client certificate authentication (mutual TLS), with one policy for all server names.
-//!
-//! HTTP/3 verifies its clients against the same store, through received_chain.zig.
 
 const std = @import("std");
 const c = @import("c");
@@ -11,8 +9,7 @@ pub const Mode = enum(u32) { none, optional, required };
 
 pub const ClientAuth = struct {
     mode: Mode = .none,
-    /// The trusted CA certificates, in PEM.
-    authorities: [:0]const u8 = "",
+    /// The trusted CA certificates.
     parsed: []const *c.X509 = &.{},
     store: ?*c.X509_STORE = null,
     /// A hash of the policy, used as the session ID context so that sessions resume only under the
@@ -30,7 +27,6 @@ pub const ClientAuth = struct {
         if (mode == .none) {
             return if (text.len > 0) error.Invalid;
         }
-        self.authorities = try memory.dupeSentinel(u8, text, 0);
         var hash = std.crypto.hash.sha2.Sha256.init(.{});
         hash.update(@tagName(mode));
         hash.update(text);

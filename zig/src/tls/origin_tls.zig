@@ -193,7 +193,7 @@ pub fn findDistrust(
     for (certificates) |der| {
         if (!chain.append(der)) return "cannot parse a certificate";
     }
-    if (!chain.begin(store, .server)) return "unsupported key or key usage";
+    if (!chain.begin(store)) return "unsupported key or key usage";
     if (!expectName(c.X509_STORE_CTX_get0_param(chain.verification), wanted)) return "invalid name";
     const verify = if (path == null) &ssl_operations.verifyChain else &verifyChainOrPin;
     if (verify(chain.verification, null) == 1) return null;

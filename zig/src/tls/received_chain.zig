@@ -1,4 +1,4 @@
-//! A certificate chain that another TLS library has received, to be verified by BoringSSL as if its
+//! A server's chain that Python's `ssl` module has received, to be verified by BoringSSL as if its
 //! own handshake had received it. This keeps the policy of ssl_operations.zig in one place.
 
 const c = @import("c");
@@ -35,12 +35,11 @@ pub const ReceivedChain = struct {
     }
 
     /// Prepare `verification`. Returns false if a handshake would reject the leaf before that step.
-    pub fn begin(self: ReceivedChain, store: *c.X509_STORE, sender: enum { client, server }) bool {
+    pub fn begin(self: ReceivedChain, store: *c.X509_STORE) bool {
         const leaf = c.sk_X509_value(self.certificates, 0) orelse return false;
-        const purpose = if (sender == .client) "ssl_client" else "ssl_server";
         return canSignHandshakes(leaf) and
             c.X509_STORE_CTX_init(self.verification, store, leaf, self.certificates) == 1 and
-            c.X509_STORE_CTX_set_default(self.verification, purpose) == 1;
+            c.X509_STORE_CTX_set_default(self.verification, "ssl_server") == 1;
     }
 };
 

@@ -10,7 +10,7 @@ const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
-const callbacks = @import("callbacks.zig");
+const server_handshake = @import("server_handshake.zig");
 const ssl_operations = @import("ssl_operations.zig");
 const origin_tls = @import("origin_tls.zig");
 const certificate_table = @import("certificate_table.zig");
@@ -38,7 +38,6 @@ pub const receive_bytes = record_bytes + 2048;
 /// ClientHellos per event loop iteration. Each costs a signature and a key exchange, so this
 /// bounds the delay to cache hits.
 const hellos_per_iteration_max = 8;
-const ticket_lifetime_s = 2 * std.time.s_per_hour;
 
 /// State and scratch buffers shared by all TLS channels of a thread.
 pub const ThreadState = struct {
@@ -65,11 +64,6 @@ pub const ThreadState = struct {
     }
 };
 
-/// Estimated state of a connection in BoringSSL, including a partly received record.
-const library_bytes = 20 << 10;
-/// The buffers that BoringSSL frees at the end of the handshake.
-const handshake_bytes = 32 << 10;
-
 pub const Channel = struct {
     ssl: *c.SSL,
     thread_state: *ThreadState,
@@ -83,12 +77,7 @@ pub const Channel = struct {
     is_established: bool = false,
     /// After a fatal error, BoringSSL allows only `SSL_free`.
     is_failed: bool = false,
-    /// Whether the client requests an ACME TLS-ALPN challenge response instead of HTTP.
-    is_challenge: bool = false,
-    /// The estimate of BoringSSL's memory that is charged to the connection.
-    charged_bytes: u64 = 0,
-    /// Its part for the certificate authorities that the ClientHello lists.
-    authorities_bytes: u64 = 0,
+    handshake: server_handshake.Handshake,
 
     /// Create a channel for a socket, and take ownership of `ssl`. Returns null if out of memory.
     pub fn create(
@@ -101,7 +90,12 @@ pub const Channel = struct {
             c.SSL_free(ssl);
             return null;
         };
-        self.* = .{ .ssl = ssl, .thread_state = thread_state, .descriptor = descriptor };
+        self.* = .{
+            .ssl = ssl,
+            .thread_state = thread_state,
+            .descriptor = descriptor,
+            .handshake = .{ .credentials = &thread_state.credentials },
+        };
         return self;
     }
 
@@ -113,9 +107,7 @@ pub const Channel = struct {
         c.BIO_set_data(bio, self);
         c.BIO_set_init(bio, 1);
         c.SSL_set_bio(ssl, bio, bio);
-        c.SSL_set_accept_state(ssl);
-        if (c.SSL_set_ex_data(ssl, 0, self) != 1) return false;
-        c.SSL_set_shed_handshake_config(ssl, 1);
+        if (!self.handshake.attach(ssl)) return false;
         self.unread = first;
         // The handshake cannot complete before the client has seen our reply.
         self.is_failed = c.SSL_get_error(ssl, c.SSL_do_handshake(ssl)) != c.SSL_ERROR_WANT_READ;
@@ -132,15 +124,8 @@ pub const Channel = struct {
         self.thread_state.hello_count += @intFromBool(has_replied);
     }
 
-    /// Update the estimate of BoringSSL's memory after a step of the handshake.
     fn chargeHandshake(self: *Channel, plaintext_bytes: usize) void {
-        const account = MemoryAccount.of(self);
-        account.refund(self.charged_bytes);
-        // BoringSSL keeps parts of the client's messages, both as received and parsed.
-        const message_bytes = self.descriptor.received -| plaintext_bytes;
-        self.charged_bytes = library_bytes + 2 * message_bytes + self.authorities_bytes;
-        if (!self.is_established) self.charged_bytes += handshake_bytes;
-        account.charge(self.charged_bytes);
+        self.handshake.charge(.of(self), self.ssl, self.descriptor.received -| plaintext_bytes);
     }
 
     /// Whether the handshake failed with client authentication enabled. The first request may
@@ -157,7 +142,7 @@ pub const Channel = struct {
         if (!self.is_failed and self.is_established and !self.hasPendingCiphertext()) self.end();
         self.pending.deinit();
         c.SSL_free(self.ssl);
-        MemoryAccount.of(self).refund(self.charged_bytes);
+        MemoryAccount.of(self).refund(self.handshake.charged_bytes);
         memory_account.free(self);
     }
 
@@ -194,7 +179,7 @@ pub const Channel = struct {
         }
         // Send any alerts and handshake messages. TLS 1.3 tickets wait for the first write.
         if (!self.push()) return .failed;
-        if (self.is_challenge and count > 0) return .failed;
+        if (self.handshake.is_challenge and count > 0) return .failed;
         // Return the bytes that preceded an EOF or error. The next call reports it again.
         return if (count > 0) .{ .bytes = count } else state;
     }
@@ -204,7 +189,7 @@ pub const Channel = struct {
         var name: ?[*]const u8 = null;
         var length: c_uint = 0;
         c.SSL_get0_alpn_selected(self.ssl, &name, &length);
-        return length == callbacks.protocol_http2.len;
+        return length == server_handshake.protocol_http2.len;
     }
 
     // ------------------------------------------------------------ to the client
@@ -324,11 +309,7 @@ var method: ?*const c.BIO_METHOD = null;
 /// Create the context and BIO method before any thread starts. Returns false if out of memory.
 pub fn prepare() bool {
     if (method != null) return true;
-    context = context orelse ssl_operations.createContext(ssl_operations.aead_ciphers);
-    callbacks.install(context orelse return false);
-    // An HTTP/2 client needs only one connection. The default is two tickets.
-    _ = c.SSL_CTX_set_num_tickets(context, 1);
-    c.SSL_CTX_set_session_psk_dhe_timeout(context, ticket_lifetime_s);
+    context = context orelse server_handshake.createContext() orelse return false;
     const made = c.BIO_meth_new(c.BIO_get_new_index() | c.BIO_TYPE_SOURCE_SINK, "edge") orelse {
         return false;
     };

@@ -1,14 +1,18 @@
-//! BoringSSL handshake callbacks: certificate selection (SNI), ALPN and session tickets.
+//! The server's side of a TLS handshake, over TCP and QUIC alike: certificate selection (SNI),
+//! client authentication, ALPN and session tickets.
 //!
-//! Tickets are encrypted as in RFC 5077 section 4. The callbacks run within an event loop iteration
-//! on the connection's thread, so they may read the current credentials table.
+//! Tickets are encrypted as in RFC 5077 section 4. BoringSSL records the transport in a ticket, and
+//! does not resume it over the other one. The callbacks run within an event loop iteration on the
+//! connection's thread, so they may read the current credentials table.
 
 const std = @import("std");
 const c = @import("c");
 const char_scan = @import("../http/char_scan.zig");
+const ssl_operations = @import("ssl_operations.zig");
 const Certificate = @import("certificate_table.zig").Certificate;
-const Channel = @import("server_connection.zig").Channel;
 const Choice = @import("certificate_table.zig").Choice;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
+const Table = @import("certificate_table.zig").Table;
 const TicketKey = @import("certificate_table.zig").TicketKey;
 
 const protocol_challenge = "acme-tls/1";
@@ -16,37 +20,86 @@ pub const protocol_http2 = "h2";
 const name_bytes_max = 255;
 /// The name of a certificate authority can take 4 bytes, and about 200 once it is parsed.
 const authorities_expansion = 50;
+/// Estimated state of a connection in BoringSSL, including a partly received record or QUIC's keys.
+const library_bytes = 20 << 10;
+/// The buffers that BoringSSL frees at the end of the handshake.
+const handshake_bytes = 32 << 10;
+const ticket_lifetime_s = 2 * std.time.s_per_hour;
 
-pub fn install(context: *c.SSL_CTX) void {
+/// Where an `SSL` refers to its `Handshake`. libngtcp2 uses index 0.
+var data_index: c_int = -1;
+
+/// The state of one connection that the callbacks use.
+pub const Handshake = struct {
+    /// The thread's current table, which can change between the steps of a handshake.
+    credentials: *const *const Table,
+    /// Whether the client requests an ACME TLS-ALPN challenge response instead of HTTP.
+    is_challenge: bool = false,
+    /// The estimate of BoringSSL's memory that is charged to the connection.
+    charged_bytes: u64 = 0,
+    /// Its part for the certificate authorities that the ClientHello lists.
+    authorities_bytes: u64 = 0,
+
+    /// Make `ssl` a server that uses this state, which must not move. Returns false if out of
+    /// memory.
+    pub fn attach(self: *Handshake, ssl: *c.SSL) bool {
+        c.SSL_set_accept_state(ssl);
+        c.SSL_set_shed_handshake_config(ssl, 1);
+        return c.SSL_set_ex_data(ssl, data_index, self) == 1;
+    }
+
+    /// Update the estimate of BoringSSL's memory after a step of the handshake. The caller refunds
+    /// `charged_bytes` when it frees `ssl`.
+    pub fn charge(self: *Handshake, account: *MemoryAccount, ssl: *c.SSL, message_bytes: u64) void {
+        account.refund(self.charged_bytes);
+        // BoringSSL keeps parts of the client's messages, both as received and parsed.
+        self.charged_bytes = library_bytes + 2 * message_bytes + self.authorities_bytes;
+        if (c.SSL_is_init_finished(ssl) != 1) self.charged_bytes += handshake_bytes;
+        account.charge(self.charged_bytes);
+    }
+};
+
+/// Create a context for clients' connections before any thread starts. Returns null if out of
+/// memory.
+pub fn createContext() ?*c.SSL_CTX {
+    if (data_index < 0) data_index = c.SSL_get_ex_new_index(0, null, null, null, null);
+    if (data_index < 0) return null;
+    const context = ssl_operations.createContext(ssl_operations.aead_ciphers) orelse return null;
     c.SSL_CTX_set_select_certificate_cb(context, chooseCertificate);
     c.SSL_CTX_set_alpn_select_cb(context, chooseProtocol, null);
     _ = c.SSL_CTX_set_tlsext_ticket_key_cb(context, onTicketKey);
+    // An HTTP/2 or HTTP/3 client needs only one connection. The default is two tickets.
+    _ = c.SSL_CTX_set_num_tickets(context, 1);
+    c.SSL_CTX_set_session_psk_dhe_timeout(context, ticket_lifetime_s);
+    return context;
 }
 
-fn channelOf(ssl: ?*const c.SSL) *Channel {
-    return @ptrCast(@alignCast(c.SSL_get_ex_data(ssl, 0).?));
+fn handshakeOf(ssl: ?*const c.SSL) *Handshake {
+    return @ptrCast(@alignCast(c.SSL_get_ex_data(ssl, data_index).?));
 }
 
 // ---------------------------------------------------------------- ClientHello
 
-fn chooseCertificate(hello: [*c]const c.SSL_CLIENT_HELLO) callconv(.c) c_int {
+/// Select the certificates and the client certificate policy for a ClientHello.
+pub fn chooseCertificate(hello: [*c]const c.SSL_CLIENT_HELLO) callconv(.c) c_int {
     const ssl = hello.*.ssl.?;
-    const channel = channelOf(ssl);
-    const credentials = channel.thread_state.credentials;
+    const handshake = handshakeOf(ssl);
+    const credentials = handshake.credentials.*;
     const authorities = extensionOf(hello, c.TLSEXT_TYPE_certificate_authorities);
-    channel.authorities_bytes += authorities_expansion * authorities.len;
+    handshake.authorities_bytes += authorities_expansion * authorities.len;
     var buffer: [name_bytes_max]u8 = undefined;
     const name = readName(extensionOf(hello, c.TLSEXT_TYPE_server_name), &buffer);
     var protocols = Protocols{
         .rest = listOf(extensionOf(hello, c.TLSEXT_TYPE_application_layer_protocol_negotiation)),
     };
-    channel.is_challenge = protocols.has(protocol_challenge);
-    const found = if (channel.is_challenge)
+    // A challenge skips client authentication, and exists only over TCP (RFC 8737 section 3).
+    handshake.is_challenge = c.SSL_is_quic(ssl) == 0 and protocols.has(protocol_challenge);
+    const found = if (handshake.is_challenge)
         credentials.findChallenge(name)
     else
         credentials.find(name);
     const is_ready = offer(ssl, found orelse return reject(ssl, c.SSL_AD_UNRECOGNIZED_NAME)) and
-        (channel.is_challenge or credentials.clients.apply(ssl));
+        (handshake.is_challenge or credentials.clients.apply(ssl));
     return if (is_ready) c.ssl_select_cert_success else reject(ssl, c.SSL_AD_INTERNAL_ERROR);
 }
 
@@ -126,8 +179,10 @@ fn chooseProtocol(
     _: ?*anyopaque,
 ) callconv(.c) c_int {
     const offered = Protocols{ .rest = list[0..length] };
-    const wanted: []const []const u8 = if (channelOf(ssl).is_challenge)
+    const wanted: []const []const u8 = if (handshakeOf(ssl).is_challenge)
         &.{protocol_challenge}
+    else if (c.SSL_is_quic(ssl) == 1)
+        &.{"h3"}
     else
         &.{ protocol_http2, "http/1.1", "http/1.0" };
     for (wanted) |name| {
@@ -152,7 +207,7 @@ fn onTicketKey(
     mac: ?*c.HMAC_CTX,
     is_new: c_int,
 ) callconv(.c) c_int {
-    const keys = channelOf(ssl).thread_state.credentials.ticket_keys;
+    const keys = handshakeOf(ssl).credentials.*.ticket_keys;
     if (keys.len == 0) return 0;
     if (is_new != 0) {
         name[0..keys[0].name.len].* = keys[0].name;
