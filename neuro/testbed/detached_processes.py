@@ -18,7 +18,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.errors import LocalClusterError
-from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME, list_children, signal_with_children
+from neuro.util.linux_process import (
+    TEMPLATE_NAME,
+    WORKER_NAME,
+    list_children,
+    pidfd_open,
+    signal_with_children,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -92,7 +98,7 @@ def awaiting_children(pid: int) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for child in list_children(pid):
             with contextlib.suppress(OSError):
-                stack.callback(os.close, fd := os.pidfd_open(child))
+                stack.callback(os.close, fd := pidfd_open(child))
                 (exited := select.poll()).register(fd, select.POLLIN)
                 stack.callback(exited.poll, 1_000 * STOP_DEADLINE_S)
         yield

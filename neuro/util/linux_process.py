@@ -1,4 +1,8 @@
-"""Process-related system calls that Python lacks, and the lookup of a node's worker process."""
+"""Process-related system calls that Python lacks, and the lookup of a node's worker process.
+
+A Python that was built for an old glibc, such as conda-forge's, lacks the newer functions of `os`
+even if the host has them. `banned-api` in pyproject.toml lists them.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,9 @@ from typing import Final
 
 WORKER_NAME: Final = b"nc-worker"
 TEMPLATE_NAME: Final = b"nc-template"
+_MFD_CLOEXEC: Final = 1
+_SYS_PIDFD_OPEN: Final = 434
+"""The same on x86-64 and AArch64. glibc has no wrapper before 2.36."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -26,11 +33,24 @@ class Prctl(enum.IntEnum):
     SET_NO_NEW_PRIVS = 38
 
 
-def call_libc(function: str, *args: int | bytes | None) -> None:
-    """Call a function that returns 0 or sets `errno`, and raise `OSError` if it fails."""
-    if getattr(_libc, function)(*(ctypes.c_long(a) if isinstance(a, int) else a for a in args)):
+def call_libc(function: str, *args: int | bytes | None) -> int:
+    """Call a function that returns -1 and sets `errno` on failure, and raise that as `OSError`."""
+    converted = (ctypes.c_long(a) if isinstance(a, int) else a for a in args)
+    result: int = getattr(_libc, function)(*converted)
+    if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, f"{function} failed: {os.strerror(code)}")
+    return result
+
+
+def memfd_create(name: str, flags: int = 0) -> int:
+    """Create a file in memory, and return its non-inheritable descriptor or raise `OSError`."""
+    return call_libc("memfd_create", name.encode(), flags | _MFD_CLOEXEC)
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that becomes readable when the process exits, or raise `OSError`."""
+    return call_libc("syscall", _SYS_PIDFD_OPEN, pid, 0)
 
 
 def prctl(option: Prctl, value: int | bytes, pointer: bytes | None = None) -> None:

@@ -38,6 +38,7 @@ from neuro.kvstore.mtls.certificates import (
     make_client_identity,
     make_server_context,
 )
+from neuro.util.linux_process import memfd_create
 
 CA_DAYS: Final = 3_650
 CERTIFICATE_DAYS: Final = 365
@@ -218,7 +219,7 @@ def _check_ca(
     key = ec.generate_private_key(ec.SECP256R1())
     probe = sign_node(issuer, issuer_key, NODE_ID_MAX, key.public_key(), tuple(hosts), 1, None)
     ca_file = directory / "ca.pem"
-    with os.fdopen(os.memfd_create("probe"), "wb", buffering=0) as stream:
+    with os.fdopen(memfd_create("probe"), "wb", buffering=0) as stream:
         stream.write(probe.public_bytes(serialization.Encoding.PEM) + encode_key(key))
         probe_file = Path(f"/proc/self/fd/{stream.fileno()}")
         files = TlsFiles(ca_file, probe_file, probe_file)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from neuro.server.supervisor.channel import SIGNALS, Channel, Message, close_all
-from neuro.util.linux_process import call_libc
+from neuro.util.linux_process import call_libc, memfd_create
 
 EXIT_SIGNAL_BASE: Final = 128
 _STEP_S_MAX: Final = 1.0
@@ -35,7 +35,7 @@ class Child:
 
     pid: int
     channel: Channel
-    report_fd: int = field(default_factory=lambda: os.memfd_create("crash-report"))
+    report_fd: int = field(default_factory=lambda: memfd_create("crash-report"))
     deadline_s: float = math.inf
     """When the process counts as frozen, on the clock of `Children`."""
     stalled_thread: int = 0

@@ -17,6 +17,7 @@ from neuro import native
 from neuro.config.file_snapshot import config_files
 from neuro.errors import RestartFailed
 from neuro.server.supervisor.channel import Cause, Channel, Kind, Message, close_all
+from neuro.util.linux_process import memfd_create
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -105,7 +106,7 @@ class WorkerLink:
     def _send_config_snapshot(self, kind: Kind) -> None:
         fds: list[int] = []
         try:
-            fds.append(os.memfd_create("config-snapshot"))
+            fds.append(memfd_create("config-snapshot"))
             with open(fds[0], "wb", closefd=False) as file:
                 file.write(config_files.dump())
         except OSError:

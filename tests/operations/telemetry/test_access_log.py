@@ -27,11 +27,15 @@ from neuro.learning.sessions.access_log_parser import AccessLogReader
 from neuro.server.access_log_controller import AccessLogController
 from neuro.telemetry.access_log_tail import AccessTap, LineFilter, TapInvalid, parse_filter
 from neuro.telemetry.access_records import anonymize_client
+from neuro.util.linux_process import memfd_create
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
 from tests.support.access_log import capture_log
 from tests.support.edge import poll_until, run_edge
 from tests.support.node_process import wait_until
 from tests.support.scripted_origin import ScriptedOrigin
+
+MFD_ALLOW_SEALING, F_ADD_SEALS, F_SEAL_GROW = 2, 1033, 4
+"""Not every build of Python has these constants."""
 
 
 @contextmanager
@@ -165,12 +169,12 @@ def test_line_that_a_full_disk_has_cut_adds_nothing_to_the_next_file(
     file = tmp_path / "access.log"
     file.write_bytes(earlier)
     with (
-        os.fdopen(os.memfd_create("full", os.MFD_ALLOW_SEALING), "wb") as full,
+        os.fdopen(memfd_create("full", MFD_ALLOW_SEALING), "wb") as full,
         file.open("ab") as rotated,
         run_logging() as (driver, writer),
     ):
         full.truncate(4_096)
-        fcntl.fcntl(full, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+        fcntl.fcntl(full, F_ADD_SEALS, F_SEAL_GROW)
         writer.configure(LogConfig(), full.fileno(), has_tail=False)
         get_hits(driver, 40, "User-Agent: " + "a" * 100)
         wait_until(writer.count_dropped, "the disk is full")
