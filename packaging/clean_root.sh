@@ -23,11 +23,11 @@ enter_clean_root() { # SUITE
     local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1
     [[ $(id -u) == 0 ]] || fail "creating a chroot requires root"
     if [[ ${TRY_INSIDE:-} != 1 ]]; then
-        if [[ ! -e $clean/usr/bin/apt-get ]]; then
+        if [[ ! -e $clean/etc/ssl/certs/ca-certificates.crt ]]; then
             say "debootstrap $1"
             rm -rf "$clean"
             mkdir -p "${clean%/*}"
-            debootstrap --variant=minbase --include=adduser,procps "$1" "$clean" "$mirror"
+            debootstrap --variant=minbase --include=adduser,ca-certificates,procps "$1" "$clean" "$mirror"
         fi
         TRY_INSIDE=1 exec unshare --mount --net --pid --fork --kill-child "$0" "$1"
     fi

@@ -19,6 +19,7 @@ import neuro
 from neuro.cli import exit_codes
 from neuro.cli.error_output import escaping_output, print_error
 from neuro.cli.typer_extensions import App, Command, Group, fail, format_examples
+from neuro.util.system_trust_store import export_trust_store
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -169,6 +170,7 @@ def _root(
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code."""
     gc.set_threshold(_GC_THRESHOLD)
+    export_trust_store()
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # Closed by the caller, as in `neurocache ... >&-`.
             setattr(sys, name, open(os.devnull, mode))  # noqa: PTH123, SIM115

@@ -9,7 +9,6 @@ Source: RFC 8555; RFC 8737 (TLS-ALPN-01); RFC 9773 (renewal information).
 from __future__ import annotations
 
 import hashlib
-import ssl
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
@@ -123,7 +122,7 @@ class AcmeClient:
         network = _Network(
             self._key,
             alg=jwa.ES256,
-            verify_ssl=_get_ca_bundle(ca_file),  # type: ignore[arg-type]  # a path will do
+            verify_ssl=str(ca_file) if ca_file else True,  # type: ignore[arg-type]  # or a path
             user_agent=f"NeuroCache/{neuro.__version__}",
             timeout=TIMEOUT_S,
         )
@@ -234,11 +233,6 @@ def _read_binding(file: Path) -> tuple[str, str]:
     return key_id, hmac_key
 
 
-def _get_ca_bundle(ca_file: Path | None) -> str | bool:
-    """Return the CA bundle: `ca_file`, else the system's, else the HTTP client's (True)."""
-    return str(ca_file) if ca_file else ssl.get_default_verify_paths().cafile or True
-
-
 def make_challenge_certificate(name: str, key_authorization: bytes) -> Certificate:
     """Create the self-signed TLS-ALPN-01 certificate served to `acme-tls/1` clients.
 
@@ -300,7 +294,8 @@ class _ErrorTranslator:
             ) from error
         if isinstance(error, requests.ConnectionError):
             raise AcmeFailed(f"`{self._subject}`: {_explain_connection(error)}") from error
-        if isinstance(error, errors.Error | requests.RequestException | JoseError):
+        # The errors of requests are OSErrors, including that for a missing CA file.
+        if isinstance(error, errors.Error | OSError | JoseError):
             raise AcmeFailed(f"`{self._subject}`: {error}") from error
 
 

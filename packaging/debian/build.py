@@ -33,7 +33,7 @@ Version: {version}
 Architecture: {architecture}
 Maintainer: NeuroCache contributors <neurocache@localhost>
 Installed-Size: {size_kib}
-Depends: libc6 (>= {glibc}), adduser, procps
+Depends: libc6 (>= {glibc}), adduser, ca-certificates, procps
 Section: web
 Priority: optional
 Description: self-hosted caching CDN

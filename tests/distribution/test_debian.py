@@ -36,6 +36,7 @@ def test_package_has_program_unit_and_configuration(tmp_path: Path) -> None:
     assert started.stdout.strip().endswith(b"usr/bin/neurocache")
     assert (tree / "usr/lib/neurocache/learning/packages/torch").is_dir()
     assert (tree / "DEBIAN/conffiles").read_text() == "/etc/neurocache/config.toml\n"
+    assert ", ca-certificates" in (tree / "DEBIAN/control").read_text()
     assert "Depends: libc6 (>= 2." in (tree / "DEBIAN/control").read_text()
     for name in ("postinst", "prerm", "postrm"):
         subprocess.run(["sh", "-n", tree / "DEBIAN" / name], check=True)

@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import select
 import socket
 import ssl
 import struct
 import threading
+import urllib.request
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
+from unittest import mock
 
 import pytest
 import pytest_asyncio
+import requests
 from cryptography.hazmat.primitives.asymmetric import rsa
 from OpenSSL import SSL
 
 from neuro.cli.local.doctor_bucket import send_request
+from neuro.cli.main import main
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
 from neuro.origins.pool import OriginPool
 from neuro.peers.connections import PeerCertificates, PeerPool
+from neuro.util import system_trust_store
 from tests.engine.origins.proxy_fixtures import StartProxy, fetch_error, origin_stats
 from tests.engine.origins.upstream_fixtures import get_upstreams, open_pool, read_counts
 from tests.support.certificate_files import P256, Issued, certificate, issue, make_chain, write
@@ -284,6 +290,29 @@ async def test_certificate_in_the_system_store_needs_its_name(
     monkeypatch.setenv("SSL_CERT_FILE", str(own))
     async with run_origin(make_context(own)) as url:
         await check_clients(OriginSettings(url, timeouts=CALM), "mismatch")
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+async def test_engine_and_python_clients_use_one_system_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
+) -> None:
+    """The store is the file that `SSL_CERT_FILE` names, or else the first bundle that exists."""
+    roots = {name: issue(name, is_authority=True) for name in ("first", "second", "named")}
+    files = {name: str(write(tmp_path / name, root.pem)) for name, root in roots.items()}
+    bundles = (str(tmp_path / "missing"), files["first"], files["second"])
+    monkeypatch.setattr(system_trust_store, "_BUNDLES", bundles)
+    variables = {"SSL_CERT_FILE": files["named"] if is_named else "", "no_proxy": "*"}
+    with mock.patch.dict(os.environ, variables, REQUESTS_CA_BUNDLE=files["second"]):
+        assert main(["version"]) == 0
+        for name, root in roots.items():
+            leaf = issue("origin", root, names=("127.0.0.1",))
+            error = None if name == ("named" if is_named else "first") else "local issuer"
+            context = make_context(write(tmp_path / "leaf", leaf.pem, leaf.key_pem()))
+            async with run_origin(context) as url:
+                await check_clients(OriginSettings(url, timeouts=CALM), error)
+                for get in (urllib.request.build_opener().open, requests.get):
+                    with pytest.raises(OSError, match=error) if error else contextlib.nullcontext():
+                        (await asyncio.to_thread(get, url)).close()
 
 
 async def test_ca_with_name_constraints_is_not_trusted_as_an_origin(tmp_path: Path) -> None:

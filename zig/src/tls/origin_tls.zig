@@ -125,14 +125,10 @@ pub const Client = struct {
     }
 };
 
-/// Trust the certificates in a file. Without one, trust the host's CAs, or those that SSL_CERT_FILE
-/// and SSL_CERT_DIR name.
+/// Trust the certificates in a file. Without one, trust those in SSL_CERT_FILE and SSL_CERT_DIR,
+/// which neuro/util/system_trust_store.py sets.
 fn loadAuthorities(store: *c.X509_STORE, file: ?[*:0]const u8) bool {
     if (file) |path| return c.X509_STORE_load_locations(store, path, null) == 1;
-    // BoringSSL's default file, /etc/ssl/cert.pem, does not exist on Debian.
-    if (c.getenv("SSL_CERT_FILE") == null) {
-        _ = c.X509_STORE_load_locations(store, "/etc/ssl/certs/ca-certificates.crt", null);
-    }
     return c.X509_STORE_set_default_paths(store) == 1;
 }
 
