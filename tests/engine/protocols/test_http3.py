@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aioquic.h3.connection import encode_frame
-from cryptography.hazmat.primitives.serialization import Encoding
 from pylsqpack import Decoder
 
 from neuro._core.engine import (
@@ -29,7 +28,6 @@ from tests.support.certificates import make_certificate
 from tests.support.ports import reserve_port
 
 OWN = make_certificate(HOST)
-OTHER = make_certificate("other.test")
 LARGE = os.urandom(3 << 20)
 REQUEST_CANCELLED = 0x10C
 NO_ERROR = 0x100
@@ -39,7 +37,7 @@ ENABLE_CONNECT_PROTOCOL = 8
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
     with EngineDriver(arena_bytes=64 << 20, thread_count=2) as driver:
-        driver.engine.set_certificates([OWN, OTHER])
+        driver.engine.set_certificates([OWN])
         yield driver
 
 
@@ -375,16 +373,6 @@ def test_a_handshake_may_arrive_out_of_order(driver: EngineDriver) -> None:
     client.pump(lambda: client.quic._retry_count == 1)
     client.socket.send(datagrams[0])
     assert client.get("/a").body == b"hello"
-
-
-def test_each_name_has_its_certificate(driver: EngineDriver) -> None:
-    put(driver, "/a", b"hello")
-    for name, certificate in ((HOST, OWN), ("other.test", OTHER), ("unknown.test", OWN)):
-        client = connect(driver, name=name, cadata=certificate.chain_pem)
-        assert client.get("/a").body == b"hello"
-        peer = client.quic.tls._peer_certificate
-        assert peer is not None
-        assert peer.public_bytes(Encoding.PEM) == certificate.chain_pem
 
 
 def test_a_stopped_engine_releases_its_udp_port() -> None:

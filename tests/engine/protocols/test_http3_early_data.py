@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from datetime import timedelta
@@ -11,11 +13,15 @@ from aioquic.tls import Epoch
 
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
+from tests.engine.protocols.tls_transports import (
+    Transport,
+    visit,
+)
 from tests.support.certificates import make_certificate
+from tests.support.repository import ROOT
 
 OWN = make_certificate(HOST)
 TICKET_KEY = bytes(range(48))
-GNUTLS_WINDOW_S = 10.1
 LONG = ("content-security-policy", "script-src 'none'; object-src 'none'; base-uri 'none'")
 """Two bytes on the wire (RFC 9204 appendix A)."""
 TOO_EARLY = 425
@@ -30,6 +36,14 @@ HEAD = [
 CLOSE = b"\x1c\0\0\0"
 PADDING_BYTES = 1160
 """An Initial packet is padded to fill its datagram (RFC 9000 section 14.1)."""
+OTHER_PROCESS = """
+import sys
+from tests.engine.protocols.test_http3_early_data import EngineDriver, set_up
+with EngineDriver() as driver:
+    set_up(driver)
+    print(driver.engine.port, flush=True)
+    sys.stdin.read()
+"""
 
 
 @pytest.fixture
@@ -132,11 +146,8 @@ def test_a_clients_clock_need_not_run_as_ours(driver: EngineDriver, ahead_s: flo
     assert client.quic.tls.early_data_accepted
 
 
-@pytest.mark.slow
 def test_consecutive_clients_can_resume(driver: EngineDriver) -> None:
-    """By default GnuTLS accepts one per 10 s, and none with an older ticket."""
     guests = [resume(driver) for _ in range(3)]
-    time.sleep(GNUTLS_WINDOW_S)
     for client in guests:
         assert client.get("/a").body == b"hello"
         assert client.quic.tls.early_data_accepted
@@ -144,8 +155,8 @@ def test_consecutive_clients_can_resume(driver: EngineDriver) -> None:
 
 @pytest.mark.slow
 def test_replayed_early_data_is_processed_once(driver: EngineDriver) -> None:
-    """This holds after the original connection closes, which an attacker can force, and after a
-    restart.
+    """This holds after the original connection closes, which an attacker can force, and with
+    another engine in the process.
     """
     client = resume(driver)
     stream = client.quic.get_next_available_stream_id()
@@ -165,3 +176,15 @@ def test_replayed_early_data_is_processed_once(driver: EngineDriver) -> None:
             for data in flight:
                 client.socket.send(data)
             assert_no_request(one)
+
+
+@pytest.mark.slow
+def test_ticket_of_another_process_resumes_without_early_data(driver: EngineDriver) -> None:
+    """Another node, or this one after a restart, cannot know whether the data is a replay."""
+    command, pipe = [sys.executable, "-c", OTHER_PROCESS], subprocess.PIPE
+    with subprocess.Popen(command, cwd=ROOT, stdin=pipe, stdout=pipe) as other:
+        assert other.stdout is not None
+        first = visit(Transport.QUIC, int(other.stdout.readline()))
+    second = visit(Transport.QUIC, driver.engine.port, ticket=first.ticket)
+    assert (second.is_resumed, second.has_early_data) == (True, False)
+    assert visit(Transport.QUIC, driver.engine.port, ticket=second.ticket).has_early_data

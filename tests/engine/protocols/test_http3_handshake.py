@@ -13,7 +13,7 @@ from hashlib import sha256
 import pytest
 from aioquic._buffer import Buffer
 from aioquic.quic.packet import QuicStreamFrame
-from aioquic.tls import ClientHello, Epoch, Group, SessionTicket
+from aioquic.tls import CipherSuite, ClientHello, Epoch, Group, SessionTicket
 from cryptography.hazmat.primitives import hashes
 
 from neuro.engine.settings import ClientVerification
@@ -33,7 +33,7 @@ from tests.support.certificates import make_certificate
 
 RETRY = sha256(b"HelloRetryRequest").digest()
 """Replaces the server's random value (RFC 8446 section 4.1.3)."""
-UNEXPECTED_MESSAGE, HANDSHAKE_FAILURE = 0x10A, 0x128
+UNEXPECTED_MESSAGE, MISSING_EXTENSION = 0x10A, 0x16D
 ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED = 0x12F, 0x0D
 BEHIND_THE_HANDSHAKE = {
     "KeyUpdate": write(KEY_UPDATE, b"\0"),
@@ -131,30 +131,44 @@ def test_oversized_tls_message_is_rejected_before_its_end(
         assert client.read_close() in (ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED)
 
 
-@pytest.mark.parametrize("says_on", [False, True])
-def test_early_data_with_a_hello_retry_is_rejected(driver: EngineDriver, says_on: bool) -> None:
-    """Without a usable key share the server would send a HelloRetryRequest (RFC 8446 section
-    4.1.4), after it has already accepted the early data.
-    """
+def test_hello_retry_discards_early_data_and_completes(driver: EngineDriver) -> None:
+    """Without a usable key share, the server sends a HelloRetryRequest (RFC 8446 section 4.2.10)."""
     ticket = take_ticket(driver)
     with hello_changed(share_no_key):
         client = QuicClient(driver.engine.port, session_ticket=ticket)
     with closing(client):
-        if says_on:
-            say(client, Epoch.INITIAL, read_hello(driver.engine.port))
-        client.begin("/a")
-        assert client.read_close() == HANDSHAKE_FAILURE
+        hello_again(client)
+        # aioquic cannot compute a second binder, so the next ClientHello must not need one.
+        driver.engine.set_ticket_keys([bytes(48)])
+        client.quic.tls.session_ticket = None
+        assert client.get("/a").body == b"hello"
+        assert not client.quic.tls.early_data_accepted
+        client.pump(lambda: bool(client.tickets))
 
 
-def test_client_that_needs_a_hello_retry_gets_no_ticket(driver: EngineDriver) -> None:
-    """With a ticket the client would send early data next time and be rejected."""
+def test_second_hello_must_keep_the_accepted_ticket(driver: EngineDriver) -> None:
+    ticket = take_ticket(driver)
     with hello_changed(share_no_key):
-        client = QuicClient(driver.engine.port)
+        client = QuicClient(driver.engine.port, session_ticket=ticket)
     with closing(client):
         hello_again(client)
-        for _ in range(3):
-            assert client.get("/a").body == b"hello"
-        assert client.tickets == []
+        client.quic.tls.session_ticket = None
+        client.begin("/b")
+        client.pump(lambda: client.quic._close_event is not None)
+        assert client.read_close() == MISSING_EXTENSION
+    driver.assert_not_forwarded()
+
+
+@pytest.mark.parametrize(
+    "suite", [CipherSuite.AES_256_GCM_SHA384, CipherSuite.CHACHA20_POLY1305_SHA256]
+)
+def test_packet_keys_can_be_updated(driver: EngineDriver, suite: CipherSuite) -> None:
+    """RFC 9001 section 6."""
+    with closing(QuicClient(driver.engine.port, cipher_suites=[suite])) as client:
+        client.pump(lambda: client.quic._handshake_confirmed)
+        assert client.get("/a").body == b"hello"
+        client.quic.request_key_update()
+        assert client.get("/a").body == b"hello"
 
 
 def attack(port: int, messages: Messages, ticket: SessionTicket) -> None:

@@ -13,7 +13,12 @@ from neuro.engine.settings import Certificate
 from neuro.errors import InvalidArgument
 from neuro.tls.pem import make_server_certificate
 from tests.engine.engine_driver import EngineDriver
-from tests.engine.protocols.tls_client import SecureClient
+from tests.engine.protocols.tls_transports import (
+    Rejected,
+    Transport,
+    over_all_transports,
+    visit,
+)
 from tests.support.certificate_files import Issued, Key, issue
 
 ROOT = issue("root", is_authority=True)
@@ -27,26 +32,24 @@ def make(name: str, key: Key | None = None, *issuers: Issued) -> Certificate:
     ).served
 
 
-def get_certificate(driver: EngineDriver, name: str, cipher: str = "ECDHE+AESGCM") -> bytes:
+def get_certificate(
+    driver: EngineDriver, transport: Transport, name: str, *, only_rsa: bool = False
+) -> bytes:
     """Return the certificate that the server presents for `name`."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(cadata=ROOT.pem.decode())
-    context.maximum_version = ssl.TLSVersion.TLSv1_2
-    context.set_ciphers(cipher)
-    with SecureClient(driver.engine.port, name=name, context=context).socket as secure:
-        return ssl.DER_cert_to_PEM_cert(secure.getpeercert(binary_form=True) or b"").encode()
+    return visit(transport, driver.engine.port, name=name, only_rsa=only_rsa).certificate
 
 
-def test_only_the_first_certificate_of_a_kind_is_loaded_eagerly() -> None:
+@over_all_transports
+def test_only_the_first_certificate_of_a_kind_is_loaded_eagerly(transport: Transport) -> None:
     first, unread, last = (make(f"{name}.test") for name in "abc")
     unread = replace(unread, key_pem=b"no key")
     with EngineDriver() as driver:
         driver.engine.set_certificates([first, unread, last])
-        with pytest.raises(ssl.SSLError, match="(?i)internal.error"):
-            get_certificate(driver, "b.test")
+        with pytest.raises(Rejected, match="internal_error"):
+            get_certificate(driver, transport, "b.test")
         with pytest.raises(InvalidArgument):
             driver.engine.set_certificates([unread, first])
-        assert get_certificate(driver, "c.test") == last.chain_pem
+        assert get_certificate(driver, transport, "c.test") == last.chain_pem
 
 
 def test_a_key_that_does_not_fit_is_rejected_behind_good_ones_of_its_kind() -> None:
@@ -80,13 +83,16 @@ def test_issuers_of_equal_strength_are_of_one_kind() -> None:
     assert first == second != b""
 
 
-def test_clients_that_come_at_once_get_their_own_while_tables_change() -> None:
+@over_all_transports
+def test_clients_that_come_at_once_get_their_own_while_tables_change(transport: Transport) -> None:
     served = [make(f"s{number}.test") for number in range(12)]
     with EngineDriver(thread_count=3) as driver, ThreadPoolExecutor(12) as clients:
         for _ in range(2):
             driver.engine.set_certificates(served)
             names = [each for each in served for _ in range(3)]
-            shown = clients.map(lambda each: get_certificate(driver, each.names[0]), names)
+            shown = clients.map(
+                lambda each: get_certificate(driver, transport, each.names[0]), names
+            )
             for each, pem in zip(names, shown, strict=True):
                 assert pem == each.chain_pem
                 driver.engine.set_challenges({})
@@ -107,16 +113,13 @@ def test_deferred_hellos_are_handled_in_later_iterations() -> None:
         assert {client.read_exactly(1) for client in clients} == {b"\x16"}
 
 
-def test_both_key_types_are_offered_for_an_unloaded_name() -> None:
+@pytest.mark.parametrize("transport", [Transport.TLS12, Transport.QUIC])
+def test_both_key_types_are_offered_for_an_unloaded_name(transport: Transport) -> None:
     served = [make(name, key) for name in ("a.test", "b.test") for key in (None, RSA_KEY)]
     with EngineDriver() as driver:
         for _ in range(2):
             driver.engine.set_certificates(served)
             assert (
-                get_certificate(driver, "b.test", "ECDHE-RSA-AES128-GCM-SHA256")
-                == served[3].chain_pem
+                get_certificate(driver, transport, "b.test", only_rsa=True) == served[3].chain_pem
             )
-            assert (
-                get_certificate(driver, "b.test", "ECDHE-ECDSA-AES128-GCM-SHA256")
-                == served[2].chain_pem
-            )
+            assert get_certificate(driver, transport, "b.test") == served[2].chain_pem

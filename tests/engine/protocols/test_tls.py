@@ -1,4 +1,4 @@
-"""TLS on the plaintext HTTP port, tested with Python's client and curl for parity with HTTP/1.1."""
+"""TLS over TCP: records, timeouts and the shared port. test_tls_policy.py also covers QUIC."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from neuro.errors import InvalidArgument
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.tls_client import OWN, SecureClient
 from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, run_proxy
@@ -87,27 +86,6 @@ def test_a_slow_reader_gets_every_byte(driver: EngineDriver) -> None:
     assert [client.read_response().body for _ in range(4)] == [LARGE] * 4
 
 
-@pytest.mark.parametrize(
-    ("name", "certificate"),
-    [(HOST, OWN), (f"a.{HOST}", OWN), ("other.test", OTHER), ("OTHER.test", OTHER)],
-)
-def test_the_certificate_follows_the_name(
-    driver: EngineDriver, name: str, certificate: Certificate
-) -> None:
-    connect(driver, certificate=certificate, name=name)
-
-
-def test_client_without_sni_gets_the_first_certificate(driver: EngineDriver) -> None:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    for name in ("", "unknown.test", f"a.b.{HOST}"):
-        client = connect(driver, name=name or None, context=context)
-        assert client.socket.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(
-            OWN.chain_pem.decode()
-        )
-
-
 def test_the_client_chooses_the_cipher(driver: EngineDriver) -> None:
     ciphers = ["AES256-GCM-SHA384", "AES128-GCM-SHA256", "CHACHA20-POLY1305"]
     for first in ciphers:
@@ -120,54 +98,10 @@ def test_the_client_chooses_the_cipher(driver: EngineDriver) -> None:
         assert chosen[0] == wanted[0]
 
 
-def test_a_new_certificate_serves_new_connections_only(driver: EngineDriver) -> None:
-    before = connect(driver)
-    newer = make_certificate(HOST)
-    driver.engine.set_certificates([newer])
-    connect(driver, certificate=newer)
-    driver.put(key=f"https://{HOST}/a".encode())
-    before.get("/a")
-    assert before.read_response().status == 200
+def test_handshake_fails_without_certificates(driver: EngineDriver) -> None:
     driver.engine.set_certificates([])
     with pytest.raises((ssl.SSLError, ConnectionError)):
         connect(driver)
-
-
-def test_bad_certificates_are_rejected_and_the_old_ones_stay(driver: EngineDriver) -> None:
-    other_key = Path(__file__).read_bytes()
-    for bad in (
-        Certificate((HOST,), b"", OWN.key_pem),
-        Certificate((HOST,), OWN.chain_pem, b""),
-        Certificate((HOST,), OWN.chain_pem, other_key),
-    ):
-        with pytest.raises(InvalidArgument):
-            driver.engine.set_certificates([bad])
-    with pytest.raises(InvalidArgument):
-        driver.engine.set_ticket_keys([b"short"])
-    connect(driver)
-
-
-def test_sessions_resume_with_every_key_that_is_known(driver: EngineDriver) -> None:
-    keys = [os.urandom(48) for _ in range(3)]
-    driver.engine.set_ticket_keys(keys[:1])
-    driver.put(key=f"https://{HOST}/a".encode())
-
-    def visit(first: SecureClient | None) -> SecureClient:
-        kept = {} if first is None else {"context": first.context, "session": first.socket.session}
-        client = connect(driver, **kept)
-        client.get("/a")
-        client.read_response()
-        return client
-
-    first = visit(None)
-    assert not first.socket.session_reused
-    assert visit(first).socket.session_reused
-    driver.engine.set_ticket_keys([keys[1], keys[0]])
-    second = visit(first)
-    assert second.socket.session_reused
-    driver.engine.set_ticket_keys([keys[2], keys[1]])
-    assert visit(second).socket.session_reused
-    assert not visit(first).socket.session_reused
 
 
 def test_acme_alpn_challenge_gets_its_certificate(driver: EngineDriver) -> None:
@@ -181,22 +115,12 @@ def test_acme_alpn_challenge_gets_its_certificate(driver: EngineDriver) -> None:
         connect(driver, alpn=("acme-tls/1",))
 
 
-def test_alpn_name_of_maximum_length_is_skipped(driver: EngineDriver) -> None:
-    client = connect(driver, alpn=("a" * 255, "http/1.1"))
-    assert client.socket.selected_alpn_protocol() == "http/1.1"
-
-
 def test_http_1_0_is_served_under_its_alpn_name(driver: EngineDriver) -> None:
     driver.put(key=f"https://{HOST}/a".encode(), body=b"secure")
     client = connect(driver, alpn=("http/1.0",))
     assert client.socket.selected_alpn_protocol() == "http/1.0"
     client.send(f"GET /a HTTP/1.0\r\nHost: {HOST}\r\n\r\n".encode())
     assert client.read_response().status == 200
-
-
-def test_unknown_alpn_protocols_are_rejected(driver: EngineDriver) -> None:
-    with pytest.raises(ssl.SSLError, match="(?i)no application protocol|alert"):
-        connect(driver, alpn=("imap",))
 
 
 @pytest.fixture
@@ -288,7 +212,7 @@ def test_curl_takes_both_from_one_port(driver: EngineDriver, tmp_path: Path) -> 
 
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("order", [1, -1])
-def test_client_gets_the_certificate_type_that_it_supports(
+def test_openssl_gets_the_whole_chain_of_a_type_that_it_supports(
     driver: EngineDriver, order: int
 ) -> None:
     root = issue("root", is_authority=True)
@@ -301,16 +225,13 @@ def test_client_gets_the_certificate_type_that_it_supports(
         (HOST, (), HOST),
         (HOST, only_rsa, "rsa"),
         (f"www.{HOST}", ("-sigalgs", "RSA-PSS+SHA256"), "rsa"),
-        (f"www.{HOST}", ("-tls1_2",), HOST),
-        ("unknown.example", only_rsa, "rsa"),
-        ("other.test", only_rsa, None),
     ):
         place = ("-connect", f"127.0.0.1:{driver.engine.port}", "-servername", name)
         told = subprocess.run(
             ["openssl", "s_client", *place, *args], input=b"Q", capture_output=True, check=False
         ).stdout.decode("latin-1")
         chain = re.findall(r"\d s:CN ?= ?(\S+)", told)
-        assert chain == {"rsa": ["rsa", "middle"], HOST: [HOST], None: []}[subject]
+        assert chain == {"rsa": ["rsa", "middle"], HOST: [HOST]}[subject]
 
 
 def test_proxy_protocol_header_precedes_the_handshake() -> None:

@@ -14,6 +14,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from aioquic._buffer import Buffer
+from aioquic.tls import Epoch, pull_client_hello, push_client_hello
 
 from neuro.config.cache_sizing import choose_buffer_bytes
 from tests.engine.engine_driver import HOST
@@ -238,6 +240,26 @@ def stall_http3(port: int, address: str) -> Iterator[None]:
         client.send()
 
 
+@contextlib.contextmanager
+def stall_quic_handshake(port: int, address: str) -> Iterator[None]:
+    """Send a ClientHello that lists 2,000 certificate authorities, and never finish."""
+    authorities = (47, (8_000).to_bytes(2) + b"\0\2\x30\0" * 2_000)
+    client = QuicClient(port)
+    client.socket.close()
+    sender = client.quic._crypto_streams[Epoch.INITIAL].sender
+    hello = pull_client_hello(Buffer(data=bytes(sender._buffer)))
+    hello.other_extensions.append(authorities)
+    push_client_hello(longer := Buffer(capacity=16_384), hello)
+    sender.write(bytes(longer.tell() - len(sender._buffer)))
+    # The client's transcript keeps the original, so it cannot decrypt the server's reply.
+    sender._buffer[:] = longer.data
+    with client.open_socket(address) as client.socket:
+        client.pump(lambda: bool(client.quic.tls.key_schedule or client.quic._close_event))
+        yield
+        client.quic.close()
+        client.send()
+
+
 def make_client_hello(authority_count: int) -> bytes:
     """Return a TLS 1.3 ClientHello that lists certificate authorities with empty names."""
 
@@ -271,6 +293,7 @@ ATTACKS: dict[str, tuple[int, Attack]] = {
     "partial-hello": (600, send_and_stall(PARTIAL_HELLO)),
     "unfinished-handshake": (600, send_and_stall(make_client_hello(1))),
     "hello-authorities": (150, send_and_stall(make_client_hello(4_000))),
+    "quic-hello-authorities": (100, stall_quic_handshake),
     "http2": (50, stall_http2("/large", 4)),
     "http3": (40, stall_http3),
     "hit": (600, send_and_stall(head("/cached"))),

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from tests.engine.protocols.tls_transports import Transport, open_connection
 from tests.support.certificate_files import write
 from tests.support.https import (
     read_requested,
@@ -91,6 +92,13 @@ def test_one_node_orders_another_serves_the_challenge_and_all_get_it(tmp_path: P
             one, other = nodes[0].edge, nodes[1].edge
             # Each node has its own keys until the cluster has had a leader for a few seconds.
             wait_until(lambda: resumes(one, other, "a.example.org", root), "common ticket keys")
+            for transport in Transport:
+                ticket = None
+                for edge in (one, other):
+                    with open_connection(transport, edge.port, ticket=ticket) as connection:
+                        connection.get()
+                    assert connection.is_resumed == (edge is other)
+                    ticket = connection.ticket
         finally:
             for each in nodes:
                 each.process.kill()

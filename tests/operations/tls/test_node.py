@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import signal
-import socket
-import ssl
 import subprocess
 import sys
 from pathlib import Path
@@ -14,10 +12,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.util.units import Address
+from tests.engine.protocols.tls_transports import (
+    Rejected,
+    Transport,
+    open_connection,
+    visit,
+)
 from tests.support.certificate_files import issue, write
 from tests.support.https import get
 from tests.support.node_process import (
-    DEADLINE_S,
     ServedNode,
     request,
     running_origin,
@@ -57,14 +60,15 @@ REFUSED = 56
 
 
 def find_served_names(node: ServedNode, name: str) -> tuple[str, ...]:
-    context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with (
-        socket.create_connection(node.edge, DEADLINE_S) as plain,
-        context.wrap_socket(plain, server_hostname=name) as tls,
-    ):
-        der = tls.getpeercert(binary_form=True)
-    extensions = x509.load_der_x509_certificate(der or b"").extensions
+    """Return the names in the node's certificate, or none if the transports disagree."""
+    certificates = set()
+    for transport in Transport:
+        with open_connection(transport, node.edge.port, name=name) as connection:
+            connection.get("/fresh")
+        certificates.add(connection.certificate)
+    if len(certificates) > 1:
+        return ()
+    extensions = x509.load_pem_x509_certificate(certificates.pop()).extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return tuple(str(name.value) for name in names)
 
@@ -182,6 +186,10 @@ def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
             done = fetch(version)
             assert (done.returncode, done.stdout) == (REFUSED, ""), done.stderr
             assert "certificate required" in done.stderr
+        with open_connection(Transport.QUIC, node.edge.port, identity=pem.read_bytes()) as quic:
+            assert quic.get("/fresh") == 200
+        with pytest.raises(Rejected, match="certificate_required"):
+            visit(Transport.QUIC, node.edge.port)
         count = len(origin.requests)
         token = (tmp_path / "data" / "token").read_text().strip()
         authorized = {"Authorization": f"Bearer {token}"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import subprocess
+import sys
 
 import pytest
 
@@ -19,7 +20,7 @@ def test_memory_file_is_writable_and_not_inherited() -> None:
 
 def test_process_descriptor_becomes_readable_at_exit() -> None:
     with (
-        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child,
+        subprocess.Popen([sys.executable, "-c", "open(0).read()"], stdin=subprocess.PIPE) as child,
         os.fdopen(pidfd_open(child.pid)) as file,
     ):
         (exited := select.poll()).register(file, select.POLLIN)
