@@ -19,11 +19,13 @@ from tests.engine.protocols.tls_transports import (
     Connection,
     Rejected,
     Transport,
+    open_connection,
     over_all_transports,
     visit,
 )
 from tests.support.certificate_files import P256, Issued, issue, make_chain
 from tests.support.certificates import make_certificate
+from tests.support.node_process import wait_until
 
 OWN = make_certificate(HOST)
 ROOT = issue("Clients", is_authority=True)
@@ -185,3 +187,14 @@ def test_tcp_and_http3_accept_the_same_chains(
         # In TLS 1.2, BoringSSL closes without an alert if the key usage is wrong.
         with nullcontext() if is_accepted else pytest.raises((Rejected, ssl.SSLEOFError)):
             visit(transport, driver.engine.port, identity=chain.read_bytes() + key.read_bytes())
+
+
+@over_all_transports
+def test_parsed_chain_counts_toward_the_buffer_budget(
+    driver: EngineDriver, transport: Transport
+) -> None:
+    """Each of these certificates takes about 4 KB of heap, 10 times its encoded size."""
+    identity = GOOD.pem + 30 * ROOT.pem + GOOD.key_pem()
+    with open_connection(transport, driver.engine.port, identity=identity) as connection:
+        assert connection.get() == 200
+        wait_until(lambda: driver.engine.stats()["buffer_bytes"] > 200_000, "the chain is charged")

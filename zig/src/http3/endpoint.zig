@@ -26,7 +26,7 @@ pub const memory = sys.allocator;
 /// One byte for the thread and 56 random bits. RFC 9000 section 5.1 lets the server choose the
 /// length.
 pub const id_bytes = 8;
-/// Half-open sessions per thread (59 KB each) above which new clients must validate their address.
+/// Half-open sessions per thread (66 KB each) above which new clients must validate their address.
 const half_open_max = 64;
 const retry_valid: c.ngtcp2_duration = 10 * std.time.ns_per_s;
 const token_valid: c.ngtcp2_duration = 24 * 3600 * std.time.ns_per_s;

@@ -20,6 +20,8 @@ pub const protocol_http2 = "h2";
 const name_bytes_max = 255;
 /// The name of a certificate authority can take 4 bytes, and about 200 once it is parsed.
 const authorities_expansion = 50;
+/// A parsed certificate takes about 10 times its encoded size, and this much with many short names.
+const certificate_expansion = 24;
 /// Estimated state of a connection in BoringSSL, including a partly received record or QUIC's keys.
 const library_bytes = 20 << 10;
 /// The buffers that BoringSSL frees at the end of the handshake.
@@ -54,6 +56,11 @@ pub const Handshake = struct {
         account.refund(self.charged_bytes);
         // BoringSSL keeps parts of the client's messages, both as received and parsed.
         self.charged_bytes = library_bytes + 2 * message_bytes + self.authorities_bytes;
+        const chain = c.SSL_get0_peer_certificates(ssl);
+        for (0..c.sk_CRYPTO_BUFFER_num(chain)) |index| {
+            const encoded_bytes = c.CRYPTO_BUFFER_len(c.sk_CRYPTO_BUFFER_value(chain, index));
+            self.charged_bytes += certificate_expansion * encoded_bytes;
+        }
         if (c.SSL_is_init_finished(ssl) != 1) self.charged_bytes += handshake_bytes;
         account.charge(self.charged_bytes);
     }
