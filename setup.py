@@ -24,11 +24,11 @@ import extensions  # noqa: E402
 
 
 class BuildModules(build_py):
-    """Packs the pages with the modules."""
+    """A `build_py` command that also packages the dashboard."""
 
     def run(self) -> None:
-        """Builds them first; a checkout that is installed in place has `make build` for that."""
-        if not self.editable_mode:
+        """Build the dashboard first, unless the Makefile does that in another job."""
+        if os.environ.get("NEUROCACHE_SKIP_EXTENSIONS") != "1":
             dashboard.build_dashboard()
         super().run()
 

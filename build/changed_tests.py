@@ -24,7 +24,7 @@ AREAS = {
     "_core": "engine kvstore/framing kvstore/log",
     "bench": "bench",
     "build": "distribution",
-    "constraints.txt": "distribution",
+    "requirements.lock": "distribution",
     "neuro": "operations/server",
     "neuro/admin": "operations/admin operations/web",
     "neuro/cli": "operations/cli operations/testbed",

@@ -21,7 +21,7 @@ SOURCES = (
     *("neuro/**/*", "_core/*.p*", "zig/src/**/*", "zig/include/*", "build/*.*"),
     *("packaging/freeze.py", "packaging/launcher.py", "packaging/neurocache.spec"),
     *("packaging/notices.py", "packaging/licenses/*", "web/package-lock.json"),
-    *("constraints.txt", "pyproject.toml", "setup.py"),
+    *("requirements.lock", "pyproject.toml", "setup.py"),
 )
 
 

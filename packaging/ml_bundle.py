@@ -1,6 +1,6 @@
 """Collects trimmed copies of torch, onnxruntime and numpy for the binary, package and image.
 
-The packages come from the virtual environment, where packaging/train_packages.sh installs them.
+The packages come from the virtual environment, where `make torch` installs them.
 `neuro.util.ml_runtime_loader` makes them importable. They need a copy of the standard library,
 because the frozen program contains only the modules that it uses itself.
 """

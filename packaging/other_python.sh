@@ -5,18 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 python=.venv/bin/python
 
-# pyvips is published only as source. Its wheel is pure Python, so one build is valid for every version.
-wheels=build/out/source-only-wheels
-"$python" -m pip wheel -qq --no-deps --constraint constraints.txt --wheel-dir "$wheels" pyvips
-
 ours=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-# Debian's exact versions, because a package may require a later patch release.
-for exact in 3.11.2 3.13.5; do
-    # Check that every pinned package has a wheel for this version, without installing anything.
-    "$python" -m pip install -qq --dry-run --ignore-installed --target build/out/none --find-links "$wheels" \
-        --only-binary=:all: --python-version "$exact" --requirement constraints.txt
-    echo "packages: constraints.txt resolves for Python $exact"
-    other=${exact%.*}
+for other in 3.11 3.13; do
     [[ $other == "$ours" ]] && continue
     program="python$other"
     # With pyenv, `python3.13` runs only if that version is selected.

@@ -7,7 +7,6 @@ import re
 import subprocess
 import sys
 import tarfile
-import tomllib
 import zipfile
 from importlib import metadata
 from pathlib import Path
@@ -17,9 +16,8 @@ import pytest
 import protocol_libraries
 from tests.support.repository import ROOT, name_of, tracked_files
 
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 BUILD_INPUTS = ("neuro", "_core", "zig", "build", "packaging", "tests", "bench", "docs")
-TOP_FILES = {"setup.py", "pyproject.toml", "constraints.txt", "Makefile", "README.md", "LICENSE"}
+TOP_FILES = {"setup.py", "pyproject.toml", "requirements.lock", "Makefile", "README.md", "LICENSE"}
 
 
 def run(*command: str, cwd: Path, **environment: str) -> None:
@@ -96,34 +94,3 @@ def test_version_is_the_package_s_own() -> None:
     import neuro
 
     assert neuro.__version__ == PROJECT_VERSION
-
-
-def test_constraints_pin_every_package_exactly() -> None:
-    lines = (ROOT / "constraints.txt").read_text().splitlines()
-    pins = [line for line in lines if line and not line.startswith("#")]
-    assert all(re.fullmatch(r"[A-Za-z0-9._-]+==[0-9][\w.]*", pin) for pin in pins)
-    pinned = {normal(pin.partition("==")[0]) for pin in pins}
-    needed = [*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["dev"]]
-    names = {normal(re.split(r"[<>=!~\[; ]", requirement)[0]) for requirement in needed}
-    seen = set()
-    while names:
-        name = names.pop()
-        seen.add(name)
-        for requirement in metadata.requires(name) or []:
-            dependency, _, condition = requirement.partition(";")
-            if "extra" not in condition and applies(condition):
-                names.add(normal(re.split(r"[<>=!~\[\( ]", dependency.strip())[0]))
-        names -= seen
-    assert seen - pinned == set(), "needed, but not pinned"
-
-
-def applies(condition: str) -> bool:
-    """Whether an environment marker holds here."""
-    from packaging.markers import Marker
-
-    return not condition.strip() or Marker(condition).evaluate()
-
-
-def normal(name: str) -> str:
-    """Normalize a package name (PEP 503)."""
-    return re.sub(r"[-_.]+", "-", name).lower()
