@@ -40,7 +40,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions bindings archive libraries debian-libraries dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions bindings engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -65,6 +65,7 @@ deb: freeze ml-bundle ## build dist/neurocache_VERSION_ARCH.deb with the binary,
 image: freeze ml-bundle ## build dist/neurocache-image_VERSION_ARCH.tar.gz for `docker load`; runs debootstrap, needs root
 	@$(PYTHON) packaging/container/image.py
 
+release: export NEUROCACHE_RELEASE := 1
 release: program slim deb image ## build dist/release: binaries, package, image, checksums, SBOM (CycloneDX), release notes and install script
 	@$(PYTHON) packaging/release/make.py
 
@@ -91,8 +92,7 @@ $(COMPILERS_STAMP): $(ZIG_STAMP)
 	@$(INSTALL) setuptools Cython
 	@touch $@
 
-# This waits for `libraries`, which runs pip too.
-$(RUNTIME_STAMP): $(COMPILERS_STAMP) | libraries
+$(RUNTIME_STAMP): $(COMPILERS_STAMP)
 	@echo "setup: installing the node's packages"
 	@$(INSTALL) runtime
 	@touch $@
@@ -117,19 +117,16 @@ build: native dashboard ## recompile changed Zig, Cython and dashboard sources i
 
 native: extensions $(PROJECT_STAMP)
 
-extensions: $(COMPILERS_STAMP) libraries
+extensions: $(COMPILERS_STAMP) sources
 	@$(PYTHON) setup.py -q build_ext --inplace
 
 # Early stages of `extensions`. `make serve` starts them first, because they take longest.
-bindings archive: $(ZIG_STAMP) libraries
-	@$(PYTHON) build/zig_archive.py $@ >/dev/null
+bindings engine: $(ZIG_STAMP) sources
+	@$(PYTHON) build/zig_build.py $@ >/dev/null
 
-libraries: $(COMPILERS_STAMP) debian-libraries
-	@$(PYTHON) build/protocol_libraries.py >/dev/null
-
-# This needs no Python package, so it runs while Zig and Cython are installed.
-debian-libraries: | $(PYTHON)
-	@cd build && ../$(PYTHON) -c 'import protocol_libraries; protocol_libraries.library_folder()'
+# This needs only pip, so it runs while Zig is installed.
+sources: | $(PYTHON)
+	@$(PYTHON) build/sources.py
 
 # The lock excludes the build that `make serve` starts in the background.
 dashboard: $(NODE_STAMP)
@@ -140,7 +137,7 @@ tools: build $(TOOLS_STAMP)
 # Do not delay the first start for the dashboard. If it is missing, the demo builds it in the background.
 serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; stop with Ctrl-C
 	@$(MAKE) --no-print-directory --jobs=2 bindings
-	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 archive native
+	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
 
 test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME
@@ -195,15 +192,15 @@ test-torch: $(TOOLS_STAMP)
 		echo 'test: did not install torch; without it, the GPT-2 and PPO training tests are skipped' >&2; \
 		[[ $${NEUROCACHE_REQUIRE_ALL:-} != 1 ]]; }
 
-test-zig: $(COMPILERS_STAMP) libraries
-	@NEUROCACHE_ZIG_OPTIMIZE=debug $(NICE) $(PYTHON) build/zig_archive.py test sim --summary line
+test-zig: $(ZIG_STAMP) sources
+	@NEUROCACHE_ZIG_OPTIMIZE=debug $(NICE) $(PYTHON) build/zig_build.py test sim --summary line
 
 # The same tests, optimized as in a release. They take several times as long to compile.
-test-zig-release: $(COMPILERS_STAMP) libraries
-	@$(NICE) $(PYTHON) build/zig_archive.py test --summary line
+test-zig-release: $(ZIG_STAMP) sources
+	@$(NICE) $(PYTHON) build/zig_build.py test --summary line
 
-test-race: $(COMPILERS_STAMP) libraries
-	@$(NICE) $(PYTHON) build/zig_archive.py race --summary line
+test-race: $(ZIG_STAMP) sources
+	@$(NICE) $(PYTHON) build/zig_build.py race --summary line
 
 # Compiles what the tests import. Otherwise every pytest worker would do that at the same time.
 # The test run itself reports errors.
@@ -236,8 +233,8 @@ check-python: $(TOOLS_STAMP) $(PROJECT_STAMP) test-torch
 	@cd build && ../$(PYTHON) -c 'import extensions; extensions.stage_declarations()'
 	@$(BIN)/mypy --cache-dir "$${XDG_CACHE_HOME:-$$HOME/.cache}/neurocache-build/mypy"
 
-check-zig: libraries
-	@$(PYTHON) build/zig_archive.py check
+check-zig: $(ZIG_STAMP) sources
+	@$(PYTHON) build/zig_build.py check
 
 check-dashboard: $(NODE_STAMP)
 	@flock web $(PYTHON) build/dashboard.py check
@@ -271,4 +268,4 @@ docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a b
 
 clean: ## remove all build output except .venv and the build cache
 	rm -rf build/out dist neurocache.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
-	find _core -name '*.so' -delete
+	find _core \( -name '*.so' -o -name libraries.json \) -delete

@@ -1,7 +1,7 @@
 """Build entry point: passes the extensions and the dashboard build from build/ to setuptools.
 
 Static settings are in pyproject.toml. This file is needed because the extension list is computed,
-the Zig archive must be compiled before the extension that links it, and the dashboard must be built
+the engine must be compiled before the extension that links it, and the dashboard must be built
 before it is packaged.
 """
 

@@ -1,4 +1,4 @@
-"""Downloads packages of Debian 13 and unpacks them into a directory.
+"""Downloads binary and source packages of Debian 13 and unpacks them into a directory.
 
 apt runs with private lists and a private cache, so it needs no root and installs nothing.
 
@@ -7,17 +7,19 @@ Usage: `python build/debian_packages.py DIRECTORY PACKAGE...`.
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import source_archive
+
 SUITE = "trixie"
-BACKPORTS = "libngtcp2-* libnghttp3-*"
-"""Packages that come from the backports, unless the suite itself has a later version."""
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 MIRROR = "http://deb.debian.org/debian"
 ERROR_CHARACTERS_MAX = 2000
@@ -27,53 +29,89 @@ class PackagesUnavailable(Exception):
     """The packages cannot be downloaded or unpacked on this host."""
 
 
-def unpack(packages: Sequence[str], directory: Path) -> dict[str, str]:
-    """Unpack the packages, without their dependencies, and return the version of each.
+def unpack(packages: Sequence[str], directory: Path) -> None:
+    """Unpack binary packages, without their dependencies.
 
     `directory` must not exist. It appears only when it is complete.
 
     Raises:
         PackagesUnavailable: The host lacks apt or Debian's keys, or the download failed.
     """
-    if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
+    with _staging(directory) as work:
+        _run(*_prepare_apt("deb", work), "download", *packages, folder=work)
+        for package in sorted(work.glob("*.deb")):
+            _run("dpkg-deb", "-x", str(package), "root", folder=work)
+
+
+def unpack_source(package: str, directory: Path) -> str:
+    """Unpack a source package with its patches applied, and return its version.
+
+    apt takes the latest version in the suite, its security updates and its backports.
+    `directory` appears only when it is complete. This does not need dpkg-dev.
+
+    Raises:
+        PackagesUnavailable: The host lacks apt or Debian's keys, or the download failed.
+    """
+    with _staging(directory) as work:
+        apt, root = _prepare_apt("deb-src", work), work / "root"
+        _run(*apt, "source", "--download-only", "--only-source", package, folder=work)
+        for part, target in (("orig", root), ("debian", root / "debian")):
+            with min(work.glob(f"*.{part}.tar.*")).open("rb") as archive:  # Not the signature.
+                source_archive.unpack(archive, target)
+        version = next(work.glob("*.dsc")).stem.partition("_")[2]
+        _apply_patches(root)
+        _write_version_headers(root, version)
+    return version
+
+
+def _apply_patches(root: Path) -> None:
+    series = root / "debian" / "patches" / "series"
+    if series.exists():
+        for name in re.findall(r"^[ \t]*([^#\s]+)", series.read_text(), re.MULTILINE):
+            # Inside a repository, git would silently skip all paths of the patch.
+            _run("git", f"--git-dir={os.devnull}", "apply", str(series.parent / name), folder=root)
+
+
+def _write_version_headers(root: Path, version: str) -> None:
+    """Generate the headers that nghttp2, nghttp3 and ngtcp2 have only in their release archives."""
+    numbers = re.findall(r"\d+", version)[:3]
+    for template in root.glob("lib/includes/*/*.h.in"):
+        text = template.read_text().replace("@PACKAGE_VERSION@", ".".join(numbers))
+        text = text.replace("@PACKAGE_VERSION_NUM@", f"0x{bytes(map(int, numbers)).hex()}")
+        template.with_suffix("").write_text(text)
+
+
+@contextlib.contextmanager
+def _staging(directory: Path) -> Iterator[Path]:
+    """Yield a temporary directory, whose subdirectory `root` then becomes `directory`."""
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=directory.parent, prefix="packages-") as scratch:
+        work = Path(scratch).resolve()
+        yield work
+        if not directory.exists():  # A concurrent build may have finished first.
+            (work / "root").rename(directory)
+
+
+def _prepare_apt(kind: str, work: Path) -> list[str]:
+    """Fetch the `deb` or `deb-src` lists, and return an apt command that checks Debian's keys."""
+    if shutil.which("apt-get") is None:
         raise PackagesUnavailable("this host has no apt-get")
     if not KEYRING.exists():
         raise PackagesUnavailable(
             f"{KEYRING} is missing\nRun `apt-get install debian-archive-keyring`"
         )
-    directory.parent.mkdir(parents=True, exist_ok=True)
-    versions = {}
-    with tempfile.TemporaryDirectory(dir=directory.parent, prefix="packages-") as scratch:
-        work = Path(scratch).resolve()
-        _download(packages, work)
-        for package in sorted(work.glob("*.deb")):
-            name, version = _run("dpkg-deb", "--show", str(package), folder=work).split()
-            versions[name.partition(":")[0]] = version
-            _run("dpkg-deb", "-x", str(package), "root", folder=work)
-        (work / "root").rename(directory)
-    return versions
-
-
-def _download(packages: Sequence[str], work: Path) -> None:
-    """Download the packages into `work`. apt verifies them against Debian's keys."""
     for place in ("lists/partial", "cache/archives/partial"):
         (work / place).mkdir(parents=True)
-    mirror, security = _mirrors()
+    mirror, security = find_mirrors()
+    suites = [f"{mirror} {SUITE}", f"{security} {SUITE}-security"]
+    if kind == "deb-src":
+        suites.append(f"{mirror} {SUITE}-backports")
     sources = work / "sources.list"
-    signed = f"deb [signed-by={KEYRING}]"
-    sources.write_text(
-        f"{signed} {mirror} {SUITE} main\n{signed} {security} {SUITE}-security main\n"
-        f"{signed} {mirror} {SUITE}-backports main\n"
-    )
-    # 500 is the priority of the other suites, so apt selects the latest version of all three.
-    preferences = work / "preferences"
-    preferences.write_text(
-        f"Package: {BACKPORTS}\nPin: release n={SUITE}-backports\nPin-Priority: 500\n"
-    )
+    sources.write_text("".join(f"{kind} [signed-by={KEYRING}] {suite} main\n" for suite in suites))
     options = {
         "Dir::Etc::SourceList": sources,
         "Dir::Etc::SourceParts": "/dev/null",
-        "Dir::Etc::Preferences": preferences,
+        "Dir::Etc::Preferences": "/dev/null",
         "Dir::Etc::PreferencesParts": "/dev/null",
         "Dir::State::Lists": work / "lists",
         "Dir::State::status": "/dev/null",
@@ -86,14 +124,16 @@ def _download(packages: Sequence[str], work: Path) -> None:
     }
     apt = ["apt-get", "-qq", *(f"-o{name}={value}" for name, value in options.items())]
     _run(*apt, "--error-on=any", "update", folder=work)
-    _run(*apt, "download", *packages, folder=work)
+    return apt
 
 
-def _mirrors() -> tuple[str, str]:
+def find_mirrors() -> tuple[str, str]:
     """Return the Debian and security mirror URLs of this host's apt, or the official ones."""
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI)"]
-    listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
-    used = [address.rstrip("/") for address in listed]
+    used = []
+    if shutil.which("apt-get"):
+        listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+        used = [address.rstrip("/") for address in listed.split()]
     mirror = next((address for address in used if address.endswith("/debian")), MIRROR)
     security = next(
         (address for address in used if address.endswith("/debian-security")), f"{MIRROR}-security"
@@ -102,15 +142,15 @@ def _mirrors() -> tuple[str, str]:
 
 
 def _run(*command: str, folder: Path) -> str:
+    if shutil.which(command[0]) is None:
+        raise PackagesUnavailable(f"this host has no {command[0]}")
     environment = os.environ | {"LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"}
     done = subprocess.run(
         command, cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
     if done.returncode:
         output = (done.stderr or done.stdout).strip()[-ERROR_CHARACTERS_MAX:]
-        raise PackagesUnavailable(
-            f"{command[0]} failed\n{output}\nCheck that `apt-get update` works on this host"
-        )
+        raise PackagesUnavailable(f"{command[0]} failed\n{output}")
     return done.stdout
 
 

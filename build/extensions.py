@@ -1,4 +1,4 @@
-"""Builds the Cython extensions and links the Zig archive (see zig_archive.py) into one of them.
+"""Builds the Cython extensions and links the engine (see zig_build.py) into one of them.
 
 Cython resolves `cimport neuro._core.slab` through package directories, but the sources are in
 `_core/`, and Cython does not know setuptools' `package_dir` mapping. The .pxd and .pyi files are
@@ -9,8 +9,8 @@ as mypy's `mypy_path`.
 from __future__ import annotations
 
 import gc
+import json
 import os
-import shutil
 import sys
 import sysconfig
 import time
@@ -22,36 +22,45 @@ from setuptools import Extension
 from setuptools.command.build_ext import build_ext
 
 import build_cache
-import protocol_libraries
-import zig_archive
+import zig_build
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-ROOT = zig_archive.ROOT
+ROOT = zig_build.ROOT
 CORE = ROOT / "_core"
 BUILD_BASE = "build/out/setuptools"
 TOLD_S = 1.0
 """Faster steps are not reported: they were up to date or trivial."""
-STAGE = zig_archive.OUT / "stage"
+STAGE = zig_build.OUT / "stage"
 PACKAGE = "neuro._core"
 
 NATIVE_OWNER = "slab"
-"""The only extension that links the archive. A second one would duplicate its global state."""
+"""The only extension that links the engine. A second one would duplicate its global state."""
+INVENTORY = "libraries.json"
+"""Lists the native libraries that were linked, for the SBOM and the license notices."""
 
-COMPILE_FLAGS = ("-std=c11", "-O2", "-g0", "-fvisibility=hidden", "-ffile-prefix-map=.=neurocache")
+COMPILE_FLAGS = (
+    *("-std=c11", "-O2", "-g0", "-fPIC", "-fwrapv", "-DNDEBUG", "-fno-sanitize=undefined"),
+    *("-fstack-protector-strong", "-fvisibility=hidden", "-ffile-prefix-map=.=neurocache"),
+)
 IS_DRAFT = os.environ.get("NEUROCACHE_DRAFT") == "1"
 """Set by `make serve` to compile missing extensions without optimization, in 1/3 of the time. Hits
 are unaffected, because they run entirely in Zig. Any other build replaces these extensions.
 """
 VERSION_SCRIPT = ROOT / "build" / "exports.map"
-"""Version script that exports only PyInit_*. Both gcc's linker and Zig's support it."""
+"""Version script that exports only PyInit_*."""
 LINK_FLAGS = (
-    "-Wl,--as-needed",
+    # By default, the first link would compile the sanitizer's runtime, which takes 30 s.
+    *("-O2", "-fno-sanitize=undefined"),
+    "-Wl,--as-needed,--gc-sections,-z,relro,-z,now",
     # Zig's debug objects would imply an executable stack, which glibc 2.41 refuses to load.
     "-Wl,-z,noexecstack",
     f"-Wl,--version-script={VERSION_SCRIPT.relative_to(ROOT)}",
 )
+NO_COMPILER_RUNTIME = "-rtlib=none"
+"""One call into Zig's compiler runtime, such as a 128-bit division, would link all of it, and
+replace glibc's faster memcpy and math functions. With this flag, the import fails instead."""
 
 CYTHON_DIRECTIVES = {
     "language_level": "3",
@@ -88,9 +97,9 @@ def extension_modules() -> list[Extension]:
 
 
 class BuildExtensions(build_ext):
-    """A `build_ext` command that builds the Zig archive and the changed Cython extensions."""
+    """A `build_ext` command that builds the engine and the changed Cython extensions."""
 
-    archive: Future[Path]
+    engine: Future[Path]
     link_inputs: Future[list[str]]
 
     def finalize_options(self) -> None:
@@ -107,20 +116,23 @@ class BuildExtensions(build_ext):
             self.build_temp = f"{BUILD_BASE}/temp.{place}"
 
     def run(self) -> None:
-        """Build the archive and the extensions that are out of date."""
+        """Build the engine, its libraries and the extensions that are out of date."""
+        if not self.extensions:
+            return
+        inventory = json.dumps(zig_build.describe_libraries(), indent=1)
         with build_cache.using_zig_caches(), ThreadPoolExecutor(2) as beside:
-            if self.extensions:
-                protocol_libraries.library_folder()  # Both jobs would otherwise fetch it.
-                self.archive = beside.submit(zig_archive.build_archive)
-                # Zig takes longest, so it gets priority. On Linux, this affects one thread.
-                os.nice(10)
-                self.link_inputs = beside.submit(zig_archive.build_libraries)
-                translate(self.extensions)
+            self.engine = beside.submit(zig_build.build_engine)
+            # The engine takes longest, so it gets priority. On Linux, this affects one thread.
+            os.nice(10)
+            self.link_inputs = beside.submit(zig_build.build_libraries)
+            translate(self.extensions)
             super().run()
+        for directory in (CORE, Path(self.build_lib, "neuro", "_core")):
+            _write_if_changed(directory / INVENTORY, inventory.encode())
 
     def build_extensions(self) -> None:
-        """Compile the extensions with the compiler from `choose_compiler`, slowest first."""
-        choose_compiler(self.compiler)
+        """Compile the extensions with `zig cc`, slowest first."""
+        use_zig_cc(self.compiler)
         self.extensions.sort(key=lambda each: Path(each.sources[0]).stat().st_size, reverse=True)
         super().build_extensions()
 
@@ -130,8 +142,11 @@ class BuildExtensions(build_ext):
         if extension.name == f"{PACKAGE}.{NATIVE_OWNER}":
             if not built.exists():
                 self.compile_early(extension)
-            link_archive(extension, self.archive.result(), self.link_inputs.result())
-        draft_mark = zig_archive.OUT / f"{built.name}.draft"
+            extension.extra_objects += [str(self.engine.result()), *self.link_inputs.result()]
+            if zig_build.optimize_mode() == "debug":
+                extension.extra_link_args.remove(NO_COMPILER_RUNTIME)
+        track_options(extension, built)
+        draft_mark = zig_build.OUT / f"{built.name}.draft"
         if IS_DRAFT:
             extension.extra_compile_args.append("-O0")
         elif draft_mark.exists():
@@ -173,42 +188,29 @@ def translate(modules: list[Extension]) -> None:
         module.sources = result.sources
 
 
-def link_archive(extension: Extension, archive: Path, libraries: list[str]) -> None:
-    """Link the archive and its libraries into `extension`, and track them and the Zig sources."""
-    path = str(archive.relative_to(ROOT))
-    extension.extra_objects += [path, *libraries]
-    extension.libraries.append("m")  # Brotli calls log2.
-    extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
-    # After a change of the optimization mode, the archive can be older than the extension.
-    choice = zig_archive.OUT / "linked_archive"
-    _write_if_changed(choice, path.encode())
-    extension.depends += _relative([choice])
+def track_options(extension: Extension, built: Path) -> None:
+    """Rebuild the extension when its target, flags or linked files change.
+
+    Modification times do not show this, because a cached engine can be older than the extension.
+    """
+    linked = [name for name in extension.extra_objects if not name.endswith(f"{NATIVE_OWNER}.o")]
+    options = [zig_build.zig_target(), *COMPILE_FLAGS, *LINK_FLAGS, *linked]
+    stamp = zig_build.OUT / f"{built.name}.options"
+    _write_if_changed(stamp, "\n".join(options).encode())
+    extension.depends += _relative([stamp])
 
 
-def choose_compiler(compiler: Any) -> None:
-    """Keep the system's C compiler, or switch to `zig cc` if there is none."""
-    if _needs_zig_cc(compiler.compiler_so):
-        use_zig_cc(compiler)
-
-
-def use_zig_cc(compiler: object) -> None:
-    """Configure a distutils compiler to use `zig cc`, targeting the baseline CPU."""
-    command = [*zig_archive.zig_command(), "cc", "-target", zig_archive.zig_target()]
+def use_zig_cc(compiler: Any) -> None:
+    """Configure a distutils compiler to use `zig cc`, without the interpreter's own flags."""
+    command = [str(zig_build.find_zig()), "cc", "-target", zig_build.zig_target(), "-mcpu=baseline"]
     # Debian's pyconfig.h includes a header in /usr/include, which `zig cc` does not search. Add
     # that directory last, so that Zig's own libc headers take precedence.
     beside = str(Path(sysconfig.get_path("include")).parent)
-    flags = ["-fno-sanitize=undefined", "-fwrapv", "-DNDEBUG", "-fPIC", "-idirafter", beside]
-    set_executables = compiler.set_executables  # type: ignore[attr-defined]
-    set_executables(
-        compiler=[*command, *flags],
-        compiler_so=[*command, *flags],
-        compiler_cxx=[*command, *flags],
-        # By default, the first link would compile the sanitizer's runtime, which takes 30 s.
-        linker_so=[*command, "-O2", "-fno-sanitize=undefined", "-shared"],
-        linker_exe=command,
+    compiler.set_executables(
+        compiler_so=[*command, "-idirafter", beside], linker_so=[*command, "-shared"]
     )
-    for variable, value in zig_archive.zig_environment().items():
-        os.environ[variable] = value
+    compiler.set_library_dirs([])
+    os.environ.update(zig_build.zig_environment())
 
 
 def _extension(file: Path) -> Extension:
@@ -217,16 +219,9 @@ def _extension(file: Path) -> Extension:
         [str(file.relative_to(ROOT))],
         include_dirs=["zig/include"],
         extra_compile_args=list(COMPILE_FLAGS),
-        extra_link_args=list(LINK_FLAGS),
-        depends=_relative([*CORE.glob("*.pxd"), *zig_archive.INCLUDE.glob("*.h"), VERSION_SCRIPT]),
+        extra_link_args=[*LINK_FLAGS, NO_COMPILER_RUNTIME],
+        depends=_relative([*CORE.glob("*.pxd"), *ROOT.glob("zig/include/*.h"), VERSION_SCRIPT]),
     )
-
-
-def _needs_zig_cc(command: object) -> bool:
-    if os.environ.get("NEUROCACHE_CC", "") == "zig":
-        return True
-    words = command.split() if isinstance(command, str) else list(command or [])  # type: ignore[call-overload]
-    return not words or shutil.which(words[0]) is None
 
 
 def _relative(files: Iterable[Path]) -> list[str]:

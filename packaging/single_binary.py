@@ -25,14 +25,12 @@ import ml_bundle  # noqa: E402
 import notices  # noqa: E402
 
 import build_cache  # noqa: E402  (build/ is not a package)
-import zig_archive  # noqa: E402
+import zig_build  # noqa: E402
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-WORK = zig_archive.OUT / "launcher"
-SOURCES = ROOT / "zig" / "launcher"
-FROZEN = zig_archive.OUT / "freeze" / "neurocache"
+FROZEN = zig_build.OUT / "freeze" / "neurocache"
 FILE = ROOT / "dist" / "neurocache"
 SLIM_FILE = ROOT / "dist" / "neurocache-slim"
 PROGRAM = b"neurocache file1"
@@ -45,48 +43,9 @@ is so large that even level 12 would add a minute to the build."""
 
 
 def build_launcher() -> Path:
-    """Compile the launcher with zstd built in, unless it is up to date, and return its path.
-
-    The zstd sources come from the source distribution of `zstandard`, which nodes also use. The
-    same version therefore compresses and decompresses, and no system library is needed.
-
-    Raises:
-        subprocess.CalledProcessError: A step failed and printed the reason.
-    """
-    WORK.mkdir(parents=True, exist_ok=True)
-    launcher, stamp = WORK / "launcher", WORK / "stamp"
-    state = hashlib.sha256(version("zstandard").encode() + version("ziglang").encode())
-    for file in sorted(SOURCES.iterdir()):
-        state.update(file.read_bytes())
-    if launcher.exists() and stamp.exists() and stamp.read_text() == state.hexdigest():
-        return launcher
-    target = ("-target", zig_archive.zig_target())
-    decoder = WORK / "zstd.o"
-    if not decoder.exists():
-        flags = ("-O2", "-g0", "-DNDEBUG", "-ffunction-sections", "-fdata-sections")
-        source, made = str(_fetch_zstd() / "zstd.c"), str(decoder)
-        zig_archive.run_zig("cc", *target, *flags, "-c", source, "-o", made)
-    zig_archive.run_zig(
-        *("build-exe", f"-femit-bin={launcher}", *target, "-lc", "-O", "safe", "-fstrip"),
-        *("--gc-sections", str(decoder)),
-        *zig_archive.translate_modules(SOURCES / "main.zig", WORK),
-    )
-    stamp.write_text(state.hexdigest())
-    return launcher
-
-
-def _fetch_zstd() -> Path:
-    """Fetch the sources of the installed `zstandard` version, and return the location of zstd.c."""
-    name = f"zstandard-{version('zstandard')}"
-    folder = WORK / name / "zstd"
-    if not folder.exists():
-        pip = (sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check")
-        only = ("--no-deps", "--no-build-isolation", "--no-binary=zstandard")
-        wanted = name.replace("-", "==")
-        subprocess.run([*pip, *only, f"--dest={WORK}", wanted], check=True)
-        # The tarfile module of Debian 12's Python 3.11.2 has no extraction filters.
-        subprocess.run(["tar", "--no-same-owner", "-xf", f"{name}.tar.gz"], cwd=WORK, check=True)
-    return folder
+    """Compile the launcher unless it is up to date, and return its path. Exit on failure."""
+    zig_build.run("launcher")
+    return zig_build.OUT / "bin" / "launcher"
 
 
 def pack(folder: Path, file: Path, launcher: Path, learning: Path | None = None) -> None:

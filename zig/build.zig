@@ -1,11 +1,12 @@
-//! Checks, tests, fuzzer and simulation of the engine; see `zig build --help`.
+//! Builds the engine, its libraries and the launcher, and runs their checks and tests.
 //!
-//! build/zig_archive.py compiles the archive for the Python extension, so that a first start need
-//! not compile the build runner; see docs/development/decisions/0002-build-chain.md.
+//! build/zig_build.py fetches the libraries' sources and passes their locations as options. Run it
+//! with `--help` to list the steps. See docs/development/decisions/0002-build-chain.md.
 
 const std = @import("std");
 const Build = std.Build;
 const Module = Build.Module;
+const libraries = @import("libraries.zig");
 
 pub fn build(b: *Build) void {
     const optimize = b.standardOptimizeOption(.{});
@@ -15,6 +16,13 @@ pub fn build(b: *Build) void {
         "Run only the tests whose name contains this text",
     ) orelse &.{};
     const project = Project.init(b);
+
+    const bindings = b.step("bindings", "Translate the C headers, which all other steps need");
+    project.bindings.addStepDependencies(bindings);
+    const archives = b.step("libraries", "Build lib/*.a, which the engine is linked with");
+    for (project.libraries) |library| library.install(archives);
+    addEngine(project, b.step("engine", "Build lib/engine.o for the Python extension"), optimize);
+    addInstall(b.step("launcher", "Build bin/launcher"), "launcher", createLauncher(project));
 
     const check = b.step("check", "Check types, formatting and the layouts of the C ABI");
     addChecks(project, check);
@@ -46,40 +54,35 @@ const Variant = struct {
     fuzz: bool = false,
     strip: bool = false,
     is_for_host_cpu: bool = false,
+    links_libraries: bool = true,
 };
 
 /// The C libraries and their translated headers, which all modules share.
 const Project = struct {
     b: *Build,
+    target: std.Target.Query,
+    libraries: []const libraries.Library,
     bindings: Build.LazyPath,
-    /// Paths of the libraries in link order, one per line.
-    libraries: []const u8,
 
     fn init(b: *Build) Project {
-        const python = b.option([]const u8, "python", "Interpreter that fetches the C libraries");
-        const script = b.fmt("{f}/../build/protocol_libraries.py", .{b.root});
-        b.graph.poisonCache();
-        const listing = b.run(&.{ python orelse "python3", script, b.graph.zig_exe });
-        const includes, const libraries = std.mem.cut(u8, listing, "\n\n").?;
-        const headers = b.addTranslateC(.{
-            .root_source_file = b.path("src/c.h"),
-            .target = b.resolveTargetQuery(.{ .os_tag = .linux, .abi = .gnu }),
-            .optimize = .debug,
-        });
-        var paths = std.mem.tokenizeScalar(u8, includes, '\n');
-        while (paths.next()) |path| headers.addIncludePath(b.graph.cwdRelativePath(path));
-        return .{ .b = b, .bindings = headers.getOutput(), .libraries = libraries };
+        var target = b.standardTargetOptionsQueryOnly(.{});
+        if (target.cpu_model == .determined_by_arch_os) target.cpu_model = .baseline;
+        const resolved = b.resolveTargetQuery(target);
+        const all = libraries.addAll(b, resolved);
+        const bindings = translate(b, "src/c.h", resolved, all);
+        return .{ .b = b, .target = target, .libraries = all, .bindings = bindings };
     }
 
     fn createModule(self: Project, root: ?[]const u8, variant: Variant) *Module {
         const b = self.b;
         // The debug backend cannot encode the `crc32` instruction for the baseline CPU.
         const is_native = variant.is_for_host_cpu or variant.optimize == .debug;
+        const host = b.graph.host.result.cpu.arch;
+        var target = self.target;
+        if (is_native and (target.cpu_arch orelse host) == host) target.cpu_model = .native;
         return b.createModule(.{
             .root_source_file = if (root) |path| b.path(path) else null,
-            .target = b.resolveTargetQuery(.{
-                .cpu_model = if (is_native) .native else .baseline,
-            }),
+            .target = b.resolveTargetQuery(target),
             .optimize = variant.optimize,
             .sanitize_thread = variant.sanitize_thread,
             .fuzz = variant.fuzz,
@@ -100,8 +103,7 @@ const Project = struct {
 
     fn createLinked(self: Project, root: []const u8, variant: Variant) *Module {
         const module = self.createWithBindings(root, variant);
-        var paths = std.mem.tokenizeScalar(u8, self.libraries, '\n');
-        while (paths.next()) |path| module.addObjectFile(self.b.graph.cwdRelativePath(path));
+        if (variant.links_libraries) for (self.libraries) |library| library.link(module);
         return module;
     }
 
@@ -113,10 +115,54 @@ const Project = struct {
     }
 };
 
+fn translate(
+    b: *Build,
+    header: []const u8,
+    target: Build.ResolvedTarget,
+    used: []const libraries.Library,
+) Build.LazyPath {
+    const step = b.addTranslateC(.{
+        .root_source_file = b.path(header),
+        .target = target,
+        .optimize = .debug,
+    });
+    for (used) |library| library.addHeaders(step);
+    return step.getOutput();
+}
+
+/// Build the engine with function names for backtraces, but without debug information, which is
+/// slow to generate and contains paths.
+fn addEngine(project: Project, step: *Build.Step, optimize: std.builtin.Optimize) void {
+    const b = project.b;
+    const module = project.createModule("src/root.zig", .{ .optimize = optimize, .strip = true });
+    module.pic = true;
+    module.stack_check = false;
+    // Zig keeps the names unless every module is stripped. The bindings have almost no code.
+    module.addAnonymousImport("c", .{ .root_source_file = project.bindings, .strip = false });
+    const engine = b.addObject(.{ .name = "engine", .root_module = module });
+
+    const script = b.addWriteFiles().add("strip.ld", "SECTIONS { /DISCARD/ : { *(.debug_*) } }");
+    const strip = b.addSystemCommand(&.{ b.graph.zig_exe, "ld.lld", "--relocatable" });
+    strip.addPrefixedFileArg("--script=", script);
+    strip.addFileArg(engine.getEmittedBin());
+    const object = strip.addPrefixedOutputFileArg("--output=", "engine.o");
+    step.dependOn(&b.addInstallLibFile(object, "engine.o").step);
+}
+
+/// Create the first part of the single binary, which unpacks and starts the rest.
+fn createLauncher(project: Project) *Module {
+    const module = project.createModule("launcher/main.zig", .{ .strip = true });
+    const zstd = libraries.find(project.libraries, "zstd");
+    const bindings = translate(project.b, "launcher/c.h", module.resolved_target.?, &.{zstd});
+    module.addAnonymousImport("c", .{ .root_source_file = bindings });
+    zstd.link(module);
+    return module;
+}
+
 fn addChecks(project: Project, step: *Build.Step) void {
     const b = project.b;
     // Nothing uses the output of these steps, so Zig only analyzes the code.
-    const debug: Variant = .{ .optimize = .debug };
+    const debug: Variant = .{ .optimize = .debug, .links_libraries = false };
     inline for (.{ "src/root.zig", "fuzz.zig", "sim.zig" }) |root| {
         const module = project.createWithBindings(root, debug);
         const name = std.fs.path.stem(root);

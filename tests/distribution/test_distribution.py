@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-import protocol_libraries
 from tests.support.repository import ROOT, name_of, tracked_files
 
 BUILD_INPUTS = ("neuro", "_core", "zig", "build", "packaging", "tests", "bench", "docs")
@@ -67,8 +66,7 @@ def test_wheel_builds_from_the_source_archive_without_a_c_compiler(
     run(
         *(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(tmp_path)),
         cwd=source,
-        NEUROCACHE_CC="zig",
-        NEUROCACHE_LIBRARIES=str(protocol_libraries.library_folder()),
+        CC="false",
     )
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:

@@ -64,7 +64,6 @@ pub const engine = struct {
 };
 
 comptime {
-    _ = @import("stderr_symbol_shim.zig");
     // Race tests and the slab benchmark skip the exports, which take a minute to compile.
     const is_bench = builtin.output_mode == .Exe and !builtin.is_test;
     if (!builtin.sanitize_thread and !is_bench) {

@@ -114,7 +114,6 @@ int main(void) {
     EXPECT(stats.objects_live == 0 && stats.fills == 2 && stats.deletes == 2 && stats.lookups == 2);
     EXPECT(stats.size_class_count <= NC_SIZE_CLASS_COUNT_MAX);
     EXPECT(nc_slab_close(slab) == NC_OK);
-    // Avoid `stderr`: the archive defines its own (zig/src/stderr_symbol_shim.zig).
-    if (failed_line != 0) dprintf(2, "abi_check.c:%d: expectation failed\n", failed_line);
+    if (failed_line != 0) fprintf(stderr, "abi_check.c:%d: expectation failed\n", failed_line);
     return failed_line != 0;
 }

@@ -70,7 +70,7 @@ def fuzz(program: Path, table: bytes, target: str, run_count: int, mode: str) ->
 
 @pytest.mark.slow
 def test_no_input_breaks_an_invariant(tmp_path: Path) -> None:
-    build = [sys.executable, "build/zig_archive.py", "fuzzer"]
+    build = [sys.executable, "build/zig_build.py", "fuzzer"]
     subprocess.run(build, cwd=ROOT, check=True)
     program = ROOT / "build/out/bin/fuzz"
     files = {"secret": "0123456789abcdef", "password": "team:open-sesame", "page": "Sorry"}

@@ -143,9 +143,6 @@ def build_mutants(mode: str) -> Path:
     shutil.rmtree(directory, ignore_errors=True)
     sources = directory / "zig"
     shutil.copytree(ROOT / "zig", sources, ignore=shutil.ignore_patterns(".zig-cache", "zig-out"))
-    (directory / "build").mkdir()
-    script = "build/protocol_libraries.py"  # build.zig runs it.
-    (directory / script).symlink_to(ROOT / script)
     for mutant in MUTANTS:
         file = sources / "src" / mutant.file
         file.write_text(mutant.apply(file.read_text()))

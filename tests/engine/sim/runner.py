@@ -41,7 +41,7 @@ class Result:
 
 def build(mode: str, sources: Path = ROOT / "zig", prefix: Path = OUT) -> Path:
     """Compile the simulation in the mode `debug` or `safe`, and return the program."""
-    command = [sys.executable, "build/zig_archive.py", "sim"]
+    command = [sys.executable, "build/zig_build.py", "sim"]
     options = ["--build-file", str(sources / "build.zig"), "--prefix", str(prefix)]
     environment = os.environ | {"NEUROCACHE_ZIG_OPTIMIZE": mode}
     subprocess.run([*command, *options], cwd=ROOT, env=environment, check=True)

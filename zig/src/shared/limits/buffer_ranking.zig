@@ -89,7 +89,11 @@ pub const Ranking = struct {
         for (1..class_count + 1) |distance| {
             const own = self.by_class[class_count - distance].raw;
             const all = own + others.by_class[class_count - distance].raw;
-            if (all > left) return share + @as(u64, @intCast(@as(u128, left) * own / all));
+            if (all > left) {
+                // The product can exceed 64 bits, and an error of one byte does not matter.
+                const product = @as(f64, @floatFromInt(left)) * @as(f64, @floatFromInt(own));
+                return share + @as(u64, @intFromFloat(product / @as(f64, @floatFromInt(all))));
+            }
             share += own;
             left -= all;
         }
