@@ -36,11 +36,13 @@ HEAD = [
 CLOSE = b"\x1c\0\0\0"
 PADDING_BYTES = 1160
 """An Initial packet is padded to fill its datagram (RFC 9000 section 14.1)."""
-OTHER_PROCESS = """
+OTHER_PROCESS = f"""
 import sys
-from tests.engine.protocols.test_http3_early_data import EngineDriver, set_up
+from tests.engine.engine_driver import EngineDriver
+from tests.engine.protocols.tls_client import OWN
 with EngineDriver() as driver:
-    set_up(driver)
+    driver.engine.set_ticket_keys([{TICKET_KEY!r}])
+    driver.engine.set_certificates([OWN])
     print(driver.engine.port, flush=True)
     sys.stdin.read()
 """

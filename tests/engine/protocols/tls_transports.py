@@ -68,8 +68,8 @@ class TcpConnection:
             self._tls = context.wrap_socket(
                 plain, server_hostname=offer.name or None, session=session
             )
-        self.is_resumed: bool = self._tls.session_reused
-        self.certificate = ssl.DER_cert_to_PEM_cert(self._tls.getpeercert(True)).encode()
+        self.is_resumed = bool(self._tls.session_reused)
+        self.certificate = ssl.DER_cert_to_PEM_cert(self._tls.getpeercert(True) or b"").encode()
 
     @staticmethod
     def _make_context(transport: Transport, offer: Offer) -> ssl.SSLContext:

@@ -94,10 +94,10 @@ def test_one_node_orders_another_serves_the_challenge_and_all_get_it(tmp_path: P
             wait_until(lambda: resumes(one, other, "a.example.org", root), "common ticket keys")
             for transport in Transport:
                 ticket = None
-                for edge in (one, other):
-                    with open_connection(transport, edge.port, ticket=ticket) as connection:
+                for address in (one, other):
+                    with open_connection(transport, address.port, ticket=ticket) as connection:
                         connection.get()
-                    assert connection.is_resumed == (edge is other)
+                    assert connection.is_resumed == (address is other)
                     ticket = connection.ticket
         finally:
             for each in nodes:
