@@ -56,7 +56,7 @@ models: native torch $(ONNX) ## pretrain the GPT-2 and PPO weights that ship wit
 	@PYTHONPATH=$(ONNX) $(PYTHON) -m neuro.learning.gpt.pretraining
 	@$(PYTHON) -m neuro.learning.eviction.pretraining
 
-ml-bundle: torch
+ml-bundle: freeze
 	@$(PYTHON) packaging/ml_bundle.py
 
 deb: freeze ml-bundle ## build dist/neurocache_VERSION_ARCH.deb with the binary, systemd unit and configuration
@@ -66,10 +66,19 @@ image: freeze ml-bundle ## build dist/neurocache-image_VERSION_ARCH.tar.gz for `
 	@$(PYTHON) packaging/container/image.py
 
 release: export NEUROCACHE_RELEASE := 1
-release: program slim deb image ## build dist/release: binaries, package, image, checksums, SBOM (CycloneDX), release notes and install script
+release: locked-runtime program slim deb image ## build dist/release: binaries, package, image, checksums, SBOM (CycloneDX), release notes and install script
 	@$(PYTHON) packaging/release/make.py
 
-.PHONY: lock
+.PHONY: locked-runtime sbom lock-runtime lock
+locked-runtime: | $(PYTHON)
+	@$(PYTHON) packaging/runtime.py require
+
+sbom: program ## write dist/neurocache.cdx.json, the SBOM of the single binary
+	@$(PYTHON) packaging/release/sbom.py
+
+lock-runtime: | $(PYTHON) ## update packaging/runtime.lock, the binary's CPython and libraries; needs micromamba
+	@$(PYTHON) packaging/runtime.py lock
+
 lock: | $(PYTHON) ## update requirements.lock from pyproject.toml; LOCK_ARGS=--upgrade takes the newest versions
 	@$(PYTHON) build/python_packages.py lock $(LOCK_ARGS)
 
@@ -149,12 +158,12 @@ test-extended: ## run only the tests that test-all adds: the remaining tests wit
 test-all: ## run test and test-extended with one summary
 	@$(RUN_TESTS) all
 
-test-changed: program test-programs test-etcd ## run all tests, extended ones included, of the areas that differ from SINCE (default: the upstream branch)
+test-changed: program test-torch test-programs test-etcd ## run all tests, extended ones included, of the areas that differ from SINCE (default: the upstream branch)
 	@$(PYTHON) build/changed_tests.py $(SINCE) >build/out/changed-tests
 	@if grep -qx zig build/out/changed-tests; then $(MAKE) --no-print-directory test-zig; fi
 	@$(PYTEST) -m "not release" $$(grep -vx zig build/out/changed-tests) $(PYTEST_ARGS)
 
-test-release: ## run the tests that only a release needs: reproducibility, source distribution, Raft mutants, benchmark smoke tests
+test-release: ## run the tests that only a release needs: reproducibility, portability, source distribution, Raft mutants, benchmark smoke tests
 	@$(RUN_TESTS) release
 
 test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 1.2 GB into build/out; needs micromamba
@@ -220,6 +229,7 @@ test-python-extended: tools
 		$(PYTEST) -m "extended and not release" $(PYTEST_ARGS) || failed=1; wait $$! && [[ ! -v failed ]]
 
 test-python-release: tools
+	@packaging/test_programs.sh release
 	@$(PYTEST) -m release $(PYTEST_ARGS)
 
 check: check-python check-zig check-dashboard ## run linters, formatters, type checks, import layer checks, the C ABI check and dashboard unit tests
@@ -259,7 +269,7 @@ soak: tools ## run the soak test NAME, by default that of the KV store; NAME=lis
 # The previous version. After a release, set this to the commit of that release.
 UPGRADE_FROM ?= 70762e03386325738e9161cc62f47bd1ccca98f4
 
-# This copies system libraries, so it must not run while apt upgrades them.
+# Without micromamba, this copies system libraries, so it must not run while apt upgrades them.
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (one-directory) program in build/out/freeze/neurocache
 	@$(PYTHON) packaging/freeze.py
 

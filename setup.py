@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 from setuptools import find_packages, setup
+from setuptools.command.build import build
 from setuptools.command.build_py import build_py
 
 ROOT = Path(__file__).resolve().parent
@@ -21,6 +22,7 @@ sys.path.insert(0, str(ROOT / "build"))
 # build/ is not a package: `build` is the name of PyPA's front end.
 import dashboard  # noqa: E402
 import extensions  # noqa: E402
+import notices  # noqa: E402
 
 
 class BuildModules(build_py):
@@ -33,10 +35,24 @@ class BuildModules(build_py):
         super().run()
 
 
+class BuildWithNotices(build):
+    """A `build` command that adds the notices of what the wheel links and bundles."""
+
+    def run(self) -> None:
+        """Write the notices last, when the contents are known."""
+        super().run()
+        package = Path(self.build_lib, "neuro")
+        notices.write(notices.describe_wheel(package), package)
+
+
 setup(
     packages=[*find_packages(include=["neuro", "neuro.*"]), extensions.PACKAGE],
     package_dir={extensions.PACKAGE: "_core"},
     ext_modules=extensions.extension_modules(),
-    cmdclass={"build_ext": extensions.BuildExtensions, "build_py": BuildModules},
+    cmdclass={
+        "build": BuildWithNotices,
+        "build_ext": extensions.BuildExtensions,
+        "build_py": BuildModules,
+    },
     options={"build": {"build_base": extensions.BUILD_BASE}},
 )

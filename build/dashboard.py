@@ -8,11 +8,15 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import json
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import quote
+
+import notices
 
 ROOT = Path(__file__).resolve().parent.parent
 WEB = ROOT / "web"
@@ -37,7 +41,28 @@ def build_dashboard() -> None:
     for file in [file for file in STATIC.rglob("*") if file.suffix in _PACKED]:
         packed = gzip.compress(file.read_bytes(), 9, mtime=0)
         file.with_name(f"{file.name}.gz").write_bytes(packed)
+    (STATIC / "packages.json").write_text(json.dumps(describe_packages()))
     STAMP.write_text(f"{state}\n", encoding="ascii")
+
+
+def describe_packages() -> list[notices.Component]:
+    """Return the npm packages that the dashboard sends to browsers, with their license texts."""
+    components = []
+    for path, locked in json.loads((WEB / "package-lock.json").read_bytes())["packages"].items():
+        if path and not locked.get("dev") and not locked.get("devOptional"):
+            name = path.rpartition("node_modules/")[2]
+            files = (
+                each for each in (WEB / path).iterdir() if notices.LICENSE_FILE.match(each.name)
+            )
+            component = notices.Component(
+                name=name,
+                version=locked["version"],
+                license=locked.get("license", ""),
+                notice="\n".join(file.read_text(encoding="utf-8") for file in sorted(files)),
+                purl=f"pkg:npm/{quote(name)}@{locked['version']}",
+            )
+            components.append(component)
+    return components
 
 
 def install_packages() -> None:
@@ -82,7 +107,7 @@ def _find_npm() -> list[str]:
 
 def _digest() -> str:
     """Return a digest of the names and contents of all dashboard sources."""
-    seen = hashlib.sha256()
+    seen = hashlib.sha256(Path(__file__).read_bytes())
     files = {file for pattern in _SOURCES for file in WEB.glob(pattern) if file.is_file()}
     for file in sorted(files):
         seen.update(f"\0{file.relative_to(WEB)}\0".encode() + file.read_bytes())

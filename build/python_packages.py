@@ -172,6 +172,8 @@ def _translate_pip_configuration() -> tuple[list[str], dict[str, str]]:
     options = ["--index-strategy=unsafe-best-match", *(f"--find-links={each}" for each in links)]
     if pip.get("NO_INDEX", "").lower() in ("1", "true", "yes", "on"):
         options.append("--no-index")
+    # pyvips would otherwise link the libvips of the host, instead of using pyvips-binary.
+    environment["PKG_CONFIG"] = "false"
     return options, {"UV_HTTP_TIMEOUT": "180"} | environment | os.environ
 
 

@@ -43,12 +43,12 @@ DEFAULT = (
     Step("Python tests", ("test-python",)),
 )
 EXTENDED = (
-    Step("Test programs", ("test-programs",)),
+    Step("Test programs", ("test-programs", "test-torch")),
     # The Python tests often wait, which leaves CPU time for the compilers.
     Step("Extended tests", ("test-python-extended", "test-zig-release", "test-race")),
 )
 RELEASE = (
-    Step("Test programs, binary", ("test-programs", "test-etcd", "program")),
+    Step("Test programs, binary", ("test-programs", "test-etcd", "test-torch", "program")),
     Step("Release tests", ("test-python-release",)),
 )
 SUITES = {

@@ -18,17 +18,21 @@ expect() { # EXPECTED COMMAND...
     printf 'ok: %s\n' "$words"
 }
 
+create_clean_root() { # SUITE
+    local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1
+    [[ ! -e $clean/etc/ssl/certs/ca-certificates.crt ]] || return 0
+    say "debootstrap $1"
+    rm -rf "$clean"
+    mkdir -p "${clean%/*}"
+    debootstrap --variant=minbase --include=adduser,ca-certificates,procps "$1" "$clean" "$mirror"
+}
+
 # Creates the system, then re-executes the script in new namespaces, so that nothing is left behind on failure.
 enter_clean_root() { # SUITE
-    local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1
+    local clean=$PWD/build/out/roots/$1
     [[ $(id -u) == 0 ]] || fail "creating a chroot requires root"
     if [[ ${TRY_INSIDE:-} != 1 ]]; then
-        if [[ ! -e $clean/etc/ssl/certs/ca-certificates.crt ]]; then
-            say "debootstrap $1"
-            rm -rf "$clean"
-            mkdir -p "${clean%/*}"
-            debootstrap --variant=minbase --include=adduser,ca-certificates,procps "$1" "$clean" "$mirror"
-        fi
+        create_clean_root "$1"
         TRY_INSIDE=1 exec unshare --mount --net --pid --fork --kill-child "$0" "$1"
     fi
     ip link set lo up

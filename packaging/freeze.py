@@ -1,26 +1,38 @@
 """`make freeze`: builds a wheel, installs it in isolation, and freezes it with PyInstaller.
 
-The result is build/out/freeze/neurocache. neurocache.spec defines its contents.
+The result is build/out/freeze/neurocache. neurocache.spec defines its contents, and runtime.py
+provides the interpreter and the packages.
 """
 
 from __future__ import annotations
 
+import ast
 import hashlib
 import os
 import shutil
 import subprocess
 import sys
+import sysconfig
+import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(ROOT / "build"))
+
+import elf_files  # noqa: E402
+import inventory  # noqa: E402
+from runtime import NOT_PORTABLE, Runtime, get_runtime  # noqa: E402
+
+import notices  # noqa: E402  (build/ is not a package)
+
 WORK = ROOT / "build" / "out" / "freeze"
 SITE = WORK / "site"
 PROGRAM = WORK / "neurocache" / "neurocache"
 STAMP = WORK / "sources"
 SOURCES = (
     *("neuro/**/*", "_core/*.p*", "zig/src/**/*", "zig/include/*", "build/*.*"),
-    *("packaging/freeze.py", "packaging/launcher.py", "packaging/neurocache.spec"),
-    *("packaging/notices.py", "packaging/licenses/*", "web/package-lock.json"),
+    *("packaging/*.py", "packaging/neurocache.spec", "packaging/components.toml"),
+    *("packaging/licenses/*", "_core/libraries.json", "zig/*.zig"),
     *("requirements.lock", "pyproject.toml", "setup.py"),
 )
 
@@ -31,7 +43,10 @@ def freeze() -> Path:
     Raises:
         subprocess.CalledProcessError: A step failed and printed the reason.
     """
-    state = _digest()
+    runtime = get_runtime()
+    if not runtime.is_locked:
+        print(f"freeze: {NOT_PORTABLE}", file=sys.stderr)
+    state = _digest(runtime)
     if PROGRAM.exists() and STAMP.exists() and STAMP.read_text() == state:
         return PROGRAM
     shutil.rmtree(WORK, ignore_errors=True)
@@ -40,27 +55,41 @@ def freeze() -> Path:
     for copied in (ROOT / "build" / "out" / "setuptools").glob("lib.*/neuro/**/*"):
         if copied.is_file() and copied.suffix != ".so":
             copied.unlink()
-    python = [sys.executable, "-m"]
     print_progress("1/3 building the wheel")
-    pip = [*python, "pip", "--quiet"]
-    run(*pip, "wheel", "--no-build-isolation", "--no-deps", "--wheel-dir", str(WORK), str(ROOT))
-    (wheel,) = WORK.glob("neurocache-*.whl")
-    print_progress("2/3 installing the wheel in a staging directory")
-    run(*pip, "install", "--no-deps", "--no-index", "--target", str(SITE), str(wheel))
-    print_progress("3/3 bundling it with PyInstaller")
+    # The build tools in our own environment work with any Python version.
+    build = ("build", "--quiet", "--quiet", "--wheel", "--no-isolation", "--skip-dependency-check")
+    run(runtime, *build, f"--outdir={WORK}", str(ROOT), PYTHONPATH=sysconfig.get_path("purelib"))
+    with zipfile.ZipFile(next(WORK.glob("neurocache-*.whl"))) as wheel:
+        wheel.extractall(SITE)
+    print_progress("2/3 bundling it with PyInstaller")
+    # PyInstaller bundles the libraries that the dynamic loader finds.
+    libraries = {"LD_LIBRARY_PATH": str(runtime.directory / "python/lib")}
     run(
-        *python,
-        "PyInstaller",
-        "--log-level=WARN",
-        "--noconfirm",
-        f"--distpath={WORK}",
-        f"--workpath={WORK / 'work'}",
+        runtime,
+        *("PyInstaller", "--log-level=WARN", "--noconfirm"),
+        *(f"--distpath={WORK}", f"--workpath={WORK / 'work'}"),
         str(ROOT / "packaging" / "neurocache.spec"),
+        PYTHONPATH=f"{SITE}:{runtime.directory / 'freezer'}",
+        NEUROCACHE_FREEZE_SITE=str(SITE),
+        **(libraries if runtime.is_locked else {}),
     )
     drop_debug_symbols(PROGRAM.parent)
-    run(sys.executable, str(ROOT / "packaging" / "notices.py"), str(WORK))
+    print_progress("3/3 checking its contents")
+    components = inventory.describe_program(read_third_party_files(), runtime)
+    inventory.write(components + notices.describe_wheel(SITE / "neuro"), PROGRAM.parent)
+    if runtime.is_locked:
+        elf_files.check_portable(PROGRAM.parent)
     STAMP.write_text(state)
     return PROGRAM
+
+
+def read_third_party_files() -> set[Path]:
+    """Return the source path of each file that PyInstaller bundled, except for our own."""
+    modules = ast.literal_eval((WORK / "work/neurocache/PYZ-00.toc").read_text())[1]
+    files = ast.literal_eval((WORK / "work/neurocache/COLLECT-00.toc").read_text())[0]
+    # Namespace packages and symbolic links have no absolute source path.
+    sources = (Path(source) for _, source, _ in (*modules, *files) if source.startswith("/"))
+    return {source for source in sources if not source.is_relative_to(WORK)}
 
 
 def drop_debug_symbols(folder: Path) -> None:
@@ -68,11 +97,11 @@ def drop_debug_symbols(folder: Path) -> None:
     found = [file for file in folder.rglob("*.so*") if file.is_file() and not file.is_symlink()]
     # strip corrupts libvips, whose headers were rewritten for its wheel.
     found = [file for file in found if "libvips" not in file.name]
-    run("strip", "--strip-debug", *map(str, found))
+    subprocess.run(["strip", "--strip-debug", *found], check=True)
 
 
-def _digest() -> str:
-    seen = hashlib.sha256(sys.version.encode())
+def _digest(runtime: Runtime) -> str:
+    seen = hashlib.sha256(runtime.directory.name.encode())
     seen.update(os.environb.get(b"NEUROCACHE_ZIG_OPTIMIZE", b""))
     files = {file for pattern in SOURCES for file in ROOT.glob(pattern)}
     for file in sorted(files):
@@ -81,10 +110,10 @@ def _digest() -> str:
     return seen.hexdigest()
 
 
-def run(*command: str) -> None:
-    """Run a command outside the source tree, so that it imports the installed package."""
-    environment = os.environ | {"PYTHONPATH": str(SITE), "NEUROCACHE_FREEZE_SITE": str(SITE)}
-    subprocess.run(command, cwd=WORK, env=environment, check=True)
+def run(runtime: Runtime, *command: str, **environment: str) -> None:
+    """Run a module outside the source tree, so that it imports the installed package."""
+    environment = os.environ | environment | {"PYTHONNOUSERSITE": "1"}
+    subprocess.run([runtime.python, "-m", *command], cwd=WORK, env=environment, check=True)
 
 
 def print_progress(step: str) -> None:

@@ -1,32 +1,34 @@
 """Collects trimmed copies of torch, onnxruntime and numpy for the binary, package and image.
 
-The packages come from the virtual environment, where `make torch` installs them.
+The packages come from requirements.lock, for the interpreter that runtime.py provides.
 `neuro.util.ml_runtime_loader` makes them importable. They need a copy of the standard library,
 because the frozen program contains only the modules that it uses itself.
 """
 
 from __future__ import annotations
 
-import platform
 import shutil
 import subprocess
 import sys
-import sysconfig
-from importlib.metadata import distribution, version
 from pathlib import Path
 from typing import Final
 
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "build"))
 
-import notices  # noqa: E402
+import elf_files  # noqa: E402
+import freeze  # noqa: E402
+import inventory  # noqa: E402
+from runtime import Runtime, get_runtime  # noqa: E402
 
 import build_cache  # noqa: E402  (build/ is not a package)
+import notices  # noqa: E402
+import python_packages  # noqa: E402
 
 FOLDER = ROOT / "build" / "out" / "ml-bundle" / "learning"
 PARTS: Final = {
     "inference": ("onnxruntime", "numpy", "protobuf", "flatbuffers"),
-    "training": ("torch", "typing_extensions", "sympy", "mpmath"),
+    "training": ("torch", "typing-extensions", "sympy", "mpmath"),
 }
 """`torch.optim` imports `torch._dynamo`, which needs sympy and mpmath. torch loads its other
 dependencies (networkx, Jinja2) only to compile models."""
@@ -36,9 +38,11 @@ UNUSED: Final = (
     *("torch/bin/[!t]*", "torch/bin/test_*"),
     *("onnxruntime/capi/libonnxruntime.so*", "onnxruntime/transformers", "onnxruntime/tools"),
     *("onnxruntime/quantization", "numpy/*/tests", "numpy/tests", "numpy/_core/include"),
-    *("sympy/**/tests", "mpmath/tests"),
+    *("sympy/**/tests", "mpmath/tests", "bin", "share", ".lock"),
     *("library/test", "library/idlelib", "library/lib2to3", "library/ensurepip", "library/tkinter"),
     *("library/turtledemo", "library/site-packages", "library/config-*", "library/*/test*"),
+    # These link libraries that the frozen program lacks.
+    *(f"library/lib-dynload/{name}*" for name in ("_crypt", "_curses", "_tkinter", "nis")),
     # These link libraries that are under the GPL.
     *("library/lib-dynload/readline.*", "library/lib-dynload/_*dbm.*"),
 )
@@ -50,34 +54,28 @@ STRIPPED: Final = ("torch/lib/*.so*", "onnxruntime/capi/*.so")
 
 
 def collect() -> Path:
-    """Return the directory with the trimmed packages in the build cache, and link `FOLDER` to it.
-
-    Raises:
-        importlib.metadata.PackageNotFoundError: A package is not installed.
-        notices.LicenseError: A package has no acceptable license.
-    """
-    recipe = (Path(__file__), Path(notices.__file__), *sorted(ROOT.glob("packaging/licenses/*")))
-    versions = (sys.version, platform.machine(), *(version(name) for name in PACKAGES))
-    inputs = [*map(Path.read_bytes, recipe), *map(str.encode, versions)]
-    folder = build_cache.get_entry("ml-bundle", inputs, _copy_packages) / FOLDER.name
+    """Return the build cache's directory with the trimmed packages, and link `FOLDER` to it."""
+    runtime, pins = get_runtime(), python_packages.read_lock()
+    recipe = ("packaging/ml_bundle.py", "packaging/inventory.py", "packaging/components.toml")
+    patterns = (*recipe, "packaging/licenses/*", "build/notices.py")
+    inputs = [file.read_bytes() for pattern in patterns for file in sorted(ROOT.glob(pattern))]
+    inputs += [runtime.directory.name.encode(), *(pins[name].text.encode() for name in PACKAGES)]
+    entry = build_cache.get_entry("ml-bundle", inputs, lambda entry: _fill(entry, runtime))
+    folder = entry / FOLDER.name
     FOLDER.parent.mkdir(parents=True, exist_ok=True)
     FOLDER.unlink(missing_ok=True)
     FOLDER.symlink_to(folder)
     return folder
 
 
-def _copy_packages(entry: Path) -> None:
+def _fill(entry: Path, runtime: Runtime) -> None:
     print("bundle: collecting torch, onnxruntime and numpy", flush=True)
     folder = entry / FOLDER.name
+    pins = python_packages.read_lock()
     for part, names in PARTS.items():
-        for name in names:
-            for file in distribution(name).files or ():
-                if ".." not in file.parts and "__pycache__" not in file.parts:
-                    target = folder / part / "packages" / file
-                    target.parent.mkdir(parents=True, exist_ok=True)
-                    shutil.copy(str(file.locate()), target)
+        runtime.install({name: pins[name] for name in names}, f"--target={folder / part}/packages")
     shutil.copytree(
-        sysconfig.get_path("stdlib"),
+        runtime.evaluate("sysconfig.get_path('stdlib')"),
         folder / "inference" / "library",
         ignore=shutil.ignore_patterns("__pycache__", "site-packages", "test", "*.a"),
         symlinks=True,
@@ -89,9 +87,14 @@ def _copy_packages(entry: Path) -> None:
     for pattern in STRIPPED:
         for path in folder.glob(f"*/packages/{pattern}"):
             subprocess.run(["strip", "--strip-unneeded", path], check=True)
-    described = (notices.describe_package(distribution(name)) for name in PACKAGES)
-    (folder / notices.FILE_NAME).write_text(notices.render(described), encoding="utf-8")
+    components: list[notices.Component] = []
+    for site in sorted(folder.glob("*/packages")):
+        files = filter(Path.is_file, site.rglob("*"))
+        components += inventory.describe_packages(files, site, "runtime", "train")
+    inventory.write(components, folder)
 
 
 if __name__ == "__main__":
-    collect()
+    bundle = collect()
+    if get_runtime().is_locked:
+        elf_files.check_portable(freeze.PROGRAM.parent, bundle)

@@ -12,7 +12,7 @@ analysis = Analysis(
     [str(Path(SPECPATH) / "launcher.py")],
     pathex=[SITE],
     datas=[
-        *collect_data_files("neuro", excludes=["**/*.pyi", "**/*.pxd"]),
+        *collect_data_files("neuro", excludes=["**/*.pyi", "**/*.pxd", "THIRD_PARTY_NOTICES.txt"]),
         *collect_data_files("tldextract"),  # Some DNS providers read its list of suffixes.
         *copy_metadata("neurocache"),
     ],
@@ -29,11 +29,8 @@ analysis = Analysis(
         "uvloop",
     ],
     excludes=[
-        *("torch", "onnxruntime", "numpy", "tkinter", "IPython", "setuptools", "Cython", "ziglang"),
+        *("torch", "onnxruntime", "numpy", "tkinter", "setuptools"),
         *("readline", "_gdbm", "_dbm"),  # These link libraries that are under the GPL.
-        *("httpx", "httpcore", "h2", "trio"),  # Optional imports of dnspython.
-        "cython",  # An optional import of pydantic.
-        *("pytest", "_pytest", "hypothesis", "mypy", "ast_serialize", "librt", "PIL"),
     ],
     noarchive=False,
 )

@@ -21,10 +21,11 @@ import zstandard
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "build"))
 
+import elf_files  # noqa: E402
 import ml_bundle  # noqa: E402
-import notices  # noqa: E402
 
 import build_cache  # noqa: E402  (build/ is not a package)
+import notices  # noqa: E402
 import zig_build  # noqa: E402
 
 if TYPE_CHECKING:
@@ -131,6 +132,7 @@ def main(arguments: list[str]) -> int:
         file, learning = FILE, ml_bundle.collect()
     print("single binary: compiling the launcher", flush=True)
     launcher = build_launcher()
+    elf_files.check_portable(launcher)
     print("single binary: compressing", flush=True)
     pack(FROZEN, file, launcher, learning)
     print(f"single binary: {file} ({file.stat().st_size / 1e6:.0f} MB)")

@@ -3,7 +3,7 @@
 # Services that the Debian packages would start are kept stopped.
 # With NEUROCACHE_REQUIRE_ALL=1 a missing program is an error.
 #
-#     packaging/test_programs.sh [buckets|kubernetes]   # NAME adds the programs of `make test-NAME`
+#     packaging/test_programs.sh [buckets|kubernetes|release]   # NAME adds the programs of `make test-NAME`
 set -euo pipefail
 
 # program or library | Debian package | what is not tested without it
@@ -43,6 +43,10 @@ conda_programs=("helm|helm|kubernetes-helm=4.2.0|the Helm chart")
 
 if [[ ${1:-} == applications ]]; then
     conda_programs+=("oauth2-proxy|auth|oauth2-proxy=7.15.1|a login through forward authentication")
+fi
+
+if [[ ${1:-} == release ]]; then
+    programs+=("debootstrap|debootstrap|the single binary on Debian 11, 12 and 13")
 fi
 
 if [[ ${1:-} == buckets ]]; then

@@ -1,4 +1,4 @@
-"""`neurocache licenses`: print the third-party notices that packaging/notices.py wrote."""
+"""`neurocache licenses`: print the third-party notices that build/notices.py wrote."""
 
 import sys
 from pathlib import Path
@@ -17,6 +17,8 @@ app = App()
 def print_licenses() -> None:
     """Print the licenses of bundled third-party software."""
     file = Path(sys.executable).with_name(FILE_NAME)
+    if not file.is_file():
+        file = Path(__file__).parents[1] / FILE_NAME  # Installed from a wheel.
     if not file.is_file():
         fail(
             "this installation has no notices file: only packaged builds bundle their dependencies",

@@ -12,10 +12,14 @@ from pathlib import Path
 import neuro
 from neuro.cli.main import render_completion
 
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT / "packaging"))
+
+import elf_files  # noqa: E402
+
 HERE = Path(__file__).resolve().parent
 UNIT = HERE.parents[1] / "neuro/cli/setup/neurocache.service"
 """The unit is part of the program, so that `neurocache up` can install it without a package."""
-ROOT = HERE.parent.parent
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 LEARNING = (ROOT / "build" / "out" / "ml-bundle" / "learning").resolve()
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -77,7 +81,7 @@ def build(folder: Path = FROZEN, learning: Path = LEARNING, target: Path = ROOT 
             version=neuro.__version__,
             architecture=architecture,
             size_kib=size // 1024,
-            glibc=platform.libc_ver()[1],  # The frozen program is linked against this host's glibc.
+            glibc=elf_files.find_glibc_version(folder, learning),
         )
         (tree / "DEBIAN/control").write_text(control)
         words = ("dpkg-deb", "--root-owner-group", "-Zxz", "-z1", "--build", tree, package)

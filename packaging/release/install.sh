@@ -33,11 +33,11 @@ choose_file() {
         aarch64 | arm64) file=$variant-linux-aarch64 ;;
         *) fail "no binary is available for the architecture $(uname -m)" "Build from source as described in the README" ;;
     esac
-    # The binary needs Debian 12's glibc or later. Alpine uses musl.
+    # Alpine uses musl.
     libc=$(getconf GNU_LIBC_VERSION 2>/dev/null) || fail "glibc not found: NeuroCache requires the GNU C library" "Use the container image"
     libc=${libc#glibc }
-    [ "${libc%%.*}" -gt 2 ] || [ "${libc#*.}" -ge 36 ] ||
-        fail "glibc $libc is too old: NeuroCache requires 2.36 or later (Debian 12, Ubuntu 24.04 or newer)" "Use the container image"
+    [ "${libc%%.*}" -gt 2 ] || [ "${libc#*.}" -ge 28 ] ||
+        fail "glibc $libc is too old: NeuroCache requires 2.28 or later (RHEL 8, Debian 10, Ubuntu 20.04 or newer)" "Use the container image"
 }
 
 install_file() {

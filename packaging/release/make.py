@@ -6,7 +6,6 @@ NEUROCACHE_RELEASES is the base URL of the releases. It is written into the inst
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import platform
 import re
@@ -17,11 +16,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "build"), str(ROOT / "packaging")]
 
+import inventory  # noqa: E402
 import ml_bundle  # noqa: E402
-import notices  # noqa: E402
-from sbom import describe  # noqa: E402
+import sbom  # noqa: E402
 
 import neuro  # noqa: E402
+import notices  # noqa: E402
 
 DIST = ROOT / "dist"
 RELEASE = DIST / "release"
@@ -59,21 +59,31 @@ def write_sums(folder: Path) -> None:
     (folder / SUMS).write_text("".join(lines))
 
 
+def check_pinned(components: list[notices.Component]) -> None:
+    """Raise ValueError if a component did not come from a lock."""
+    origins = ((each["name"], each.get("origin", "pinned")) for each in components)
+    if unpinned := [f"{name} ({origin})" for name, origin in origins if origin != "pinned"]:
+        raise ValueError(
+            f"these components are not pinned: {', '.join(unpinned)}\n"
+            "Build with micromamba, and from the archives in build/sources.toml"
+        )
+
+
 def collect(folder: Path) -> None:
     """Copy the release files for this version and CPU architecture into an empty directory."""
     shutil.rmtree(folder, ignore_errors=True)
+    check_pinned(inventory.read(FROZEN))
     folder.mkdir(parents=True)
     notes = read_notes((ROOT / "CHANGELOG.md").read_text(), neuro.__version__)
     releases = os.environ.get("NEUROCACHE_RELEASES", "")
     (folder / "NOTES.md").write_text(format_install_command(releases, neuro.__version__) + notes)
-    for program, packages, parts in (
-        ("neurocache", ml_bundle.PACKAGES, (FROZEN, ml_bundle.FOLDER)),
-        ("neurocache-slim", (), (FROZEN,)),
+    for program, parts in (
+        ("neurocache", (FROZEN, ml_bundle.FOLDER)),
+        ("neurocache-slim", (FROZEN,)),
     ):
         name = f"{program}-linux-{platform.machine()}"
         shutil.copy2(DIST / program, folder / name)
-        contents = json.dumps(describe(folder / name, FROZEN, packages), indent=1)
-        (folder / f"{name}.cdx.json").write_text(f"{contents}\n")
+        sbom.write(folder / name, has_ml_bundle=ml_bundle.FOLDER in parts)
         texts = ((part / notices.FILE_NAME).read_bytes() for part in parts)
         (folder / f"{name}.notices.txt").write_bytes(b"\n".join(texts))
     for made in DIST.glob(f"neurocache*_{neuro.__version__}_*"):

@@ -80,6 +80,8 @@ def test_wheel_builds_from_the_source_archive_without_a_c_compiler(
         "neuro",
         f"neurocache-{PROJECT_VERSION}.dist-info",
     }
+    text = (tmp_path / "site/neuro/THIRD_PARTY_NOTICES.txt").read_text()
+    assert all(f"\n{name} " in text.lower() for name in ("boringssl", "nghttp3", "react"))
     imports = "; ".join(f"import neuro._core.{module}" for module in modules)
     check = f"{imports}; import neuro; assert neuro.__file__.startswith({str(tmp_path)!r})"
     run(sys.executable, "-c", check, cwd=tmp_path, PYTHONPATH=str(tmp_path / "site"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import subprocess
+import sys
 import tarfile
 from collections.abc import Iterator
 from functools import partial
@@ -16,7 +17,6 @@ from types import ModuleType
 import pytest
 
 import neuro
-import protocol_libraries
 from tests.distribution.scripts import load
 from tests.support.repository import ROOT
 
@@ -129,27 +129,17 @@ def test_notes_are_what_the_changelog_says_of_the_version(make: ModuleType) -> N
     assert make.read_notes((ROOT / "CHANGELOG.md").read_text(), neuro.__version__)
 
 
-@pytest.mark.needs("dpkg-query")
-def test_the_contents_name_every_library_with_its_version(make: ModuleType, tmp_path: Path) -> None:
-    (tmp_path / "_internal").mkdir()
-    (tmp_path / "_internal" / "libssl.so.3").touch()
-    program = tmp_path / "neurocache"
-    program.write_text(PROGRAM)
-    document = make.describe(program, tmp_path, ["Cython", "typing_extensions"])
-    parts = {part["name"]: part for part in document["components"]}
-    names = [part["name"] for part in document["components"]]
-    assert names.count("cython") == names.count("typing-extensions") == 1
-    wanted = {"cpython", "h11", "cryptography", "uvloop", "nghttp2", "ngtcp2", "zstd", "react"}
-    assert wanted <= parts.keys()
-    folder = protocol_libraries.library_folder()
-    assert parts["nghttp3"]["version"] == protocol_libraries.read_version(folder, "nghttp3")
-    for package, version in protocol_libraries.read_package_versions(folder).items():
-        assert parts[package]["version"] == version
-    assert parts.keys() & {"libssl3", "libssl3t64"}
-    assert all(part["version"] and "@" in part["purl"] for part in parts.values())
-    assert not parts.keys() & {"torch", "pytest"}, "only what a node loads"
-    digest = hashlib.sha256(PROGRAM.encode()).hexdigest()
-    assert document["metadata"]["component"]["hashes"] == [{"alg": "SHA-256", "content": digest}]
+@pytest.mark.parametrize("origin", ["debian", "directory", "system"])
+def test_release_refuses_a_component_that_is_not_pinned(make: ModuleType, origin: str) -> None:
+    with pytest.raises(ValueError, match=rf"not pinned: b \({origin}\)"):
+        make.check_pinned([{"name": "a", "origin": "pinned"}, {"name": "b", "origin": origin}])
+
+
+def test_release_refuses_to_start_without_micromamba(tmp_path: Path) -> None:
+    command = [sys.executable, str(ROOT / "packaging/runtime.py"), "require"]
+    result = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, check=False)
+    assert result.returncode == 1
+    assert b"micromamba is not installed" in result.stderr
 
 
 def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import subprocess
 from collections.abc import Callable, Iterator
+from importlib.metadata import version
 
 import pytest
 from PIL import ExifTags, Image
@@ -125,5 +126,9 @@ def test_curl_gets_the_original_format(site: ImageSite) -> None:
 def test_libvips_ships_as_a_replaceable_file_with_its_license(site: ImageSite) -> None:
     (notices,) = site.node.log_file.parent.glob("unpacked/*/THIRD_PARTY_NOTICES.txt")
     assert list(notices.parent.glob("_internal/pyvips_binary.libs/libvips*"))
-    for text in ("libvips: LGPL-3.0", "Text of /usr/share/common-licenses/LGPL-3", "Open Media"):
+    for text in (
+        f"libvips {version('pyvips-binary')}: LGPL-3.0",
+        "Text of /usr/share/common-licenses/LGPL-3",
+        "Open Media",
+    ):
         assert text in notices.read_text()
