@@ -1,4 +1,4 @@
-# Runs the gate, .ci/run, on both supported versions of Debian.
+# Runs the gate, .ci/run, on both supported versions of Debian, and `make test` on Fedora and on ARM.
 name: ci
 on:
   push:
@@ -27,13 +27,51 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      # .ci/run installs everything else, but Debian does not package Helm.
+      # .ci/run installs everything else, but Debian packages neither Helm nor micromamba.
       - uses: azure/setup-helm@v4
         with:
           version: v4.2.0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
           name: test-reports-debian-${{ matrix.debian }}
           path: build/out/test-reports
+
+  fedora:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    container:
+      image: fedora:43
+      options: --init
+    steps:
+      - run: dnf install -y python3.13 python3.13-devel binutils git make openssl util-linux procps-ng iproute gawk etcd
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: make test
+      - run: make && packaging/try_file.sh
+
+  arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 45
+    container:
+      image: debian:13
+      options: --init
+    steps:
+      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: make test
+      - run: make && packaging/try_file.sh

@@ -10,7 +10,11 @@ permissions:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     container:
       image: debian:12
@@ -21,7 +25,8 @@ jobs:
       - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - uses: azure/setup-helm@v4
+      - uses: mamba-org/setup-micromamba@v2
         with:
-          version: v4.2.0
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: make test-release

@@ -1,4 +1,4 @@
-# Publishes a release for each vX.Y.Z tag. Both architectures are built on Debian 12, so the binaries run on any later Linux.
+# Publishes a release for each vX.Y.Z tag. Nothing is published unless the tests pass on both architectures.
 name: release
 on:
   push:
@@ -17,7 +17,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     container:
       image: debian:12
-      options: --privileged # debootstrap needs to mount file systems.
+      options: --privileged --init # debootstrap needs to mount file systems.
     env:
       NEUROCACHE_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
     steps:
@@ -28,8 +28,13 @@ jobs:
       - name: The tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import neuro; print(neuro.__version__)')"
       - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: make release
-      - run: packaging/try_file.sh
+      - run: make test
+      - run: packaging/try_file.sh bookworm
       - run: FILE=dist/neurocache-slim packaging/try_file.sh
       - run: make soak NAME=upgrade
       - uses: actions/upload-artifact@v4
