@@ -111,7 +111,9 @@ def build_libraries() -> list[str]:
     """Return the linker's arguments for the libraries, and compile them unless they are cached."""
 
     def compile_libraries(prefix: Path) -> None:
-        print("  compiling the C libraries, which takes 1 to 2 minutes", file=sys.stderr, flush=True)
+        print(
+            "  compiling the C libraries, which takes 1 to 2 minutes", file=sys.stderr, flush=True
+        )
         run("libraries", prefix=prefix)
 
     entry = _build_cached("libraries", [], compile_libraries)

@@ -21,6 +21,7 @@ programs=(
     "hitch|hitch|Varnish in benchmarks"
     "libssl.so|libssl-dev|the comparison with other servers"
     "libnghttp2.so|libnghttp2-dev|the comparison with other servers"
+    "pkg-config|pkg-config|a build with system libraries"
     "etcd|etcd-server|etcd as the log store and in benchmarks"
     "etcdctl|etcd-client|etcd as the log store and in benchmarks"
     "pebble|pebble|certificates from Let's Encrypt's own test server"
