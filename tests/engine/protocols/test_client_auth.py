@@ -114,6 +114,20 @@ def test_ticket_is_valid_only_for_its_original_ca(
             get(driver, transport, None, ticket=ticket)
 
 
+@over_all_transports
+@pytest.mark.parametrize("problem", ["leaf expires", "intermediate expires", "too large"])
+def test_chain_that_a_ticket_cannot_cover_needs_a_full_handshake(
+    driver: EngineDriver, transport: Transport, problem: str
+) -> None:
+    days = {problem: 1 / 24}
+    names = tuple(f"host-{n}.example.org" for n in range(500 if problem == "too large" else 0))
+    issuer = issue("Team", ROOT, is_authority=True, days=days.get("intermediate expires", 90))
+    leaf = issue("client", issuer, names=names, days=days.get("leaf expires", 90))
+    identity, port = leaf.pem + issuer.pem + leaf.key_pem(), driver.engine.port
+    ticket = visit(transport, port, identity=identity).ticket
+    assert not visit(transport, port, identity=identity, ticket=ticket).is_resumed
+
+
 @pytest.mark.parametrize("version", TLS_VERSIONS)
 def test_ticket_from_an_acme_challenge_grants_no_access(
     driver: EngineDriver, version: ssl.TLSVersion

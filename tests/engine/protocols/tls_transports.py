@@ -124,7 +124,8 @@ class QuicConnection:
     def get(self, path: str = "/a") -> int:
         client, quic = self._client, self._client.quic
         response = client.responses[client.begin(path)]
-        client.pump(lambda: bool(quic._close_event or (response.is_over and client.tickets)))
+        client.pump(lambda: bool(quic._close_event or response.is_over))
+        client.pump(lambda: bool(quic._close_event or quic._handshake_confirmed))
         if quic._close_event:
             assert not response.fields
             raise Rejected(AlertDescription(quic._close_event.error_code - CRYPTO_ERROR).name)
@@ -132,7 +133,7 @@ class QuicConnection:
         self.certificate = peer.public_bytes(Encoding.PEM) if peer else b""
         self.is_resumed = quic.tls.session_resumed
         self.has_early_data = quic.tls.early_data_accepted
-        self.ticket: Any = client.tickets[-1]
+        self.ticket: Any = client.tickets[-1] if client.tickets else None
         return response.status
 
     def close(self) -> None:

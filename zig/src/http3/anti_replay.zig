@@ -1,9 +1,10 @@
 //! 0-RTT anti-replay by ClientHello recording (RFC 8446 section 8.2), which BoringSSL leaves to the
 //! application.
 //!
-//! A process-wide table holds a fingerprint of each ClientHello that offered early data, and starts
-//! a new generation when it is full. A ticket permits early data only with the table and generation
-//! that issued it. On another node or after a restart, it resumes the session without early data.
+//! A process-wide table holds a fingerprint of each ClientHello whose early data was accepted, so a
+//! client without a valid ticket cannot fill it. A full table starts a new generation. A ticket
+//! permits early data only with the table and generation that issued it. On another node or after a
+//! restart, it resumes the session without early data.
 
 const std = @import("std");
 const c = @import("c");
@@ -30,62 +31,82 @@ pub fn prepare() void {
     sys.fillRandomRetrying(&table_key);
 }
 
-/// Enable early data for a connection unless its ClientHello is a replay. Call this before the
-/// ticket is read.
-pub fn checkHello(hello: *const c.SSL_CLIENT_HELLO) void {
-    const now = generation.load(.acquire);
-    // The PSK binder covers the random value, so a replay cannot change it.
-    const random = hello.random[0..hello.random_len];
-    const mac = std.crypto.auth.siphash.SipHash64(1, 3).toInt(random, &table_key);
-    if (offersEarlyData(hello) and !isNew(now, mac)) return;
-    // BoringSSL stores this in new tickets, and rejects early data if the ticket's value differs.
-    const context = table_key ++ std.mem.toBytes(now);
-    if (c.SSL_set_quic_early_data_context(hello.ssl, &context, context.len) != 1) return;
-    c.SSL_set_early_data_enabled(hello.ssl, 1);
-}
+/// A ClientHello in one generation of the table.
+pub const Hello = struct {
+    generation: u64,
+    mac: u64,
 
-fn offersEarlyData(hello: *const c.SSL_CLIENT_HELLO) bool {
-    var start: [*c]const u8 = undefined;
-    var length: usize = 0;
-    const kind = c.TLSEXT_TYPE_early_data;
-    return c.SSL_early_callback_ctx_extension_get(hello, kind, &start, &length) == 1;
-}
-
-fn isNew(now: u64, mac: u64) bool {
-    if (now != generation.load(.acquire)) return false;
-    if (fingerprint_count.load(.monotonic) >= fingerprint_count_max) {
-        if (generation.cmpxchgStrong(now, now + 1, .release, .monotonic) == null) {
-            fingerprint_count.store(0, .monotonic);
+    /// Add the fingerprint after BoringSSL has accepted the early data. If this returns false, a
+    /// replay on another thread may have been accepted too, and the connection must be closed.
+    pub fn record(self: Hello) bool {
+        while (self.findFreeSlot()) |free| {
+            if (free.slot.cmpxchgStrong(free.value, self.fingerprint(), .acq_rel, .acquire)) |_| {
+                continue;
+            }
+            // In a new generation, the fingerprint of the original may have been overwritten.
+            if (self.generation != generation.load(.acquire)) return false;
+            if (fingerprint_count.fetchAdd(1, .monotonic) + 1 == fingerprint_count_max) {
+                fingerprint_count.store(0, .monotonic);
+                _ = generation.fetchAdd(1, .release);
+            }
+            return true;
         }
         return false;
     }
-    const tag = now % 255 + 1;
-    const fingerprint = mac & ~@as(u64, 0xff) | tag;
-    for (0..steps_max) |step| {
-        const slot = &slots[(mac / 256 + step) % slot_count];
-        var found = slot.load(.monotonic);
-        if (found & 0xff != tag) {
-            found = slot.cmpxchgStrong(found, fingerprint, .monotonic, .monotonic) orelse {
-                _ = fingerprint_count.fetchAdd(1, .monotonic);
-                return true;
-            };
+
+    /// Return where the fingerprint belongs, or null if it is present or cannot be added.
+    fn findFreeSlot(self: Hello) ?struct { slot: *Atomic(u64), value: u64 } {
+        for (0..steps_max) |step| {
+            const slot = &slots[(self.mac / 256 + step) % slot_count];
+            const value = slot.load(.acquire);
+            // The slots of a newer generation would appear to be free.
+            if (self.generation != generation.load(.acquire)) return null;
+            if (value == self.fingerprint()) return null;
+            if (value & 0xff != self.fingerprint() & 0xff) return .{ .slot = slot, .value = value };
         }
-        if (found == fingerprint) return false;
+        return null;
     }
-    return false;
+
+    fn fingerprint(self: Hello) u64 {
+        return self.mac & ~@as(u64, 0xff) | (self.generation % 255 + 1);
+    }
+};
+
+/// Enable early data for a connection, or return null if its ClientHello is a replay. Call this
+/// before the ticket is read.
+pub fn checkHello(message: *const c.SSL_CLIENT_HELLO) ?Hello {
+    // The PSK binder covers the random value, so a replay cannot change it.
+    const random = message.random[0..message.random_len];
+    const hello: Hello = .{
+        .generation = generation.load(.acquire),
+        .mac = std.crypto.auth.siphash.SipHash64(1, 3).toInt(random, &table_key),
+    };
+    if (offersEarlyData(message) and hello.findFreeSlot() == null) return null;
+    // BoringSSL stores this in new tickets, and rejects early data if the ticket's value differs.
+    const context = table_key ++ std.mem.toBytes(hello.generation);
+    if (c.SSL_set_quic_early_data_context(message.ssl, &context, context.len) != 1) return null;
+    c.SSL_set_early_data_enabled(message.ssl, 1);
+    return hello;
 }
 
-test "a ClientHello is accepted once per generation" {
+fn offersEarlyData(message: *const c.SSL_CLIENT_HELLO) bool {
+    var start: [*c]const u8 = undefined;
+    var length: usize = 0;
+    const kind = c.TLSEXT_TYPE_early_data;
+    return c.SSL_early_callback_ctx_extension_get(message, kind, &start, &length) == 1;
+}
+
+test "a ClientHello is accepted once per generation, and a check alone records nothing" {
     const first = generation.load(.monotonic);
     var random = std.Random.DefaultPrng.init(3);
     for (0..fingerprint_count_max) |number| {
-        const mac = random.random().int(u64);
-        try std.testing.expect(isNew(first, mac));
-        if (number % 1000 == 0) try std.testing.expect(!isNew(first, mac));
+        const hello: Hello = .{ .generation = first, .mac = random.random().int(u64) };
+        try std.testing.expect(hello.findFreeSlot() != null);
+        try std.testing.expect(hello.record());
+        if (number % 1000 == 0) try std.testing.expect(!hello.record());
     }
     // A thread that is still on the old generation accepts nothing.
-    try std.testing.expect(!isNew(first, 1));
-    try std.testing.expect(!isNew(first, 2));
-    try std.testing.expect(isNew(first + 1, 1));
-    try std.testing.expect(!isNew(first + 1, 1));
+    try std.testing.expect(!Hello.record(.{ .generation = first, .mac = 1 }));
+    try std.testing.expect(Hello.record(.{ .generation = first + 1, .mac = 1 }));
+    try std.testing.expect(!Hello.record(.{ .generation = first + 1, .mac = 1 }));
 }

@@ -39,7 +39,9 @@ pub fn accept(self: *Session) ?*c.SSL {
 }
 
 fn onClientHello(hello: [*c]const c.SSL_CLIENT_HELLO) callconv(.c) c_int {
-    anti_replay.checkHello(hello);
+    const reference: *c.ngtcp2_crypto_conn_ref =
+        @ptrCast(@alignCast(c.SSL_get_ex_data(hello.*.ssl, 0).?));
+    http3_session.sessionOf(reference.user_data).unrecorded_hello = anti_replay.checkHello(hello);
     return server_handshake.chooseCertificate(hello);
 }
 
@@ -58,6 +60,7 @@ pub fn onCryptoData(
     const code = c.ngtcp2_crypto_recv_crypto_data_cb(quic, level, offset, bytes, length, user_data);
     self.crypto_bytes += length;
     self.handshake.charge(&self.memory.account, self.tls, self.crypto_bytes);
+    if (code == 0 and !recordEarlyData(self)) return reject(quic, c.SSL_AD_HANDSHAKE_FAILURE);
     if (code != c.NGTCP2_ERR_CRYPTO or c.ngtcp2_conn_get_tls_alert(quic) != 0) return code;
     // BoringSSL does not choose an alert for data that it refuses to buffer.
     return reject(quic, switch (c.ERR_GET_REASON(c.ERR_peek_last_error())) {
@@ -65,6 +68,15 @@ pub fn onCryptoData(
         c.SSL_R_EXCESSIVE_MESSAGE_SIZE => c.SSL_AD_ILLEGAL_PARAMETER,
         else => c.SSL_AD_INTERNAL_ERROR,
     });
+}
+
+/// Record a ClientHello whose early data was accepted, before libngtcp2 decrypts any of that data.
+/// Returns false for a concurrent replay.
+fn recordEarlyData(self: *Session) bool {
+    const hello = self.unrecorded_hello orelse return true;
+    if (c.SSL_early_data_accepted(self.tls) != 1) return true;
+    self.unrecorded_hello = null;
+    return hello.record();
 }
 
 fn reject(quic: ?*c.ngtcp2_conn, alert: u8) c_int {

@@ -15,6 +15,7 @@ const c = @import("c");
 const abi_types = @import("../shared/abi_types.zig");
 const receive_window = @import("../downstream/receive_window.zig");
 const multiplexed_session = @import("../downstream/multiplexed_session.zig");
+const anti_replay = @import("anti_replay.zig");
 const datagrams = @import("datagrams.zig");
 const responses = @import("responses.zig");
 const requests = @import("requests.zig");
@@ -72,6 +73,8 @@ pub const Session = struct {
     tls: *c.SSL,
     reference: c.ngtcp2_crypto_conn_ref,
     handshake: Handshake,
+    /// The ClientHello, until it is in the replay table.
+    unrecorded_hello: ?anti_replay.Hello = null,
     /// Bytes of TLS messages received from the client.
     crypto_bytes: u64 = 0,
     /// The destination connection ID that the client uses until it learns ours.

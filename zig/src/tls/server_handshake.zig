@@ -27,6 +27,8 @@ const library_bytes = 20 << 10;
 /// The buffers that BoringSSL frees at the end of the handshake.
 const handshake_bytes = 32 << 10;
 const ticket_lifetime_s = 2 * std.time.s_per_hour;
+/// A ticket contains the client's chain, and must fit into a ClientHello of at most 16 KiB.
+const ticket_chain_bytes_max = 8 << 10;
 
 /// Where an `SSL` refers to its `Handshake`. libngtcp2 uses index 0.
 var data_index: c_int = -1;
@@ -56,11 +58,7 @@ pub const Handshake = struct {
         account.refund(self.charged_bytes);
         // BoringSSL keeps parts of the client's messages, both as received and parsed.
         self.charged_bytes = library_bytes + 2 * message_bytes + self.authorities_bytes;
-        const chain = c.SSL_get0_peer_certificates(ssl);
-        for (0..c.sk_CRYPTO_BUFFER_num(chain)) |index| {
-            const encoded_bytes = c.CRYPTO_BUFFER_len(c.sk_CRYPTO_BUFFER_value(chain, index));
-            self.charged_bytes += certificate_expansion * encoded_bytes;
-        }
+        self.charged_bytes += certificate_expansion * measureChainBytes(ssl);
         if (c.SSL_is_init_finished(ssl) != 1) self.charged_bytes += handshake_bytes;
         account.charge(self.charged_bytes);
     }
@@ -77,6 +75,7 @@ pub fn createContext() ?*c.SSL_CTX {
     _ = c.SSL_CTX_set_tlsext_ticket_key_cb(context, onTicketKey);
     // An HTTP/2 or HTTP/3 client needs only one connection. The default is two tickets.
     _ = c.SSL_CTX_set_num_tickets(context, 1);
+    _ = c.SSL_CTX_set_timeout(context, ticket_lifetime_s);
     c.SSL_CTX_set_session_psk_dhe_timeout(context, ticket_lifetime_s);
     return context;
 }
@@ -205,7 +204,7 @@ fn chooseProtocol(
 // ---------------------------------------------------------------- tickets
 
 /// Set up encryption or decryption of a session ticket. Returns 1 on success, 2 to also reissue the
-/// ticket, 0 for an unknown key (full handshake), and -1 on error.
+/// ticket, 0 for an unknown key (full handshake) or to issue no ticket, and -1 on error.
 fn onTicketKey(
     ssl: ?*c.SSL,
     name: [*c]u8,
@@ -217,6 +216,7 @@ fn onTicketKey(
     const keys = handshakeOf(ssl).credentials.*.ticket_keys;
     if (keys.len == 0) return 0;
     if (is_new != 0) {
+        if (!mayIssueTicket(ssl)) return 0;
         name[0..keys[0].name.len].* = keys[0].name;
         if (c.RAND_bytes(iv, c.EVP_MAX_IV_LENGTH) != 1) return -1;
         const kind = c.EVP_aes_128_cbc();
@@ -232,6 +232,28 @@ fn onTicketKey(
         return if (index == 0) 1 else 2;
     }
     return 0;
+}
+
+/// Whether the client's certificates, if any, fit into a ticket and outlast it. A resumption does
+/// not verify them again, and issues the next ticket.
+fn mayIssueTicket(ssl: ?*const c.SSL) bool {
+    const chain = c.SSL_get_peer_full_cert_chain(ssl) orelse return true;
+    const expiry_s = c.time(null) + ticket_lifetime_s;
+    for (0..c.sk_X509_num(chain)) |index| {
+        const not_after = c.X509_get0_notAfter(c.sk_X509_value(chain, index));
+        if (c.X509_cmp_time_posix(not_after, expiry_s) <= 0) return false;
+    }
+    return measureChainBytes(ssl) <= ticket_chain_bytes_max;
+}
+
+/// Return the encoded size of the client's certificates.
+fn measureChainBytes(ssl: ?*const c.SSL) u64 {
+    const chain = c.SSL_get0_peer_certificates(ssl);
+    var bytes: u64 = 0;
+    for (0..c.sk_CRYPTO_BUFFER_num(chain)) |index| {
+        bytes += c.CRYPTO_BUFFER_len(c.sk_CRYPTO_BUFFER_value(chain, index));
+    }
+    return bytes;
 }
 
 fn authenticate(mac: ?*c.HMAC_CTX, key: *const TicketKey) bool {
