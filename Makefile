@@ -40,7 +40,7 @@ SINCE :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions bindings engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release bytecode check check-python check-zig check-dashboard check-pythons bench sim soak freeze docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -129,8 +129,8 @@ native: extensions $(PROJECT_STAMP)
 extensions: $(COMPILERS_STAMP) sources
 	@$(PYTHON) setup.py -q build_ext --inplace
 
-# Early stages of `extensions`. `make serve` starts them first, because they take longest.
-bindings engine: $(ZIG_STAMP) sources
+# An early stage of `extensions`. `make serve` starts it first, because it takes longest.
+engine: $(ZIG_STAMP) sources
 	@$(PYTHON) build/zig_build.py $@ >/dev/null
 
 # This needs only pip, so it runs while Zig is installed.
@@ -145,7 +145,6 @@ tools: build $(TOOLS_STAMP)
 
 # Do not delay the first start for the dashboard. If it is missing, the demo builds it in the background.
 serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; stop with Ctrl-C
-	@$(MAKE) --no-print-directory --jobs=2 bindings
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
 

@@ -1,8 +1,8 @@
 """The build cache, which all checkouts of one user share.
 
-It holds what takes minutes to build: BoringSSL, the engine, the caches of Zig and mypy, and the
-machine learning bundle. An entry is a directory that is named after a digest of its inputs, so an
-outdated one is never used. The cache can be deleted whenever no build is running.
+It holds what takes minutes to build: the C libraries, the engine, the caches of Zig and mypy, and
+the machine learning bundle. An entry is a directory that is named after a digest of its inputs, so
+an outdated one is never used. The cache can be deleted whenever no build is running.
 """
 
 from __future__ import annotations

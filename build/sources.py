@@ -200,10 +200,15 @@ def _locate_offline(pin: Pin, directory: Path) -> Source:
             f"{DIRECTORY_VARIABLE}={directory} has neither {archive.name} nor {pin.name}/\n"
             f"Run `python3 build/sources.py {directory}` on a host with network access"
         )
+    content = _read_archive(pin, archive, "Download the file again")
+    return _unpack(pin, lambda: content)
+
+
+def _read_archive(pin: Pin, archive: Path, fix: str) -> bytes:
     content = archive.read_bytes()
     if mismatch := _find_mismatch(pin, content):
-        raise SystemExit(f"{archive}: {mismatch}\nDownload the file again")
-    return _unpack(pin, lambda: content)
+        raise SystemExit(f"{archive}: {mismatch}\n{fix}")
+    return content
 
 
 def _unpack(pin: Pin, read_verified: Callable[[], bytes]) -> Source:
@@ -222,7 +227,8 @@ def _fetch(pin: Pin) -> bytes:
         (entry / "archive").write_bytes(download(pin))
 
     kind = f"archive-{pin.python_package or pin.name}"
-    return (build_cache.get_entry(kind, [pin.sha256.encode()], fill) / "archive").read_bytes()
+    entry = build_cache.get_entry(kind, [pin.sha256.encode()], fill)
+    return _read_archive(pin, entry / "archive", f"Delete {entry}")
 
 
 def download(pin: Pin) -> bytes:

@@ -17,8 +17,6 @@ pub fn build(b: *Build) void {
     ) orelse &.{};
     const project = Project.init(b);
 
-    const bindings = b.step("bindings", "Translate the C headers, which all other steps need");
-    project.bindings.addStepDependencies(bindings);
     const archives = b.step("libraries", "Build lib/*.a, which the engine is linked with");
     for (project.libraries) |library| library.install(archives);
     addEngine(project, b.step("engine", "Build lib/engine.o for the Python extension"), optimize);

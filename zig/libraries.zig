@@ -104,17 +104,24 @@ const recipes = [_]Recipe{
     },
 };
 
-const cxx_flags: Strings = &.{ "-fno-exceptions", "-fno-rtti", "-fno-strict-aliasing" };
+const cxx_flags: Strings =
+    &.{ "-fno-exceptions", "-fno-rtti", "-fno-strict-aliasing", "-Werror=macro-redefined" };
 
 /// A unity build compiles BoringSSL's files together, so that the C++ headers are not parsed 270
-/// times. These files are compiled separately, because they reuse the private names of others.
-/// If an update fails with a redefinition, add one of the two files.
-const separate_files: Strings = &.{
-    "bio/bio.cc",              "bio/socket.cc",       "dsa/dsa.cc",         "dsa/dsa_asn1.cc",
-    "evp/p_mlkem.cc",          "fipsmodule/bcm.cc",   "pkcs7/pkcs7.cc",     "x509/name_print.cc",
-    "x509/x509_vfy.cc",        "x509/x509_vpm.cc",    "ssl/ssl_session.cc", "ssl/tls13_client.cc",
-    "ssl/handshake_server.cc", "ssl/tls13_server.cc", "md4/md4.cc",         "cipher/e_rc2.cc",
-    "rsa/rsa_asn1.cc",
+/// times. Files that define the same private name need different translation units. A file belongs
+/// to the first unit that matches its path. If an update causes a redefinition, move one file.
+const units = [_]Strings{
+    &.{"/bcm.cc"},
+    &.{ "/dsa.cc", "/rsa_asn1.cc", "/handshake_server.cc" },
+    &.{ "/x509_vfy.cc", "/tls13_server.cc" },
+    &.{ "/ssl_session.cc", "/tls13_client.cc" },
+    &.{
+        "/bio.cc",      "/socket.cc",     "/e_rc2.cc",
+        "/dsa_asn1.cc", "/p_mlkem.cc",    "/md4.cc",
+        "/pkcs7.cc",    "/name_print.cc", "/x509_vpm.cc",
+    },
+    &.{"crypto/"},
+    &.{"ssl/"},
 };
 
 /// The parts of Zig's libc++ that BoringSSL calls. Zig would take a minute to compile all of it.
@@ -192,26 +199,31 @@ fn addSources(module: *Build.Module, recipe: Recipe, directory: []const u8, is_u
     const b = module.owner;
     const root = b.graph.cwdRelativePath(directory);
     const path_map = b.fmt("-ffile-prefix-map={s}={s}", .{ directory, recipe.name });
-    const flags = try concat(b, &.{ &.{ "-fvisibility=hidden", path_map }, recipe.flags });
-    const cxx = try concat(b, &.{ flags, cxx_flags, &.{ "-std=c++17", "-Werror=macro-redefined" } });
-    var crypto: std.ArrayList([]const u8) = .empty;
-    var ssl: std.ArrayList([]const u8) = .empty;
+    const common: Strings = &.{ "-fvisibility=hidden", "-Wno-everything", path_map };
+    const flags = try concat(b, &.{ common, recipe.flags });
+    const cxx = try concat(b, &.{ flags, cxx_flags, &.{"-std=c++17"} });
+    var members: [units.len]std.ArrayList([]const u8) = @splat(.empty);
     for (try listSources(b, recipe, directory)) |path| {
         const is_cxx = std.mem.endsWith(u8, path, ".cc");
-        if (is_cxx and is_unity and !containsAny(path, separate_files)) {
-            const unit = if (std.mem.startsWith(u8, path, "ssl/")) &ssl else &crypto;
-            try unit.append(b.allocator, path);
+        if (is_cxx and is_unity) {
+            try members[findUnit(path)].append(b.allocator, path);
         } else {
             const file = root.path(b, path);
             module.addCSourceFile(.{ .file = file, .flags = if (is_cxx) cxx else flags });
         }
     }
     if (!recipe.is_cxx) return;
-    try addUnit(module, "crypto_unity.cc", crypto.items, cxx);
-    try addUnit(module, "ssl_unity.cc", ssl.items, cxx);
+    if (is_unity) for (members, 0..) |paths, index| {
+        try addUnit(module, b.fmt("unit{d}.cc", .{index}), paths.items, cxx);
+    };
     module.addAfterIncludePath(b.graph.path(.zig_lib, "libcxx/src"));
     const libcxx: Strings = &.{ "-std=c++23", "-D_LIBCPP_BUILDING_LIBRARY" };
     try addUnit(module, "libcxx.cc", libcxx_files, try concat(b, &.{ flags, cxx_flags, libcxx }));
+}
+
+fn findUnit(path: []const u8) usize {
+    for (units, 0..) |unit, index| if (containsAny(path, unit)) return index;
+    std.process.fatal("no translation unit matches {s}", .{path});
 }
 
 /// Compile `paths`, which are relative to an include directory, as one translation unit.

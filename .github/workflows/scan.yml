@@ -28,7 +28,7 @@ jobs:
         run: |
           tag=$(gh release list --json tagName,isLatest --jq '.[] | select(.isLatest).tagName')
           if [[ -n $tag ]]; then
-            gh release download "$tag" --pattern '*x86_64.cdx.json' --output dist/neurocache.cdx.json
+            gh release download "$tag" --pattern neurocache-linux-x86_64.cdx.json --output dist/neurocache.cdx.json
           fi
         env:
           GH_TOKEN: ${{ github.token }}
