@@ -79,7 +79,6 @@ def test_binary_serves_all_protocols_and_converts_an_image(
     arguments = ("--config", str(config), "--tls", str(tmp_path / "tls"))
     launcher = ("unshare", "--mount", "sh", "-ec", ENTER, str(root))
     options: dict[str, Any] = {"verify": str(tmp_path / "ca.pem"), "timeout": DEADLINE_S}
-    get = partial(requests.get, **options)
     with served(
         tmp_path, *arguments, memory="128MiB", launcher=launcher, program=[program]
     ) as node:
@@ -89,11 +88,15 @@ def test_binary_serves_all_protocols_and_converts_an_image(
             (CurlHttpVersion.V3ONLY, CurlHttpVersion.V3),
         ):
             write(tmp_path / used.name, used.name.encode())
-            response = get(f"https://{node.edge}/{used.name}", http_version=requested)
+            response = requests.get(
+                f"https://{node.edge}/{used.name}", http_version=requested, **options
+            )
             assert (response.http_version, response.text) == (used, used.name)
         write(tmp_path / "uploads/a.jpg", PHOTO)
-        image = get(
-            f"https://{node.edge}/uploads/a.jpg?width=100", headers={"Accept": "image/avif"}
+        image = requests.get(
+            f"https://{node.edge}/uploads/a.jpg?width=100",
+            headers={"Accept": "image/avif"},
+            **options,
         )
         assert decode(image.content) == ("AVIF", 100, 67)
 
