@@ -132,7 +132,7 @@ def _prepare_apt(kind: str, work: Path) -> list[str]:
 
 def find_mirrors() -> tuple[str, str]:
     """Return the Debian and security mirror URLs of this host's apt, or the official ones."""
-    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)"]
+    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian"]
     used = []
     if shutil.which("apt-get"):
         listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout

@@ -6,7 +6,7 @@ Debian 12's `tarfile` has no extraction filters, and a minimal host has no `xz` 
 from __future__ import annotations
 
 import tarfile
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import BinaryIO
 
 
@@ -16,11 +16,13 @@ def unpack(archive: BinaryIO, directory: Path, subdirectory: str = "") -> None:
     Args:
         subdirectory: Unpack only this directory, relative to the top-level one.
     """
+    prefix = f"{subdirectory}/".lstrip("/")
     with tarfile.open(fileobj=archive) as members:
         for member in members:
-            path = PurePosixPath(*PurePosixPath(member.name).parts[1:])
-            is_wanted = path.is_relative_to(subdirectory) and ".." not in path.parts
-            if is_wanted and member.isfile() and (content := members.extractfile(member)):
-                file = directory / path.relative_to(subdirectory)
+            name = member.name.partition("/")[2]
+            parts = name.removeprefix(prefix).split("/")
+            is_wanted = member.isfile() and name.startswith(prefix) and ".." not in parts
+            if is_wanted and (content := members.extractfile(member)):
+                file = directory.joinpath(*parts)
                 file.parent.mkdir(parents=True, exist_ok=True)
                 file.write_bytes(content.read())

@@ -25,6 +25,7 @@ import os
 import re
 import subprocess
 import sys
+import tarfile
 import tomllib
 import urllib.error
 import urllib.request
@@ -216,6 +217,7 @@ def _unpack(pin: Pin, read_verified: Callable[[], bytes]) -> Source:
         source_archive.unpack(io.BytesIO(read_verified()), entry, pin.subdirectory)
 
     inputs = [pin.sha256.encode(), pin.subdirectory.encode()]
+    inputs.append(Path(source_archive.__file__).read_bytes())
     directory = build_cache.get_entry(f"source-{pin.name}", inputs, fill)
     return Source(pin, "pinned", read_version(pin, directory), directory)
 
@@ -248,7 +250,8 @@ def download(pin: Pin) -> bytes:
         if not (mismatch := _find_mismatch(pin, content)):
             return content
         errors.append(f"  {location}: {mismatch}")
-        has_mismatch = True
+        # The error page of a filtering proxy only means that the file is unavailable.
+        has_mismatch |= tarfile.is_tarfile(io.BytesIO(content))
     if has_mismatch:
         errors.append(f"Check the proxy or mirror, and the entry [{pin.name}] in {LOCK}")
         raise SystemExit("\n".join(errors))

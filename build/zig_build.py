@@ -111,10 +111,9 @@ def build_libraries() -> list[str]:
     """Return the linker's arguments for the libraries, and compile them unless they are cached."""
 
     def compile_libraries(prefix: Path) -> None:
-        print(
-            "  compiling the C libraries, which takes 1 to 2 minutes", file=sys.stderr, flush=True
-        )
-        run("libraries", prefix=prefix)
+        print("  compiling the libraries, which takes 1 to 2 minutes", file=sys.stderr, flush=True)
+        # With only one job per CPU, a long step can start last and leave the other CPUs idle.
+        run("libraries", f"-j{3 * len(os.sched_getaffinity(0))}", prefix=prefix)
 
     entry = _build_cached("libraries", [], compile_libraries)
     # ngtcp2 must precede BoringSSL for a linker that reads each archive once.
@@ -138,9 +137,10 @@ def _build_cached(kind: str, trees: Sequence[Path], build: Callable[[Path], None
 
 def _list_inputs(trees: Sequence[Path]) -> Iterator[bytes]:
     yield f"{importlib.metadata.version('ziglang')} {platform.machine()} {zig_target()}".encode()
-    yield from map(Path.read_bytes, (ZIG / "build.zig", ZIG / "libraries.zig"))
+    yield from map(Path.read_bytes, (Path(__file__), ZIG / "build.zig", ZIG / "libraries.zig"))
     for source in _resolve_sources():
-        yield f"{source.origin} {source.version} {source.pin.sha256}".encode()
+        pin = source.pin
+        yield f"{source.origin} {source.version} {pin.sha256} {pin.subdirectory}".encode()
         if source.directory and source.origin != "pinned":
             trees = [*trees, source.directory]
     for tree in trees:

@@ -30,9 +30,9 @@ SITE = WORK / "site"
 PROGRAM = WORK / "neurocache" / "neurocache"
 STAMP = WORK / "sources"
 SOURCES = (
-    *("neuro/**/*", "_core/*.p*", "zig/src/**/*", "zig/include/*", "build/*.*"),
+    *("neuro/**/*", "_core/*.p*", "build/*.*"),
     *("packaging/*.py", "packaging/neurocache.spec", "packaging/components.toml"),
-    *("packaging/licenses/*", "_core/libraries.json", "zig/*.zig"),
+    *("packaging/licenses/*", "_core/libraries.json", "_core/*.so"),
     *("requirements.lock", "pyproject.toml", "setup.py"),
 )
 
@@ -102,7 +102,6 @@ def drop_debug_symbols(folder: Path) -> None:
 
 def _digest(runtime: Runtime) -> str:
     seen = hashlib.sha256(runtime.directory.name.encode())
-    seen.update(os.environb.get(b"NEUROCACHE_ZIG_OPTIMIZE", b""))
     files = {file for pattern in SOURCES for file in ROOT.glob(pattern)}
     for file in sorted(files):
         if file.is_file() and file.suffix != ".pyc":

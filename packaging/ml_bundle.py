@@ -95,6 +95,12 @@ def _fill(entry: Path, runtime: Runtime) -> None:
 
 
 if __name__ == "__main__":
-    bundle = collect()
+    try:
+        bundle = collect()
+    except subprocess.CalledProcessError:
+        sys.exit(
+            "bundle: cannot collect torch, onnxruntime and numpy\n"
+            f"Allow access to {python_packages.TORCH_PAGE}, or run `make slim`"
+        )
     if get_runtime().is_locked:
         elf_files.check_portable(freeze.PROGRAM.parent, bundle)

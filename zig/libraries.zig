@@ -163,16 +163,7 @@ pub fn addAll(b: *Build, target: Build.ResolvedTarget) []const Library {
         const directory = b.option([]const u8, recipe.name, "Source directory") orelse
             std.process.fatal("missing option -D{s}: run build/zig_build.py", .{recipe.name});
         const root = b.graph.cwdRelativePath(directory);
-        const module = b.createModule(.{
-            .target = target,
-            .optimize = .safe, // -O2, with the stack protector and _FORTIFY_SOURCE.
-            .sanitize_c = .off,
-            .strip = true,
-            .pic = true,
-            .omit_frame_pointer = true,
-            .link_libc = true,
-            .link_libcpp = recipe.is_cxx,
-        });
+        const module = createModule(b, target, recipe.is_cxx);
         const headers = b.graph.alloc(Build.LazyPath, recipe.headers.len);
         for (headers, recipe.headers) |*path, name| path.* = root.path(b, name);
         for (headers) |path| module.addIncludePath(path);
@@ -183,8 +174,7 @@ pub fn addAll(b: *Build, target: Build.ResolvedTarget) []const Library {
         addSources(module, recipe, directory, is_unity) catch |err|
             std.process.fatal("cannot list the sources in {s}: {t}", .{ directory, err });
         const compile = b.addLibrary(.{ .name = recipe.name, .root_module = module });
-        compile.link_function_sections = true;
-        compile.link_data_sections = true;
+        separateSections(compile);
         library.* = .{ .recipe = recipe, .compile = compile, .headers = headers };
     }
     return all;
@@ -193,6 +183,25 @@ pub fn addAll(b: *Build, target: Build.ResolvedTarget) []const Library {
 pub fn find(all: []const Library, name: []const u8) Library {
     for (all) |library| if (std.mem.eql(u8, library.recipe.name, name)) return library;
     unreachable;
+}
+
+fn createModule(b: *Build, target: Build.ResolvedTarget, is_cxx: bool) *Build.Module {
+    return b.createModule(.{
+        .target = target,
+        .optimize = .safe, // -O2, with the stack protector and _FORTIFY_SOURCE.
+        .sanitize_c = .off,
+        .strip = true,
+        .pic = true,
+        .omit_frame_pointer = true,
+        .link_libc = true,
+        .link_libcpp = is_cxx,
+    });
+}
+
+/// Let the linker discard each unused function and variable.
+fn separateSections(compile: *Build.Step.Compile) void {
+    compile.link_function_sections = true;
+    compile.link_data_sections = true;
 }
 
 fn addSources(module: *Build.Module, recipe: Recipe, directory: []const u8, is_unity: bool) !void {
@@ -214,11 +223,11 @@ fn addSources(module: *Build.Module, recipe: Recipe, directory: []const u8, is_u
     }
     if (!recipe.is_cxx) return;
     if (is_unity) for (members, 0..) |paths, index| {
-        try addUnit(module, b.fmt("unit{d}.cc", .{index}), paths.items, cxx);
+        try addUnit(module, b.fmt("unit{d}", .{index}), paths.items, cxx);
     };
     module.addAfterIncludePath(b.graph.path(.zig_lib, "libcxx/src"));
     const libcxx: Strings = &.{ "-std=c++23", "-D_LIBCPP_BUILDING_LIBRARY" };
-    try addUnit(module, "libcxx.cc", libcxx_files, try concat(b, &.{ flags, cxx_flags, libcxx }));
+    try addUnit(module, "libcxx", libcxx_files, try concat(b, &.{ flags, cxx_flags, libcxx }));
 }
 
 fn findUnit(path: []const u8) usize {
@@ -226,12 +235,19 @@ fn findUnit(path: []const u8) usize {
     std.process.fatal("no translation unit matches {s}", .{path});
 }
 
-/// Compile `paths`, which are relative to an include directory, as one translation unit.
+/// Compile `paths`, which are relative to an include directory, as one C++ translation unit. It is
+/// a step of its own, because Zig uses a single CPU for the files of one step on a small host.
 fn addUnit(module: *Build.Module, name: []const u8, paths: Strings, flags: Strings) !void {
     const b = module.owner;
     var text: std.ArrayList(u8) = .empty;
     for (paths) |path| try text.print(b.allocator, "#include \"{s}\"\n", .{path});
-    module.addCSourceFile(.{ .file = b.addWriteFiles().add(name, text.items), .flags = flags });
+    const file = b.addWriteFiles().add(b.fmt("{s}.cc", .{name}), text.items);
+    const unit = createModule(b, module.resolved_target.?, true);
+    unit.include_dirs = try module.include_dirs.clone(b.allocator);
+    unit.addCSourceFile(.{ .file = file, .flags = flags });
+    const object = b.addObject(.{ .name = name, .root_module = unit });
+    separateSections(object);
+    module.addObjectFile(object.getEmittedBin());
 }
 
 /// Return the files to compile, sorted so that the build is reproducible.

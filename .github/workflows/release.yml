@@ -21,7 +21,7 @@ jobs:
     env:
       NEUROCACHE_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
     steps:
-      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap
+      - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap iproute2
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # make soak NAME=upgrade builds an earlier commit

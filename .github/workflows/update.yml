@@ -37,6 +37,7 @@ jobs:
           init-shell: none
       - run: ${{ matrix.command }}
       - id: request
+        if: ${{ !cancelled() }} # One failed library must not delay the updates of the others.
         uses: peter-evans/create-pull-request@v7
         with:
           branch: ${{ matrix.branch }}
@@ -44,7 +45,7 @@ jobs:
           title: "build: update ${{ matrix.lock }}"
           body: "The result of `${{ matrix.command }}`."
       # A pull request that a workflow opens does not start other workflows.
-      - if: contains(fromJSON('["created", "updated"]'), steps.request.outputs.pull-request-operation)
+      - if: ${{ !cancelled() && contains(fromJSON('["created", "updated"]'), steps.request.outputs.pull-request-operation) }}
         run: gh workflow run ci.yml --ref ${{ matrix.branch }}
         env:
           GH_TOKEN: ${{ github.token }}

@@ -81,8 +81,8 @@ def read_elf(file: Path, *options: str) -> str:
 
 def test_engine_is_rebuilt_when_a_source_changes_and_only_then(checkout: Checkout) -> None:
     checkout.write_engine(SMALL_ENGINE)
-    first = checkout.build("engine")[0].stat().st_mtime_ns
-    assert checkout.build("engine")[0].stat().st_mtime_ns == first
+    checkout.build("engine")
+    assert checkout.run(sys.executable, "build/zig_build.py", "engine").stderr == ""
     checkout.write_engine(f"{SMALL_ENGINE}export fn nc_second() void {{}}\n")
     assert b"nc_second" in checkout.build("engine")[0].read_bytes()
 

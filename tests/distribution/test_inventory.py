@@ -62,9 +62,12 @@ def test_sbom_and_notices_list_what_the_binary_contains(tmp_path: Path) -> None:
         for owner in owners.get(module, ()):
             assert python_packages.parse_name(owner) in {*parts, "neurocache"}
     listed = [part["version"] for part in document["components"] if "ssl" in part["name"]]
-    for file in elf_files.find(frozen.parent):
-        for version in re.findall(rb"OpenSSL (\d\.\d+\.\d+) +\d+ \w+ 20", file.read_bytes()):
-            assert any(each.startswith(version.decode()) for each in listed), file
+    banner = re.compile(rb"OpenSSL (\d\.\d+\.\d+) +\d+ \w+ 20")
+    files = elf_files.find(frozen.parent)
+    bundled = {version.decode() for file in files for version in banner.findall(file.read_bytes())}
+    assert bundled
+    for version in bundled:
+        assert any(each.startswith(version) for each in listed)
 
 
 @pytest.mark.parametrize("file", [Path(pytest.__file__), SITE / "unowned.py"], ids=["dev", "none"])

@@ -132,6 +132,7 @@ def test_wrong_hash_is_an_error_and_nothing_is_unpacked(served: Path, location: 
 def test_development_build_falls_back_to_debian_but_a_release_does_not(
     served: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    write(served / UPSTREAM, b"Access denied")
     assert resolve() == ("debian", "1.6")
     assert "Using Debian's signed source demo 1.6-1" in capsys.readouterr().err
     monkeypatch.setenv("NEUROCACHE_RELEASE", "1")

@@ -222,6 +222,7 @@ def test_variables_of_kubernetes_the_build_and_ctl_are_not_options(tmp_path: Pat
         "NEUROCACHE_PORT": "tcp://10.0.0.1:80",
         "NEUROCACHE_PORT_80_TCP_ADDR": "10.0.0.1",
         "NEUROCACHE_SYSTEM_LIBRARIES": "zlib",
+        "NEUROCACHE_RELEASES": "https://downloads.example.org",
         "NEUROCACHE_SOURCES": "/opt/sources",
         "NEUROCACHE_ENDPOINTS": "10.0.0.1:3001,10.0.0.2:3002",
         "NEUROCACHE_TLS": "ca.pem,me.pem,me.key",

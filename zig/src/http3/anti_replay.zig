@@ -110,3 +110,20 @@ test "a ClientHello is accepted once per generation, and a check alone records n
     try std.testing.expect(Hello.record(.{ .generation = first + 1, .mac = 1 }));
     try std.testing.expect(!Hello.record(.{ .generation = first + 1, .mac = 1 }));
 }
+
+fn recordAll(accepted: []Atomic(u8)) void {
+    var random = std.Random.DefaultPrng.init(4);
+    const now = generation.load(.monotonic);
+    for (accepted) |*count| {
+        const hello: Hello = .{ .generation = now, .mac = random.random().int(u64) };
+        if (hello.record()) _ = count.fetchAdd(1, .monotonic);
+    }
+}
+
+test "only one of several threads accepts the same ClientHello" {
+    var accepted: [100_000]Atomic(u8) = @splat(.init(0));
+    var threads: [4]std.Thread = undefined;
+    for (&threads) |*thread| thread.* = try std.Thread.spawn(.{}, recordAll, .{&accepted});
+    for (threads) |thread| thread.join();
+    for (accepted) |count| try std.testing.expectEqual(1, count.raw);
+}

@@ -71,7 +71,7 @@ pub fn onCryptoData(
 }
 
 /// Record a ClientHello whose early data was accepted, before libngtcp2 decrypts any of that data.
-/// Returns false for a concurrent replay.
+/// Returns false for a concurrent replay, or if the table's generation has just changed.
 fn recordEarlyData(self: *Session) bool {
     const hello = self.unrecorded_hello orelse return true;
     if (c.SSL_early_data_accepted(self.tls) != 1) return true;

@@ -7,6 +7,7 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 const char_scan = @import("../http/char_scan.zig");
 const ssl_operations = @import("ssl_operations.zig");
 const Certificate = @import("certificate_table.zig").Certificate;
@@ -238,7 +239,7 @@ fn onTicketKey(
 /// not verify them again, and issues the next ticket.
 fn mayIssueTicket(ssl: ?*const c.SSL) bool {
     const chain = c.SSL_get_peer_full_cert_chain(ssl) orelse return true;
-    const expiry_s = c.time(null) + ticket_lifetime_s;
+    const expiry_s: i64 = @intCast(sys.wallMicroseconds() / std.time.us_per_s + ticket_lifetime_s);
     for (0..c.sk_X509_num(chain)) |index| {
         const not_after = c.X509_get0_notAfter(c.sk_X509_value(chain, index));
         if (c.X509_cmp_time_posix(not_after, expiry_s) <= 0) return false;
