@@ -43,8 +43,8 @@ def unpack(packages: Sequence[str], directory: Path) -> None:
             _run("dpkg-deb", "-x", str(package), "root", folder=work)
 
 
-def unpack_source(package: str, directory: Path) -> str:
-    """Unpack a source package with its patches applied, and return its version.
+def unpack_source(package: str, directory: Path) -> None:
+    """Unpack a source package with its patches applied.
 
     apt takes the latest version in the suite, its security updates and its backports.
     `directory` appears only when it is complete. This does not need dpkg-dev.
@@ -58,10 +58,13 @@ def unpack_source(package: str, directory: Path) -> str:
         for part, target in (("orig", root), ("debian", root / "debian")):
             with min(work.glob(f"*.{part}.tar.*")).open("rb") as archive:  # Not the signature.
                 source_archive.unpack(archive, target)
-        version = next(work.glob("*.dsc")).stem.partition("_")[2]
         _apply_patches(root)
-        _write_version_headers(root, version)
-    return version
+        _write_version_headers(root)
+
+
+def read_source_version(directory: Path) -> str:
+    """Return the version of an unpacked source package, such as `1.64.0-1.1+deb13u2`."""
+    return (directory / "debian" / "changelog").read_bytes().split()[1].strip(b"()").decode()
 
 
 def _apply_patches(root: Path) -> None:
@@ -72,9 +75,9 @@ def _apply_patches(root: Path) -> None:
             _run("git", f"--git-dir={os.devnull}", "apply", str(series.parent / name), folder=root)
 
 
-def _write_version_headers(root: Path, version: str) -> None:
+def _write_version_headers(root: Path) -> None:
     """Generate the headers that nghttp2, nghttp3 and ngtcp2 have only in their release archives."""
-    numbers = re.findall(r"\d+", version)[:3]
+    numbers = re.findall(r"\d+", read_source_version(root))[:3]
     for template in root.glob("lib/includes/*/*.h.in"):
         text = template.read_text().replace("@PACKAGE_VERSION@", ".".join(numbers))
         text = text.replace("@PACKAGE_VERSION_NUM@", f"0x{bytes(map(int, numbers)).hex()}")

@@ -158,8 +158,7 @@ class BuildExtensions(build_ext):
             draft_mark.touch()
         duration_s = time.time() - started_s
         if duration_s > TOLD_S:
-            name = extension.name.rpartition(".")[2]
-            print(f"  compiled {name} in {duration_s:.0f} s", file=sys.stderr, flush=True)
+            print(f"  compiled {extension.name} in {duration_s:.0f} s", file=sys.stderr, flush=True)
 
     def compile_early(self, extension: Extension) -> None:
         """Replace the extension's C sources with objects, while Zig is still compiling."""

@@ -98,6 +98,10 @@ class Pin:
     def file_name(self) -> str:
         return self.archive.format(release=self.release)
 
+    @property
+    def publisher(self) -> str:
+        return "the Python package index" if self.python_package else self.repository
+
 
 @dataclass(frozen=True)
 class Source:
@@ -108,12 +112,19 @@ class Source:
     version: str
     directory: Path | None
 
+    @property
+    def debian_version(self) -> str:
+        """The package version, which identifies Debian's patches. Empty for another origin."""
+        if self.origin != "debian" or self.directory is None:
+            return ""
+        return debian_packages.read_source_version(self.directory)
+
     def describe(self) -> dict[str, Any]:
         """Return the library's entry in the inventory, with its license notices."""
         pin = self.pin
         entry: dict[str, Any] = {
             "name": pin.name,
-            "version": self.version,
+            "version": self.debian_version or self.version,
             "origin": self.origin,
             "url": pin.repository,
             "cpe": f"cpe:2.3:a:{pin.cpe}:{self.version}:*:*:*:*:*:*:*",
@@ -199,7 +210,7 @@ def _locate_offline(pin: Pin, directory: Path) -> Source:
     if not archive.is_file():
         raise SystemExit(
             f"{DIRECTORY_VARIABLE}={directory} has neither {archive.name} nor {pin.name}/\n"
-            f"Run `python3 build/sources.py {directory}` on a host with network access"
+            f"Run `.venv/bin/python build/sources.py {directory}` on a host with network access"
         )
     content = _read_archive(pin, archive, "Download the file again")
     return _unpack(pin, lambda: content)
@@ -267,8 +278,7 @@ def download_unverified(pin: Pin) -> bytes:
 
 
 def _list_locations(pin: Pin) -> Iterator[tuple[str, Callable[[], bytes]]]:
-    publisher = "the Python package index" if pin.python_package else pin.repository
-    yield publisher, lambda: download_unverified(pin)
+    yield pin.publisher, lambda: download_unverified(pin)
     if not pin.python_package:
         package, suffix = pin.debian_package, pin.archive.partition("{release}")[2]
         path = f"pool/main/{package[0]}/{package}/{package}_{pin.release}.orig{suffix}"
@@ -306,9 +316,10 @@ def _fall_back(pin: Pin, directory: Path, error: ArchiveUnavailable) -> None:
     if _is_release():
         raise SystemExit(f"{error}\nA release does not fall back to Debian's source\n{fix}")
     try:
-        version = debian_packages.unpack_source(pin.debian_package, directory)
+        debian_packages.unpack_source(pin.debian_package, directory)
     except debian_packages.PackagesUnavailable as debian_error:
         raise SystemExit(f"{error}\n  Debian's source: {debian_error}\n{fix}") from None
+    version = debian_packages.read_source_version(directory)
     print(
         f"warning: {error}\nUsing Debian's signed source {pin.debian_package} {version} instead",
         file=sys.stderr,
@@ -372,8 +383,8 @@ def main() -> None:
     for source in resolve_all():
         if source.origin == "debian":
             print(
-                f"warning: this build uses Debian's {source.pin.name} {source.version} instead of "
-                f"{source.pin.file_name}; `make clean` tries the archive again",
+                f"warning: this build uses Debian's {source.pin.name} {source.debian_version}, "
+                "because the pinned archive was unavailable; run `make clean` to try it again",
                 file=sys.stderr,
             )
 

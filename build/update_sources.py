@@ -49,7 +49,7 @@ def update(pin: sources.Pin, release: str) -> None:
     for key, value in values.items():
         rest = re.sub(f'^{key} = ".*"', f'{key} = "{value}"', rest, count=1, flags=re.MULTILINE)
     sources.LOCK.write_text(before + heading + rest)
-    print(f"{pin.name}: updated from {pin.file_name} to {updated.file_name}")
+    print(f"{pin.name}: updated from {pin.version} to {version} ({updated.file_name})")
 
 
 def main(arguments: list[str]) -> int:
@@ -63,7 +63,7 @@ def main(arguments: list[str]) -> int:
         try:
             update(pin, options.release or find_latest_release(pin))
         except OSError as error:
-            print(f"cannot update {pin.name}: {error}", file=sys.stderr)
+            print(f"cannot update {pin.name} from {pin.publisher}: {error}", file=sys.stderr)
             status = 1
     return status
 

@@ -64,9 +64,9 @@ def write(file: Path, content: bytes) -> None:
 def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """The directory of a server that acts as upstream, Debian's mirror and the package index."""
 
-    def unpack_source(package: str, directory: Path) -> str:
+    def unpack_source(package: str, directory: Path) -> None:
         write(directory / "demo.h", make_header("1.6"))
-        return "1.6-1"
+        write(directory / "debian/changelog", b"demo (1.6-1) trixie; urgency=high")
 
     handler = functools.partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
