@@ -11,6 +11,7 @@ from __future__ import annotations
 import gc
 import json
 import os
+import platform
 import sys
 import sysconfig
 import time
@@ -60,7 +61,8 @@ LINK_FLAGS = (
 )
 NO_COMPILER_RUNTIME = "-rtlib=none"
 """One call into Zig's compiler runtime, such as a 128-bit division, would link all of it, and
-replace glibc's faster memcpy and math functions. With this flag, the import fails instead."""
+replace glibc's faster memcpy and math functions. With this flag, the import fails instead.
+Debug builds need the runtime, and so does BoringSSL on AArch64."""
 
 CYTHON_DIRECTIVES = {
     "language_level": "3",
@@ -143,7 +145,7 @@ class BuildExtensions(build_ext):
             if not built.exists():
                 self.compile_early(extension)
             extension.extra_objects += [str(self.engine.result()), *self.link_inputs.result()]
-            if zig_build.optimize_mode() == "debug":
+            if zig_build.optimize_mode() == "debug" or platform.machine() != "x86_64":
                 extension.extra_link_args.remove(NO_COMPILER_RUNTIME)
         track_options(extension, built)
         draft_mark = zig_build.OUT / f"{built.name}.draft"

@@ -76,7 +76,8 @@ def zig_environment() -> dict[str, str]:
 def run(*arguments: str, prefix: Path = OUT) -> None:
     """Run `zig build`, and exit if it fails. `arguments` may select another target."""
     command = [str(find_zig()), "build", "--build-file", "zig/build.zig", "--prefix", str(prefix)]
-    command.append(f"-Doptimize={optimize_mode()}")
+    # build.zig lists directories, so its result is never cached. Zig would log each cache miss.
+    command += ["--cache-poison", f"-Doptimize={optimize_mode()}"]
     if not any(argument.startswith("-Dtarget=") for argument in arguments):
         command.append(f"-Dtarget={zig_target()}")
     for source in _resolve_sources():

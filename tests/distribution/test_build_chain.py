@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -75,6 +76,12 @@ def checkout(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
     return Checkout.create(tmp_path_factory.mktemp("checkout"))
 
 
+def hash_objects(file: str) -> str:
+    """Hash an object or an archive's members. Their names contain paths, but are not linked."""
+    command = ["ar", "p", file] if file.endswith(".a") else ["cat", file]
+    return hashlib.sha256(subprocess.check_output(command)).hexdigest()
+
+
 def read_elf(file: Path, *options: str) -> str:
     return subprocess.check_output(["readelf", "--wide", *options, file], text=True)
 
@@ -135,19 +142,19 @@ def test_extension_is_hardened_and_needs_only_an_old_glibc(name: str) -> None:
 
 @pytest.mark.release
 @pytest.mark.root
-def test_offline_build_without_host_programs_gives_equal_bytes(tmp_path: Path) -> None:
+@pytest.mark.parametrize("step", ["engine", "libraries"])
+def test_offline_build_without_host_programs_gives_equal_bytes(tmp_path: Path, step: str) -> None:
     copy = Checkout.create(tmp_path)
     copy.remove_from_cache("source-*", "libraries")
     sources.save_archives(tmp_path / "sources")
     offline = ("unshare", "--net", "env", "PATH=", f"NEUROCACHE_SOURCES={tmp_path}/sources")
-    expected = {"engine": [str(zig_build.build_engine())], "libraries": zig_build.build_libraries()}
-    for step, files in expected.items():
-        result = copy.run(*offline, sys.executable, "build/zig_build.py", step)
-        assert result.returncode == 0, result.stderr
-        for built, file in zip(result.stdout.split(), files, strict=True):
-            assert built != file
-            is_equal = Path(built).read_bytes() == Path(file).read_bytes()
-            assert is_equal, built
+    command = (sys.executable, "build/zig_build.py", step)
+    expected = subprocess.check_output(command, cwd=ROOT, text=True)
+    result = copy.run(*offline, *command)
+    assert result.returncode == 0, result.stderr
+    for built, file in zip(result.stdout.split(), expected.split(), strict=True):
+        assert built != file
+        assert hash_objects(built) == hash_objects(file), built
 
 
 @pytest.mark.release

@@ -54,8 +54,12 @@ fn skipLane(state: u32) u32 {
 /// Cached CPUID result: 0 is unknown, 1 unsupported, 2 supported.
 var hardware_known: Atomic(u8) = .init(0);
 
-fn hasHardware() bool {
-    if (builtin.cpu.arch != .x86_64) return false;
+/// Inline, so that the x86-64 instructions are not compiled for another architecture.
+inline fn hasHardware() bool {
+    return builtin.cpu.arch == .x86_64 and hasSse42();
+}
+
+fn hasSse42() bool {
     const known = hardware_known.load(.monotonic);
     if (known != 0) return known == 2;
     var ecx: u32 = undefined;
