@@ -34,6 +34,7 @@ AREAS = {
     "neuro/endpoints": "engine/objects engine/purge engine/access",
     "neuro/engine": "engine",
     "neuro/explain": "operations/explain",
+    "neuro/files": "engine/files",
     "neuro/images": "engine/images",
     "neuro/kvstore": "kvstore cluster/backends cluster/compatibility",
     "neuro/learning": "learning",

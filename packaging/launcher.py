@@ -7,6 +7,10 @@ if __name__ == "__main__":
         from neuro.images import worker
 
         sys.exit(worker.main())
+    if sys.argv[1:] == ["file-server"]:
+        from neuro.files import worker as file_server
+
+        sys.exit(file_server.main())
     if sys.argv[1:] == ["dns-challenge"]:
         from neuro.tls import dns_challenge_worker
 

@@ -25,7 +25,7 @@ from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.load import find_key_error, load_node_values
 from neuro.config.option_declaration import COMMON
 from neuro.config.overrides import SET_FLAG, SITE_FLAG, render_sites
-from neuro.config.value_types import BOOLEAN, ORIGIN_URL
+from neuro.config.value_types import BOOLEAN, ORIGIN_OR_DIRECTORY
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
 
 if TYPE_CHECKING:
@@ -172,7 +172,7 @@ def _suggest_option(argument: str) -> str:
     if re.fullmatch(r".+\.(toml|conf|ya?ml|json)", argument):
         return f"neurocache serve --config {argument}"
     try:
-        return f"neurocache serve --origin {ORIGIN_URL.parse(argument)}"
+        return f"neurocache serve --origin {ORIGIN_OR_DIRECTORY.parse(argument)}"
     except UnitError:
         return "neurocache serve --help"
 

@@ -17,6 +17,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.config.directories import (
+    PERMIT_KEY,
+    collect_directories,
+    find_directory_errors,
+    list_argument_directories,
+)
 from neuro.config.file_snapshot import config_files
 from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.overrides import (
@@ -312,7 +318,11 @@ def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> 
         for option in OPTIONS
     )
     sites = join_sites(state.values, state.sites)
-    config = _build_config(state.values, sites)
+    config = replace(_build_config(state.values, sites), file=file)
+    # A link that has changed must not prevent the recovery from a crash. The file server checks it.
+    is_new_file = shared is None and not config_files.is_replaying
+    if is_new_file and (errors := find_directory_errors(collect_directories(config).values())):
+        raise ConfigError("a directory cannot be served", faults=tuple(errors))
     return LoadedConfig(config, effective, file, local, shared, state.sites_text)
 
 
@@ -434,6 +444,8 @@ def _read_arguments(
                 _read_text(state, _OPTIONS[path], text, source, base)
     if SITE_FLAG in flags:
         _add_sites(state, flags, base)
+    for directory, source in list_argument_directories(flags, environ):
+        state.set(_OPTIONS[PERMIT_KEY], (*state.values.get(PERMIT_KEY, ()), directory), source)
 
 
 def find_key_error(path: str) -> str | None:

@@ -33,7 +33,7 @@ from neuro.config.value_types import (
     DURATION,
     HOST_HEADER,
     INTEGER,
-    ORIGIN_URL,
+    ORIGIN_OR_DIRECTORY,
     PATH,
     SERVER_NAME,
     SIZE,
@@ -248,7 +248,7 @@ class OriginConfig:
     """Origin of the default site, and origin connection limits and timeouts for all sites."""
 
     url: str | None = option(
-        ORIGIN_URL,
+        ORIGIN_OR_DIRECTORY,
         "Origin server for every host that does not match a `[[site]]`. Without an origin and "
         "without sites, the node serves only the object API under `/cache/`",
         flag="--origin",
@@ -278,14 +278,6 @@ class OriginConfig:
         default=8_192,
         minimum=1,
         maximum=16_384,
-    )
-    connect_timeout_ms: int = option(
-        DURATION,
-        "Time limit for connecting to an origin, including the TLS handshake",
-        reason="tolerates two lost SYN packets",
-        default=5_000,
-        minimum=10,
-        maximum=_HOUR_MS,
     )
     first_byte_timeout_ms: int = option(
         DURATION,
@@ -401,6 +393,8 @@ class Config:
     log: LogConfig
     traces: TracesConfig
     sites: tuple[SiteConfig, ...] = ()
+    file: Path | None = dataclasses.field(default=None, compare=False)
+    """The node's own configuration file."""
 
 
 SECTIONS: dict[str, type[Any]] = {

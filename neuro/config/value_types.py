@@ -11,7 +11,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from neuro.errors import UnitError
 from neuro.util import units
@@ -24,6 +24,7 @@ CLIENT_PORT_BASE = 3_000
 
 _PORT_MAX = 65_535
 _SOCKET_PATH_BYTES_MAX = 107  # See unix(7).
+_PATH_LENGTH_MAX = 4_095
 _PLAIN_ORIGIN = re.compile(r"https?://[a-z0-9._-]+(:[1-9][0-9]{0,3})?")
 _PUBLIC_URL_BYTES_MAX = 100  # It counts toward `overhead_bytes_max` in proxy/head_writer.zig.
 _HTTPS_PORT = 443
@@ -169,6 +170,21 @@ def _parse_origin_url(text: str) -> str:
     if re.fullmatch(r"[A-Za-z0-9.:\[\]_-]+", parts.netloc, re.ASCII) is None:
         raise error
     return f"{parts.scheme}://{parts.netloc.lower()}"
+
+
+def directory_of(url: str) -> str | None:
+    """Return the path of a parsed `file://` origin, or None for any other origin."""
+    return unquote(url.removeprefix("file://")) if url.startswith("file://") else None
+
+
+def _parse_origin_or_directory(text: str) -> str:
+    if not text.startswith(("file:", "/", "./")):
+        return _parse_origin_url(text)
+    path = directory_of(text) or ""
+    if not path.startswith("/") or not path.isprintable() or len(path) > _PATH_LENGTH_MAX:
+        reason = "expected `file://` and the absolute path of a directory, like `file:///srv/www`"
+        raise UnitError(f"invalid origin `{text}`: {reason}", text=text)
+    return f"file:///{quote(path.strip('/'))}"
 
 
 def _parse_public_url(text: str) -> str:
@@ -334,7 +350,23 @@ ADDRESSES = ValueType(
     is_list=True,
 )
 PATH = ValueType("path", "a path", "PATH", _parse_path, str, is_path=True)
+PATHS = ValueType(
+    "paths",
+    "paths like `/srv/www,/var/www`",
+    "PATH,...",
+    lambda text: tuple(map(_parse_path, text.split(","))) if text else (),
+    lambda paths: ",".join(map(str, paths)),
+    is_path=True,
+    is_list=True,
+)
 ORIGIN_URL = ValueType("URL", "`http://HOST[:PORT]` or `unix:/PATH`", "URL", _parse_origin_url, str)
+ORIGIN_OR_DIRECTORY = ValueType(
+    "URL",
+    "`http://HOST[:PORT]`, `unix:/PATH` or `file:///PATH`",
+    "URL",
+    _parse_origin_or_directory,
+    str,
+)
 PUBLIC_URL = ValueType("URL", "`https://HOST[:PORT]`", "URL", _parse_public_url, str)
 SERVER_NAME = ValueType("host name", "a name like `example.org`", "NAME", _parse_server_name, str)
 HOST_HEADER = ValueType("host", "`HOST` or `HOST:PORT`", "HOST", _parse_host_header, str)

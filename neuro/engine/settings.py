@@ -32,7 +32,11 @@ from neuro.util.units import Address
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from neuro.util.served_directory import ServedDirectory
+
 MIB = 1 << 20
+CONNECT_MS = 5_000
+"""Default of `site.timeouts.connect`, which tolerates two lost SYN packets."""
 BETWEEN_BYTES_MS = 30_000
 """Default of `site.timeouts.between_bytes`. A stalled origin must not block waiting clients."""
 _ORIGIN_DEFAULTS = OriginConfig()
@@ -42,7 +46,7 @@ _ORIGIN_DEFAULTS = OriginConfig()
 class UpstreamTimeouts:
     """Timeouts for one request to an origin, in milliseconds."""
 
-    connect_ms: int = _ORIGIN_DEFAULTS.connect_timeout_ms
+    connect_ms: int = CONNECT_MS
     first_byte_ms: int = _ORIGIN_DEFAULTS.first_byte_timeout_ms
     between_bytes_ms: int = BETWEEN_BYTES_MS
     idle_ms: int = 55_000  # Below the common origin keep-alive timeouts of 60 s and 75 s.
@@ -71,10 +75,11 @@ class OriginSettings:
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
     tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
     bucket: BucketConfig = NO_BUCKET
+    directory: ServedDirectory | None = None  # Set for a `file://` URL.
 
     def __post_init__(self) -> None:
         check(self.connections_max > 0, "connections_max must be positive")
-        if self.socket_path is not None:
+        if not self.uses_tcp:
             return
         parts = urlsplit(self.url)
         check(
@@ -89,8 +94,13 @@ class OriginSettings:
         check(parts.username is None, f"invalid origin `{self.url}`: a username is not allowed")
 
     @property
+    def uses_tcp(self) -> bool:
+        """Whether the origin has a network address, unlike a Unix socket or a directory."""
+        return not self.url.startswith(("unix:", "file:"))
+
+    @property
     def socket_path(self) -> str | None:
-        """Path of the origin's Unix socket, or None if it uses TCP."""
+        """Path of the origin's Unix socket, or None for other origins."""
         return self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
 
     @property
@@ -111,8 +121,8 @@ class OriginSettings:
 
     @property
     def host(self) -> str:
-        """Host name or IP address without brackets; `localhost` for a Unix socket."""
-        return "localhost" if self.socket_path else urlsplit(self.url).hostname or ""
+        """Host name or IP address without brackets; `localhost` for an origin without TCP."""
+        return (urlsplit(self.url).hostname or "") if self.uses_tcp else "localhost"
 
     @property
     def port(self) -> int:
@@ -329,6 +339,7 @@ class EdgeSettings:
     purge_from: tuple[Network, ...] = ()  # Networks that may send `PURGE` without a token.
     cdn_id: str = "neurocache-1"  # Identifies this node in CDN-Loop (RFC 8586).
     prediction: PredictionSettings | None = None  # None disables prefetch and refresh-ahead.
+    directories: tuple[ServedDirectory, ...] = ()  # The `file://` origins of all sites.
     geo_file: Path | None = None
     asn_file: Path | None = None
     access_text_every: int = 0  # The access log records 1 in N requests; 0 disables it.

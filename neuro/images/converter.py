@@ -8,13 +8,12 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
-import os
 import socket
 import subprocess
-import sys
 from typing import Final
 
 from neuro.images import worker
+from neuro.util.sandbox import spawn_worker
 
 _log = logging.getLogger("neuro.edge")
 
@@ -22,7 +21,6 @@ IMAGE_BYTES_MAX: Final = 32 << 20
 JOBS_PER_WORKER: Final = 200
 """The worker is replaced after this many images, because its heap fragments."""
 _MESSAGE_BYTES_MAX: Final = 200
-_INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONPATH")
 
 
 class Result(enum.StrEnum):
@@ -119,18 +117,9 @@ class ImageConverter:
 
 
 def _spawn_worker() -> tuple[subprocess.Popen[bytes], socket.socket]:
-    # packaging/launcher.py handles the argument of the frozen program.
-    entry = ["image-worker"] if getattr(sys, "frozen", False) else ["-P", "-m", worker.__name__]
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        # Popen uses vfork. uvloop's subprocesses would fork, which stalls the engine's threads.
-        process = subprocess.Popen(  # noqa: S603
-            [sys.executable, *entry],
-            stdin=theirs.fileno(),
-            stdout=theirs.fileno(),
-            stderr=subprocess.DEVNULL,
-            env={name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ},
-        )
+        process = spawn_worker("image-worker", worker.__name__, theirs, theirs)
         connection = socket.socket(fileno=ours.detach())
     connection.setblocking(False)
     return process, connection

@@ -115,7 +115,7 @@ def _reply(result: bytes | Exception) -> None:
 def main() -> int:
     """Convert images until standard input ends, and return the exit code."""
     try:
-        from neuro.images.sandbox import enter_sandbox  # noqa: PLC0415 (only for this process)
+        from neuro.util.sandbox import enter_sandbox  # noqa: PLC0415 (only for this process)
 
         vips = _load_libvips()
         enter_sandbox()

@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 from neuro import native
 from neuro.engine.abi_constants import FetchCommand, FetchEventKind
 from neuro.errors import UpstreamError
+from neuro.files.servers import FileServers
 from neuro.origins.bucket import CredentialsWatcher
 from neuro.origins.client import UpstreamResponse, serialize_request
 from neuro.origins.connection_slots import ConnectionSlots
@@ -43,6 +44,9 @@ DNS_CONNECTION_LIFETIME_S = 60.0
 ADDRESS_TTL_MS = 5_000
 """How long new connections use the addresses of a name. `getaddrinfo` does not report the TTL."""
 
+DIRECTORY_LINGER_S = 5.0
+"""How long a directory that a reload has removed still serves the requests that were queued."""
+
 
 class Upstreams:
     """The origins and peers of one engine. Routes the engine's fetch events to them."""
@@ -56,6 +60,7 @@ class Upstreams:
         self._responses: dict[int, UpstreamResponse] = {}  # Incomplete ones, by fetch ID.
         self.resolvers: WeakValueDictionary[tuple[str, int], Resolver] = WeakValueDictionary()
         self.bucket_credentials = CredentialsWatcher()
+        self.file_servers = FileServers()
         self._fetch_ids = count(1)  # The top byte is 0, which selects the engine's first thread.
 
     def send(self, pool: OriginPool, request: bytes) -> UpstreamResponse:
@@ -99,7 +104,7 @@ class OriginPool:
         self.setup_error: Exception = OSError()  # Why `_fail_setup` last failed a fetch.
         self._upstreams = upstreams
         self._resolver: Resolver | None = None
-        if settings.socket_path is None and not is_ip_address(settings.host):
+        if settings.uses_tcp and not is_ip_address(settings.host):
             name = (settings.host, settings.port)
             self._resolver = upstreams.resolvers.setdefault(name, Resolver(*name))
         self._resolving: asyncio.Task[None] | None = None
@@ -125,8 +130,11 @@ class OriginPool:
             is_peer=self._is_peer,
         )
         self.origin.share_load(upstreams.first_origins.setdefault(settings.url, self.origin))
+        self._file_server = None
+        if settings.directory is not None:
+            self._file_server = upstreams.file_servers.acquire(settings.directory, self._unpublish)
         # Loading CAs is slow, so it waits for the first connection, which also reports any error.
-        if self._resolver is None and not settings.is_tls:
+        elif self._resolver is None and not settings.is_tls:
             with contextlib.suppress(OSError):
                 self.origin.publish(self._pack_fixed_address(), None)
         upstreams.pools[self.origin.number] = self
@@ -189,6 +197,7 @@ class OriginPool:
         if self._resolving is not None:
             self._resolving.cancel()
         self.slots.close()
+        self._release_directory()
 
     def retire(self) -> None:
         """Retire the pool after a reload removed its origin. Active and queued requests still
@@ -197,11 +206,25 @@ class OriginPool:
         self._is_closed, self._is_secured = True, False
         self.origin.close()
         self._upstreams.bucket_credentials.remove(self.origin)
+        if self._file_server is not None:
+            asyncio.get_running_loop().call_later(DIRECTORY_LINGER_S, self._release_directory)
 
     # ---------------------------------------------------- connection setup
 
+    def _release_directory(self) -> None:
+        if self._file_server is not None:
+            self._upstreams.file_servers.release(self._file_server, self._unpublish)
+
+    def _unpublish(self) -> None:
+        self.origin.publish(b"", 0)
+
     async def _publish(self) -> None:
-        if self._resolver is None:
+        if self._file_server is not None:
+            # Only a user of the server is notified when its address becomes invalid.
+            if self._unpublish not in self._file_server.users:
+                raise OSError("the directory is no longer configured")
+            addresses, ttl_ms = await self._file_server.get_address(), None
+        elif self._resolver is None:
             addresses, ttl_ms = self._pack_fixed_address(), None
         else:
             timeout_s = self.settings.timeouts.connect_ms / 1_000

@@ -186,7 +186,7 @@ class Topology:
             origin.url: self._origin_addresses.get(origin.url)
             or format_address(origin.host, origin.port)
             for origin in origins
-            if origin.socket_path is None
+            if origin.uses_tcp
         }
 
     async def _measure_forever(self) -> None:

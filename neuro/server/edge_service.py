@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.config.directories import find_directory_errors
 from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
 from neuro.endpoints.object_api import ObjectApi
 from neuro.endpoints.object_cluster import ObjectCluster
@@ -28,6 +29,7 @@ from neuro.engine.event_dispatcher import Dispatcher
 from neuro.engine.http.caching.cache_status import CacheStatus
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.synthetic_responses import text_headers
+from neuro.errors import ConfigError
 from neuro.explain.cache_inspector import CacheInspector
 from neuro.explain.request_dry_run import Explainer
 from neuro.images.image_queries import ImageQueries
@@ -330,8 +332,11 @@ class EdgeService:
     async def check(self, settings: EdgeSettings) -> None:
         """Validate settings without applying them, raising the same errors as `reload`.
 
-        The compiled rules are cached, which speeds up the following reload.
+        The compiled rules are cached, which speeds up the following reload. A directory that is not
+        permitted is an error only here; after a reload, its origin would be down.
         """
+        if errors := await asyncio.to_thread(find_directory_errors, settings.directories):
+            raise ConfigError("; ".join(errors), faults=tuple(errors))
         table = await asyncio.to_thread(self._make_table, settings)
         await self._geo.require(table.geo_conditions)
 
@@ -396,6 +401,7 @@ class EdgeService:
         """Stop immediately, aborting requests and fills and releasing all pins. Idempotent."""
         self.access.stop()
         await self._geo.stop()
+        await self._upstreams.file_servers.stop()
         await self._stop_cluster_work()
         await self._health.stop()
         if self._bridge is None:

@@ -16,11 +16,13 @@ from neuro.config.cache_sizing import (
     is_memory_backed,
     read_memory_limit_bytes,
 )
+from neuro.config.directories import Directories, collect_directories
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
 from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
     BETWEEN_BYTES_MS,
+    CONNECT_MS,
     EdgeSettings,
     ListenSettings,
     ObjectApiSettings,
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.config.sites.origins import OriginsConfig, RetryConfig, TimeoutsConfig
     from neuro.config.sites.schema import SiteConfig
+    from neuro.config.sites.site_value_types import OriginEntry
 
 _Table = TypeVar("_Table", "RetryConfig", "TimeoutsConfig")
 _MS_PER_S = 1_000
@@ -83,7 +86,7 @@ class EdgeSettingsBuilder:
         https = (config.https.hsts_ms, should_redirect_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
-        common = (config.origin, config.cache, policy, https, cas)
+        common = (config.origin, config.cache, policy, https, cas, collect_directories(config))
         known = [settings for inputs, settings in self._cached if inputs == common]
         sites = (site for settings in known for site in settings.sites)
         settings = make_edge_settings(config, self._name, tokens, sites, cas)
@@ -107,10 +110,11 @@ def make_edge_settings(
         cas: The result of `digest_origin_cas`.
     """
     tokens = tokens or NodeTokens()
-    edge = config.edge
+    edge, directories = config.edge, collect_directories(config)
     return EdgeSettings(
         listen=_make_listen_settings(config),
-        sites=_make_sites(config, known, cas or {}),
+        sites=_make_sites(config, known, cas or {}, directories),
+        directories=tuple(directories.values()),
         object_api=ObjectApiSettings(
             config.objects,
             token=tokens.write,
@@ -165,21 +169,28 @@ def _make_listen_settings(config: Config) -> ListenSettings:
 
 
 def _make_sites(
-    config: Config, known: Iterable[SiteSettings], cas: CaDigests
+    config: Config, known: Iterable[SiteSettings], cas: CaDigests, directories: Directories
 ) -> tuple[SiteSettings, ...]:
     reusable = {id(site.rules): site for site in known}
-    return tuple(reusable.get(id(site)) or _make_site(config, site, cas) for site in config.sites)
+    return tuple(
+        reusable.get(id(site)) or _make_site(config, site, cas, directories)
+        for site in config.sites
+    )
 
 
-def _make_site(config: Config, site: SiteConfig, cas: CaDigests) -> SiteSettings:
+def _make_site(
+    config: Config, site: SiteConfig, cas: CaDigests, directories: Directories
+) -> SiteSettings:
     def inherit(name: str) -> Any:
         """Return the site's value of a cache option, or that of `[cache]` if it is unset."""
         site_value = getattr(site.cache, name)
         return getattr(config.cache, name) if site_value is None else site_value
 
     return SiteSettings(
-        origins=_make_origins(config, site, site, cas),
-        routes=tuple(_make_origins(config, site, each, cas) for each in site.origin_sets[1:]),
+        origins=_make_origins(config, site, site, cas, directories),
+        routes=tuple(
+            _make_origins(config, site, each, cas, directories) for each in site.origin_sets[1:]
+        ),
         hosts=site.hosts,
         rules=site,
         profile=inherit("profile"),
@@ -199,7 +210,7 @@ def _make_site(config: Config, site: SiteConfig, cas: CaDigests) -> SiteSettings
 
 
 def _make_origins(
-    config: Config, site: SiteConfig, own: OriginsConfig, cas: CaDigests
+    config: Config, site: SiteConfig, own: OriginsConfig, cas: CaDigests, directories: Directories
 ) -> OriginsSettings:
     """Build the origin set of `own`, which is the site or one of its routes.
 
@@ -217,7 +228,9 @@ def _make_origins(
         )
         for entry, tier in entries
         if entry.weight
-        for origin in (_make_origin(config, site, own, entry.url, cas, is_shield=tier == 0),)
+        for origin in (
+            _make_origin(config, site, own, entry, cas, directories, is_shield=tier == 0),
+        )
     )
     breaker = own.breaker
     if breaker.failures is None:
@@ -240,15 +253,17 @@ def _make_origin(
     config: Config,
     site: SiteConfig,
     own: OriginsConfig,
-    url: str,
+    entry: OriginEntry,
     cas: CaDigests,
+    directories: Directories,
     *,
     is_shield: bool,
 ) -> OriginSettings:
-    origin, site_value = config.origin, _override(site.timeouts, own.timeouts)
+    url, origin, site_value = entry.url, config.origin, _override(site.timeouts, own.timeouts)
     first_byte_ms = site_value.first_byte_ms or origin.first_byte_timeout_ms
     return OriginSettings(
         url=url,
+        directory=directories.get((url, entry.fallback)),
         host_header=None if is_shield else own.origin_host,
         tls_ca_file=str(own.tls_ca_file) if own.tls_ca_file else None,
         tls_ca_digest=cas.get(own.tls_ca_file, b"") if url.lower().startswith("https:") else b"",
@@ -257,7 +272,7 @@ def _make_origin(
         connections_max=cap_connections(origin.connections_max, ORIGIN_DIVISOR),
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
         timeouts=UpstreamTimeouts(
-            connect_ms=site_value.connect_ms or origin.connect_timeout_ms,
+            connect_ms=site_value.connect_ms or CONNECT_MS,
             first_byte_ms=first_byte_ms,
             between_bytes_ms=site_value.between_bytes_ms or BETWEEN_BYTES_MS,
             total_ms=site_value.total_ms or 0,

@@ -28,7 +28,7 @@ _log = logging.getLogger("neuro.server")
 
 _LIVE_PREFIXES: Final = (
     *("site.", "https.", "origin.", "cache.", "policy.", "edge.trusted_proxies", "log.access"),
-    *("admin.purge_from", "zone.", "edge.trust_forwarded_host"),
+    *("admin.purge_from", "zone.", "edge.trust_forwarded_host", "node.directories"),
 )
 _FIXED_OPTION: Final = "cache.object_bytes_max"  # Fixed when the slab is opened.
 
@@ -209,6 +209,7 @@ def _merge(old: Config, new: Config) -> Config:
     log = replace(new.log, level=old.log.level, format=old.log.format)
     return replace(
         old,
+        node=replace(old.node, directories=new.node.directories),
         edge=edge,
         admin=replace(old.admin, purge_from=new.admin.purge_from),
         https=new.https,

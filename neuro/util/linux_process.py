@@ -10,11 +10,13 @@ import contextlib
 import ctypes
 import enum
 import os
+import struct
 from pathlib import Path
 from typing import Final
 
 WORKER_NAME: Final = b"nc-worker"
 TEMPLATE_NAME: Final = b"nc-template"
+_CAPABILITY_HEADER: Final = struct.pack("Ii", 0x20080522, 0)  # Version 3, this thread.
 _MFD_CLOEXEC: Final = 1
 _SYS_PIDFD_OPEN: Final = 434
 """The same on x86-64 and AArch64. glibc has no wrapper before 2.36."""
@@ -56,6 +58,11 @@ def pidfd_open(pid: int) -> int:
 def prctl(option: Prctl, value: int | bytes, pointer: bytes | None = None) -> None:
     """Set an attribute of the calling thread or process, or raise `OSError`."""
     call_libc("prctl", option, value, pointer, None, None)
+
+
+def set_capabilities(mask: int) -> None:
+    """Set the effective and permitted capabilities of the calling thread, or raise `OSError`."""
+    call_libc("capset", _CAPABILITY_HEADER, struct.pack("6I", mask, mask, 0, 0, 0, 0))
 
 
 def list_children(pid: int) -> list[int]:

@@ -87,8 +87,9 @@ if __name__ == "__main__":
         path("<path:url>", flatpage),
     ]
     call_command("migrate", verbosity=0)
+    call_command("collectstatic", verbosity=0, interactive=False)
     for name in ("alice", "bob"):
         User.objects.create_superuser(name, password=password)
     FlatPage.objects.create(url="/news/", title="News", content="first words").sites.add(1)
     receivers = runpy.run_path("pasted_purge.py")
-    call_command("runserver", port, "--noreload", "--insecure")
+    call_command("runserver", port, "--noreload", "--nostatic")

@@ -99,6 +99,7 @@ class Site:
         """Return the recipe's code blocks in `language`, adapted to this site and node."""
         page = self._page.replace("example.org", self.host)
         page = page.replace("127.0.0.1:8080", str(self.node.edge))
+        page = page.replace("/srv/www", str(self.www))
         return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
 
     def purge_by_hand(self) -> None:
@@ -281,7 +282,13 @@ def open_site(name: str) -> Iterator[Site]:
             _run(folder, *PROGRAM, "config", "init", "--for", name, "--origin", origin, *args)
         else:
             (text,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+            text = text.replace("/srv/www", str(folder / "www"))
             (folder / "neurocache.toml").write_text(text.replace("http://127.0.0.1:9000", origin))
+        if name == "django":
+            static_files = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)[-1]
+            route, node_table = static_files.replace("/srv/www", f"{folder}/www").split("\n\n")
+            file = folder / "neurocache.toml"
+            file.write_text(file.read_text().replace("[node]\n", node_table) + route)
         config = ("--config", f"{folder}/neurocache.toml")
         node = stack.enter_context(served(home, *config, *args, program=PROGRAM))
         yield Site(name, folder, node, port, stack)

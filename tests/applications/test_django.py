@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.util.units import Address
 from tests.applications.harness import HERE, PASSWORD, Site, is_hit, read, upload
+from tests.support.node_process import request, wait_until
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -68,7 +70,12 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     assert site.query("site.db", PAGES) == []
     assert site.fetch("/news/").status_code == 404
 
-    site.shared(STYLE)
-    assert is_hit(site.fetch(STYLE, cookie="who=unknown1"))
+    assert (
+        request(Address("127.0.0.1", site.port), "GET", STYLE, headers={"Host": "localhost"})[0]
+        == 404
+    )
+    assert await bob.evaluate("getComputedStyle(document.body).getPropertyValue('--primary')")
+    assert {each.text for each in site.visit(STYLE)} == {(site.www / STYLE[1:]).read_text()}
+    wait_until(lambda: is_hit(site.fetch(STYLE, cookie="who=unknown1")), "a hit with a session")
     site.purge_by_hand()
     assert not is_hit(site.fetch(STYLE))

@@ -40,7 +40,7 @@ ALLOWED_IMPORTERS = {
     "pydantic_core": {"admin"},
     "pyvips": {"images/worker.py"},
     "rich": {"cli"},
-    "starlette": {"admin"},
+    "starlette": {"admin", "files/responses.py"},
     "torch": {
         "learning/eviction/training.py",
         "learning/gpt",
@@ -48,7 +48,7 @@ ALLOWED_IMPORTERS = {
         "learning/ppo/reference.py",
         "learning/train",
     },
-    "uvicorn": {"admin", "server"},
+    "uvicorn": {"admin", "files/worker.py", "server"},
     "uvloop": {"server", "cli", "testbed"},
 }
 """For each package, the only modules in neuro/ that may import it."""

@@ -46,6 +46,7 @@ FEATURES = {
     "HTTP/2": ("engine/protocols/test_http2_clients", "curl_sees_every_head"),
     "HTTP/3": ("engine/protocols/test_http3", "a_miss_with_an_upload_passes_both_ways"),
     "HTTPS": ("operations/tls/test_node", "https_works_at_once"),
+    "directory origins": ("engine/files/test_directory_origin", "file_is_compressed_and_cached"),
     "image optimization": ("engine/images/test_node", "hundred_spellings_of_accept"),
     "key-value store": ("kvstore/test_kill", "what_was_acknowledged_before_a_kill"),
     "local test cluster": (

@@ -15,6 +15,7 @@ import stat
 import tempfile
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
@@ -23,7 +24,9 @@ from neuro.cli.admin_client import fetch_document
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
+from neuro.config.directories import collect_directories
 from neuro.config.sites.bucket import read_credentials
+from neuro.config.value_types import directory_of
 from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, AdminTimeout, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor, describe_member
@@ -299,7 +302,8 @@ def check_origins(config: Config) -> Iterator[CheckResult]:
         yield CheckResult(
             "warn", "origin", "no origin is configured, so only the object API is served", fix
         )
-    for url in urls:
+    yield from _check_directories(config)
+    for url in (each for each in urls if directory_of(each) is None):
         path = url.removeprefix("unix:")
         fix = f"start the origin or check the firewall, then test with: curl -I {url}"
         try:
@@ -316,6 +320,26 @@ def check_origins(config: Config) -> Iterator[CheckResult]:
             yield CheckResult("fail", "origin", f"{url}: {error.strerror or error}", fix)
         else:
             yield CheckResult("ok", "origin", f"{url} accepts connections")
+
+
+def _check_directories(config: Config) -> Iterator[CheckResult]:
+    import asyncio  # noqa: PLC0415  (slow import)
+
+    from neuro.files.servers import probe_directory  # noqa: PLC0415  (slow import)
+
+    for (url, fallback), directory in collect_directories(config).items():
+        try:
+            asyncio.run(probe_directory(directory))
+            Path(directory.path + fallback).stat()
+        except OSError as error:
+            fix = f"check that the node's user can read it: namei -l {directory.path}{fallback}"
+            yield CheckResult("fail", "origin", f"{url}: {error}", fix)
+            continue
+        if Path(directory.path).resolve().parts[1] in ("home", "root", "tmp"):
+            text = f"{url} can be served, but not by the systemd service, which cannot see it"
+            yield CheckResult("warn", "origin", text, "move the directory to /srv")
+        else:
+            yield CheckResult("ok", "origin", f"{url} can be served by a confined process")
 
 
 def check_buckets(config: Config) -> Iterator[CheckResult]:

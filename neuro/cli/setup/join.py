@@ -136,7 +136,7 @@ def _warn_about_unreachable_origins(status: Status) -> None:
     addresses = {
         origin.url: format_address(origin.host, origin.port)
         for origin in origins
-        if origin.socket_path is None
+        if origin.uses_tcp
     }
     for url, round_trip_s in asyncio.run(measure_round_trips(addresses)).items():
         if round_trip_s is None:

@@ -28,6 +28,7 @@ from neuro.config.value_types import (
     PATH,
     SERVER_NAME,
     choice,
+    directory_of,
 )
 
 RETRIES_DEFAULT = 2
@@ -60,7 +61,7 @@ class TimeoutsConfig:
     connect_ms: int | None = option(
         DURATION,
         "Time limit for connecting to an origin, including the TLS handshake",
-        default_text=_INHERITED,
+        default_text="`5s`",
         minimum=10,
         maximum=_HOUR_MS,
     )
@@ -200,7 +201,9 @@ class OriginsConfig:
         array(ORIGIN, plural="origins", items_max=ORIGINS_MAX),
         "Origin (upstream) servers, each a URL or `{ url = ..., weight = ..., backup = ... }`. "
         "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
-        "for failover, only while no other origin is available",
+        "for failover, only while no other origin is available. `file:///PATH` serves a "
+        "directory that `node.directories` permits; its table accepts `fallback`, the file for "
+        "missing pages of a single-page application",
         default=(),
         default_text="required, except in a site with a route, a redirect or a fixed response",
         effect=CacheEffect.ORIGIN_CONNECTION,
@@ -246,6 +249,8 @@ class OriginsConfig:
             yield "origin_host", "cannot be combined with `pass_host = true`; remove one of them"
         if self.pass_host and self.bucket.is_enabled:
             yield "pass_host", "would let clients select another bucket; remove it"
+        if self.bucket.is_enabled and any(directory_of(each.url) for each in self.origins):
+            yield "bucket", "cannot be combined with a `file://` origin; remove one of them"
         if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
             yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
 

@@ -67,6 +67,7 @@ from neuro.config.value_types import (
     NAME,
     SIZE,
     choice,
+    directory_of,
 )
 
 DEFAULT_HOST = "*"
@@ -439,6 +440,8 @@ class SiteConfig(OriginsConfig):
             yield from self.find_origin_errors()
         else:
             yield from self._find_errors_without_origins()
+        if any(directory_of(each.url) for each in self.shield):
+            yield "shield", "expected other nodes, found a directory; move it to `origins`"
         yield from self._find_unkeyed_conditions()
         if (size := self._count_added_header_bytes()) > ADDED_HEADER_BYTES_MAX:
             text = f"the rules add up to {size} bytes of headers to a response, and the limit is"

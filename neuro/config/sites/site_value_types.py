@@ -11,7 +11,14 @@ import re
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from neuro.config.value_types import ITEMS_MAX, ORIGIN_URL, ArrayType, ValueType, describe_toml_type
+from neuro.config.value_types import (
+    ITEMS_MAX,
+    ORIGIN_OR_DIRECTORY,
+    ArrayType,
+    ValueType,
+    describe_toml_type,
+    directory_of,
+)
 from neuro.errors import UnitError
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -39,6 +46,7 @@ class OriginEntry(NamedTuple):
     url: str
     weight: int = 1  # 0 disables the origin.
     backup: bool = False  # A backup is used only while no other origin is available.
+    fallback: str = ""  # The file of a directory that replaces missing pages.
 
 
 class StatusRange(NamedTuple):
@@ -81,19 +89,21 @@ class MapType(ValueType):
 
 @dataclass(frozen=True, slots=True)
 class OriginType(ValueType):
-    """Value type for an `OriginEntry`: a URL, or a table with `url`, `weight` and `backup`."""
+    """Value type for an `OriginEntry`: a URL, or a table with its attributes."""
 
     def parse_toml(self, value: object) -> Any:
         if isinstance(value, str):
-            return OriginEntry(ORIGIN_URL.parse(value))
+            return OriginEntry(ORIGIN_OR_DIRECTORY.parse(value))
         if not isinstance(value, dict):
             raise UnitError(
                 f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
             )
-        unknown = [key for key in value if key not in ("url", "weight", "backup")]
+        unknown = [key for key in value if key not in OriginEntry._fields]
         if unknown:
             raise UnitError(
-                f"unknown origin key `{unknown[0]}`: expected `url`, `weight` or `backup`", text=""
+                f"unknown origin key `{unknown[0]}`: expected `url`, `weight` or `backup`, "
+                "or `fallback` for a directory",
+                text="",
             )
         weight = value.get("weight", 1)
         if type(weight) is not int or not 0 <= weight <= _WEIGHT_MAX:
@@ -105,7 +115,20 @@ class OriginType(ValueType):
             raise UnitError(
                 f"invalid `backup` value `{backup}`: expected `true` or `false`", text=""
             )
-        return OriginEntry(ORIGIN_URL.parse_toml(value.get("url", "")), weight, backup)
+        url = ORIGIN_OR_DIRECTORY.parse_toml(value.get("url", ""))
+        return OriginEntry(url, weight, backup, _parse_fallback(url, value.get("fallback", "")))
+
+
+def _parse_fallback(url: str, value: object) -> str:
+    if value == "":
+        return ""
+    if directory_of(url) is None:
+        raise UnitError(f"`fallback` requires a `file://` origin, found `{url}`", text="")
+    if not isinstance(value, str) or not re.fullmatch(r"(/\w[\w.-]{0,254}){1,15}", value):
+        raise UnitError(
+            f"invalid `fallback` `{value}`: expected a path like `/index.html`", text=""
+        )
+    return value
 
 
 def array(item: ValueType, *, plural: str, items_max: int = ITEMS_MAX) -> ValueType:
@@ -266,6 +289,7 @@ def _parse_asn(text: str) -> int:
 def _format_origin(entry: OriginEntry) -> str:
     notes = [f"weight {entry.weight}"] if entry.weight != 1 else []
     notes += ["backup"] if entry.backup else []
+    notes += [f"fallback {entry.fallback}"] if entry.fallback else []
     return f"{entry.url} ({', '.join(notes)})" if notes else entry.url
 
 
@@ -294,9 +318,10 @@ HOST_PATTERNS = ValueType(
 )
 ORIGIN = OriginType(
     "origin",
-    "`http://HOST[:PORT]`, `unix:/PATH` or `{ url = ..., weight = ..., backup = ... }`",
+    "`http://HOST[:PORT]`, `unix:/PATH`, `file:///PATH` or "
+    "`{ url = ..., weight = ..., backup = ... }`",
     "URL",
-    ORIGIN_URL.parse,
+    ORIGIN_OR_DIRECTORY.parse,
     _format_origin,
 )
 PATH_PATTERN = ValueType(

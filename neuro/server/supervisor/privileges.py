@@ -15,7 +15,6 @@ import fcntl
 import os
 import pwd
 import stat
-import struct
 import sys
 import termios
 from pathlib import Path
@@ -25,9 +24,8 @@ import neuro
 from neuro.config.sections.node import default_data_home
 from neuro.engine.storage.data_format import FORMAT_FILE_NAME, NODE_NAME_FILE_NAME
 from neuro.errors import StartError
-from neuro.util.linux_process import Prctl, call_libc, prctl
+from neuro.util.linux_process import Prctl, call_libc, prctl, set_capabilities
 
-_CAPABILITY_HEADER: Final = struct.pack("Ii", 0x20080522, 0)  # Version 3, this thread.
 _CAP_NET_BIND_SERVICE: Final = 1 << 10
 _CLONE_NEWNS: Final = 0x20000
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
@@ -171,14 +169,10 @@ def _set_user(user: pwd.struct_passwd) -> None:
     os.setuid(user.pw_uid)
     prctl(Prctl.SET_KEEPCAPS, 0)
     try:
-        _set_capabilities(_CAP_NET_BIND_SERVICE)
+        set_capabilities(_CAP_NET_BIND_SERVICE)
     except PermissionError:  # Root did not have it either.
-        _set_capabilities(0)
+        set_capabilities(0)
     prctl(Prctl.SET_DUMPABLE, 1)  # Otherwise, /proc/self would belong to root.
-
-
-def _set_capabilities(mask: int) -> None:
-    call_libc("capset", _CAPABILITY_HEADER, struct.pack("6I", mask, mask, 0, 0, 0, 0))
 
 
 def _check_read_only(path: Path, name: str) -> None:

@@ -7,7 +7,7 @@ import sys
 
 PROBE = """
 import os, resource, socket, threading
-from neuro.images.sandbox import MEMORY_BYTES_MAX, enter_sandbox
+from neuro.util.sandbox import MEMORY_BYTES_MAX, enter_sandbox
 inherited, parent = os.open("/dev/zero", os.O_RDONLY), os.getppid()
 enter_sandbox()
 for name, act in dict(
@@ -36,7 +36,7 @@ def test_sandbox_allows_only_threads() -> None:
 
 
 def test_worker_takes_no_job_without_the_sandbox() -> None:
-    code = "from neuro.images import sandbox, worker; sandbox._SECCOMP_MODE_FILTER = 0; exit(worker.main())"
+    code = "from neuro.images import worker; from neuro.util import sandbox; sandbox._SECCOMP_MODE_FILTER = 0; exit(worker.main())"
     ended = subprocess.run(
         [sys.executable, "-c", code], input=b"", capture_output=True, check=False
     )

@@ -1,0 +1,57 @@
+"""The rules for which directories and names a node may publish.
+
+The configuration loader applies them to report errors early. The file server applies them again to
+the directory that it has opened, because a symbolic link can change at any time.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+DIRECTORIES_MAX: Final = 32
+"""Limit on the directory origins of a node, because each needs a process."""
+
+
+def is_hidden(names: Iterable[str]) -> bool:
+    """Whether a path has a segment that starts with a dot, other than `.well-known` (RFC 8615)."""
+    return any(name.startswith(".") and name != ".well-known" for name in names)
+
+
+class ServedDirectory(NamedTuple):
+    """A directory origin, with the node's restrictions. Links in the paths are not resolved."""
+
+    path: str
+    fallback: str
+    """The file for missing pages, as a URL path; empty if there is none."""
+    permitted: Sequence[str]
+    protected: Sequence[str]
+    """Files and directories that it must neither contain nor be part of."""
+
+    def find_error(self, resolved: Path | None = None) -> str | None:
+        """Return why the directory must not be served, or None. It does not have to exist.
+
+        Args:
+            resolved: The real path of the directory, if the caller has opened it.
+        """
+        root = resolved or _resolve(self.path)
+        if not any(
+            root.is_relative_to(parent) and not is_hidden(root.relative_to(parent).parts)
+            for parent in map(_resolve, self.permitted)
+        ):
+            return (
+                f"the directory `{self.path}` is not permitted; add it, or the target of its "
+                "link, to `node.directories` in the node's own file"
+            )
+        for path in map(_resolve, self.protected):
+            if path.is_relative_to(root) or root.is_relative_to(path):
+                return f"the directory `{self.path}` would publish `{path}`; move one of them"
+        return None
+
+
+def _resolve(path: str) -> Path:
+    return Path(os.path.realpath(path))  # Unlike `Path.resolve`, this accepts a loop of links.

@@ -1,0 +1,241 @@
+"""A directory as an origin: responses, deployments, failures and the node's lifecycle."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import random
+import shutil
+import signal
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from neuro.cli.main import main
+from neuro.files.responses import HASHED_BYTES_MAX
+from neuro.util.linux_process import list_children
+from tests.engine.files.trees import point, write
+from tests.support.cluster import Cluster
+from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
+
+CONFIG = """
+[node]
+directories = ["{home}/releases"]
+[cache]
+negative_ttl = "1h"
+[[site]]
+hosts = ["*"]
+origins = [{{ url = "file://{home}/current", fallback = "/index.html" }}]
+compression.encodings = ["gzip"]
+rewrite = [{{ path = "/prefix/*", to = "/$1" }}]
+access = [{{ path = ["/private/*"], deny = ["127.0.0.1"] }}]
+bypass = [{{ path = ["/uncached*"] }}]
+ttl = [{{ ttl = "1h", stale_while_revalidate = "1h", stale_if_error = "1h" }}]
+stale = [{{ outdated_max = "1/10" }}]
+"""
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("files")
+
+
+@pytest.fixture(scope="module")
+def node(home: Path) -> Iterator[ServedNode]:
+    deploy(home, "first")
+    write(home / "neurocache.toml", CONFIG.format(home=home))
+    with served(home, memory="64MiB") as started:
+        yield started
+
+
+@pytest.fixture
+def www(home: Path, node: ServedNode) -> Path:
+    return (home / "current").resolve()
+
+
+def deploy(home: Path, name: str) -> None:
+    point(home / "current", write(home / "releases" / name / "index.html", name).parent)
+
+
+def get(node: ServedNode, path: str, **headers: str) -> tuple[int, dict[str, str], bytes]:
+    named = {name.replace("_", "-"): value for name, value in headers.items()}
+    return request(node.edge, "GET", path, headers=named)
+
+
+def list_servers(node: ServedNode) -> list[int]:
+    return list_children(node.process.worker_pid)
+
+
+def test_file_is_compressed_and_cached_for_clients_with_cookies(
+    node: ServedNode, www: Path
+) -> None:
+    write(www / "app.mjs", "export {};\n" * 500)
+    headers = {"cookie": "session=1", "accept_encoding": "gzip"}
+    status, first, _ = get(node, "/app.mjs", **headers)
+    assert (status, first["content-type"]) == (200, "text/javascript; charset=utf-8")
+    assert first["content-encoding"] == "gzip"
+    wait_until(lambda: "; hit" in get(node, "/app.mjs", **headers)[1]["cache-status"], "a hit")
+    assert get(node, "/app.mjs", if_none_match=first["etag"], **headers)[0] == 304
+
+
+def test_fallback_replaces_only_missing_pages(node: ServedNode, www: Path) -> None:
+    for path in ("/orders/7", "/orders/", "/users/jane.doe"):
+        assert node.get(path)[::2] == (200, (www / "index.html").read_bytes())
+    for path in ("/assets/old.js", "/.env", "/.well-known/openid-configuration"):
+        assert node.get(path)[0] == 404
+
+
+def test_redirect_keeps_a_rewritten_prefix(node: ServedNode, www: Path) -> None:
+    write(www / "docs/index.html", "docs")
+    assert node.get("/prefix/docs?a=1")[1]["location"] == "./docs/?a=1"
+    assert node.get("/prefix/docs/")[2] == b"docs"
+
+
+def test_no_spelling_of_a_path_avoids_an_access_rule(node: ServedNode, www: Path) -> None:
+    write(www / "private/a.txt", "secret")
+    for path in ("//private/", "/%70rivate/", "/private%2f", "/./private/", "/x/%2e%2e/private/"):
+        assert node.get(f"{path}a.txt")[0] in (400, 403, 404)
+
+
+def test_changes_appear_despite_equal_timestamps_and_ttl_rules(node: ServedNode, www: Path) -> None:
+    def read_all() -> list[bytes]:
+        return [node.get(f"/{name}.txt")[2] for name in ("same", "older", "deleted", "new")]
+
+    for name in ("same", "older", "deleted"):
+        os.utime(write(www / f"{name}.txt", "1"), (1_000, 1_000))
+    assert read_all() == [b"1", b"1", b"1", b"Not found\n"]
+    for name, time_s in (("same", 1_000), ("older", 1), ("new", 1)):
+        os.utime(write(www / f"{name}.txt", "2"), (time_s, time_s))
+    (www / "deleted.txt").unlink()
+    wait_until(lambda: read_all() == [b"2", b"2", b"Not found\n", b"2"], "changes", poll_s=0.2)
+
+
+def test_replacing_a_link_during_requests_reveals_nothing(node: ServedNode, www: Path) -> None:
+    secrets = [write(path, "secret") for path in (www / ".env", www.parent / "outside")]
+    targets = [write(www / "public", "public"), *secrets]
+    with ThreadPoolExecutor() as pool:
+        bodies = pool.submit(lambda: {node.get("/uncached.txt")[2] for _ in range(150)})
+        while not bodies.done():
+            for target in targets:
+                point(www / "uncached.txt", target)
+    assert bodies.result() <= {b"public", b"Not found\n"}
+
+
+def test_large_file_is_sliced_and_its_download_survives_a_deployment(
+    node: ServedNode, home: Path, www: Path
+) -> None:
+    content = random.Random(1).randbytes(HASHED_BYTES_MAX + 1)
+    (www / "video.mp4").write_bytes(content)
+    point(www / "uncached.mp4", www / "video.mp4")
+    assert get(node, "/video.mp4", range="bytes=5000000-5000009")[2] == content[5000000:5000010]
+    wait_until(
+        lambda: "; hit" in get(node, "/video.mp4", range="bytes=5-9")[1]["cache-status"], "a hit"
+    )
+    connection = http.client.HTTPConnection(*node.edge, timeout=DEADLINE_S)
+    connection.request("GET", "/uncached.mp4")
+    with connection.getresponse() as download:
+        deploy(home, "second")
+        shutil.rmtree(www)
+        assert node.get("/uncached")[2] == b"second"
+        assert download.read() == content
+    connection.close()
+
+
+def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
+    def poll() -> None:
+        while (response := node.get("/uncached"))[2] != b"third":
+            assert response[0] == 200
+
+    with ThreadPoolExecutor(16) as pool:
+        clients = [pool.submit(poll) for _ in range(16)]
+        deploy(home, "third")
+        for client in clients:
+            client.result()
+    wait_until(lambda: len(list_servers(node)) == 1, "the old server exits")
+
+
+@pytest.mark.usefixtures("crashes_expected")
+def test_origin_is_down_while_its_link_is_forbidden_or_broken(
+    node: ServedNode, home: Path, www: Path
+) -> None:
+    point(home / "current", write(home / "other/index.html", "secret").parent)
+    assert node.get("/uncached")[0] == 502
+    wait_until(lambda: "not permitted" in str(node.find("cannot serve directory")), "the reason")
+    node.replace_worker(signal.SIGKILL)
+    assert node.get("/uncached")[0] == 502
+    shutil.rmtree(www)
+    point(home / "current", www)
+    assert node.get("/uncached")[0] == 502
+    wait_until(lambda: node.read_metric("origin_up") == 0, "down", poll_s=0.2)
+    write(www / "index.html", "recreated")
+    wait_until(lambda: node.read_metric("origin_up") == 1, "up without requests", poll_s=0.2)
+    assert node.get("/uncached")[2] == b"recreated"
+
+
+def test_other_processes_get_no_response(node: ServedNode) -> None:
+    assert node.get("/uncached")[0] == 200
+    inode = str(Path(f"/proc/{list_servers(node)[-1]}/fd/1").stat().st_ino)
+    rows = map(str.split, Path("/proc/net/unix").read_text().splitlines())
+    (name,) = (row[7] for row in rows if row[6] == inode)
+    with socket.socket(socket.AF_UNIX) as client:
+        client.settimeout(DEADLINE_S)
+        client.connect(name.replace("@", "\0"))
+        assert client.recv(1) == b""
+
+
+@pytest.mark.usefixtures("crashes_expected")
+def test_killed_server_and_replaced_worker_keep_serving(node: ServedNode) -> None:
+    os.kill(list_servers(node)[-1], signal.SIGKILL)
+    assert node.get("/uncached")[0] == 200
+    for number in (signal.SIGUSR2, signal.SIGKILL):
+        old = Path(f"/proc/{list_servers(node)[-1]}/fd/0")
+        node.replace_worker(number)
+        assert node.get("/uncached")[0] == 200
+        wait_until(lambda old=old: not old.exists(), "the old server exits")  # type: ignore[misc]
+
+
+def test_explain_and_doctor_name_the_directory(
+    node: ServedNode, home: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    main(["ctl", "explain", f"http://{node.edge}/page", "--admin", str(node.admin)])
+    assert f"file://{home}/current" in capsys.readouterr().out
+    main(["doctor", "--data", str(home / "doctor"), "--origin", f"file://{home}/missing"])
+    assert "No such file or directory" in capsys.readouterr().out
+
+
+def test_reload_permits_a_directory_and_stops_its_server_later(tmp_path: Path) -> None:
+    site = '[[site]]\nhosts = ["*"]\nrespond = [{ status = 204 }]\n'
+    file = write(tmp_path / "neurocache.toml", site)
+    deploy(tmp_path, "first")
+    with served(tmp_path) as node:
+        assert not list_servers(node)
+        file.write_text(CONFIG.format(home=tmp_path))
+        node.signal(signal.SIGHUP)
+        wait_until(lambda: node.get("/")[2] == b"first", "the directory is served")
+        file.write_text(site)
+        node.signal(signal.SIGHUP)
+        wait_until(lambda: not list_servers(node), "the server exits")
+
+
+def test_nodes_with_different_timestamps_agree_and_show_a_change(tmp_path: Path) -> None:
+    def copy(text: str) -> None:
+        for node in (1, 2, 3):
+            os.utime(write(tmp_path / f"www{node}/index.html", text), (node, node))
+
+    copy("old")
+    with Cluster(
+        tmp_path, node_args=lambda n: ("--origin", f"file://{tmp_path}/www{n}")
+    ) as cluster:
+        cluster.start()
+        cluster.wait_until_joined()
+        nodes = cluster.nodes.values()
+        assert len({get(n, f"/?{i}", host="a")[1]["etag"] for n in nodes for i in range(9)}) == 1
+        copy("new")
+        wait_until(
+            lambda: {get(n, "/?0", host="a")[2] for n in nodes} == {b"new"},
+            "the change",
+            poll_s=0.2,
+        )
