@@ -157,15 +157,12 @@ def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
     wait_until(lambda: len(list_servers(node)) == 1, "the old server exits")
 
 
-@pytest.mark.usefixtures("crashes_expected")
 def test_origin_is_down_while_its_link_is_forbidden_or_broken(
     node: ServedNode, home: Path, www: Path
 ) -> None:
     point(home / "current", write(home / "other/index.html", "secret").parent)
     assert node.get("/uncached")[0] == 502
     wait_until(lambda: "not permitted" in str(node.find("cannot serve directory")), "the reason")
-    node.replace_worker(signal.SIGKILL)
-    assert node.get("/uncached")[0] == 502
     shutil.rmtree(www)
     point(home / "current", www)
     assert node.get("/uncached")[0] == 502
@@ -195,6 +192,17 @@ def test_killed_server_and_replaced_worker_keep_serving(node: ServedNode) -> Non
         node.replace_worker(number)
         assert node.get("/uncached")[0] == 200
         wait_until(lambda old=old: not old.exists(), "the old server exits")  # type: ignore[misc]
+
+
+@pytest.mark.usefixtures("crashes_expected")
+def test_forbidden_link_does_not_prevent_recovery_from_a_crash(
+    node: ServedNode, home: Path, www: Path
+) -> None:
+    point(home / "current", Path("/etc"))
+    node.replace_worker(signal.SIGKILL)
+    assert node.get("/passwd")[0] == 502
+    point(home / "current", www)
+    wait_until(lambda: node.get("/uncached")[0] == 200, "the origin recovers", poll_s=0.2)
 
 
 def test_explain_and_doctor_name_the_directory(
