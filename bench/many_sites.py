@@ -94,7 +94,7 @@ def measure_cluster(directory: Path, program: Sequence[str], count: int) -> int:
     """Print each node's CPU time for pushes to node 1, and return the number of elections."""
     ports = {node: reserve_ports(2) for node in NODES}
     peers = ",".join(f"{node}=127.0.0.1:{raft}/{kv}" for node, (raft, kv) in ports.items())
-    args = ("--peers", peers, "--set", "cluster.shared_config=true")
+    args = ("--peers", peers)
     with contextlib.ExitStack() as stack:
         nodes = [
             stack.enter_context(run_node(directory / str(node), program, "--id", str(node), *args))

@@ -11,7 +11,7 @@ from pydoc_data.topics import topics
 from typing import TYPE_CHECKING, Final
 
 from bench.browser.sessions import Session, path_of
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from neuro.util.units import Address
 from tests.applications.harness import ENCODINGS
 from tests.applications.wordpress_site import install

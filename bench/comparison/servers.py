@@ -19,7 +19,7 @@ from bench import servers
 from bench.comparison.site import HOST
 from bench.results import ROOT
 from bench.servers import Node, write_certificate
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from bench.configs.columns import WITHOUT_ORIGIN
 from bench.configs.rows import ROWS
 from bench.servers import Node
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

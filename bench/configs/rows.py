@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from bench.configs.columns import CACHED, CLUSTER, COMMON, EXTRA, Column, make_synthetic
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 
 CREDENTIALS: Final = "staff:correct-horse-battery"
 SIGNING_SECRET: Final = "0123456789abcdef0123456789abcdef"

@@ -8,7 +8,7 @@ import subprocess
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.results import save_results
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from tests.support.node_process import ServedNode, wait_until
 from tests.support.ports import reserve_port
 from tests.support.programs import find_program

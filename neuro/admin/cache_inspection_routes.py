@@ -55,7 +55,10 @@ async def list_settings(services: Services) -> Json[Settings]:
     them.
     """
     return Json(
-        {"schema_version": SCHEMA_VERSION, "settings": services.reloader.describe_settings()}
+        {
+            "schema_version": SCHEMA_VERSION,
+            "settings": await asyncio.to_thread(services.reloader.describe_settings),
+        }
     )
 
 

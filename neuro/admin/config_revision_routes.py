@@ -1,13 +1,15 @@
-"""Admin endpoints for the cluster configuration: history, diff, push and rollback.
+"""Admin endpoints for the cluster configuration: history, diff, push, site edits and rollback.
 
 Reading the text of a revision requires the admin token, because it can contain origin credentials.
 """
 
 import asyncio
 import base64
-from collections.abc import Iterator
+import functools
+import tomllib
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from fastapi import Query
 from pydantic import Field, field_validator
@@ -22,19 +24,34 @@ from neuro.admin.routing import (
     Router,
     Services,
 )
+from neuro.config import LoadedConfig, site_edits
+from neuro.config.sites.recipes import RECIPES
+from neuro.config.sites.site_loader import DEFAULT_TITLE
 from neuro.errors import ConfigError, RevisionRejected
 from neuro.server.reports.services import NodeServices
-from neuro.telemetry.schemas.revisions import Difference, Pushed, Revisions, RevisionText
+from neuro.telemetry.schemas.revisions import (
+    Difference,
+    Pushed,
+    RecipeRow,
+    Recipes,
+    Revisions,
+    RevisionText,
+    SiteTable,
+)
 
 if TYPE_CHECKING:
     from neuro.rollout.revision_admin_commands import RevisionCommands
 
 BODY_BYTES_MAX: Final = 112 << 20
 """Size limit of a push: the largest configuration text plus its files in Base64."""
+SITE_BODY_BYTES_MAX: Final = 8 << 20
+"""Size limit of a site edit: a long deny list, or a few error pages."""
+NAME_LENGTH_MAX: Final = 255
+"""A site is named after a host by default."""
 NOTE_LENGTH_MAX: Final = 200
 CANARY_S_MAX: Final = 3_600
 _ERRORS_MAX: Final = 50
-_NOT_FOUND: Final = {404: "The node uses a local configuration, or the revision does not exist"}
+_NOT_FOUND: Final = {404: "The revision or site does not exist, or the node has no control plane"}
 _ERRORS: Final = {
     **_NOT_FOUND,
     409: "Conflict with another revision; the message lists that revision's changes",
@@ -49,21 +66,11 @@ RevisionNumber = Annotated[
 router = Router("revision_invalid")
 
 
-class PushRequest(RequestModel):
-    """A new revision of the cluster configuration."""
-
-    text: str = Field(
-        description="TOML with the sites and the tables `[https]`, `[origin]`, `[cache]` and "
-        "`[policy]`"
-    )
-    name: str = Field("text", description="File name to use in error messages")
+class _RevisionRequest(RequestModel):
     files: dict[str, str] = Field(
         {},
         description="Base64 content of the files that the text refers to, by name. Files that "
         "are omitted stay unchanged",
-    )
-    base: int | None = Field(
-        None, description="Reject the push unless this revision is still active"
     )
     note: str = Field(
         "",
@@ -84,6 +91,28 @@ class PushRequest(RequestModel):
         if not note.isprintable():
             raise ValueError("expected one line of printable characters")
         return note
+
+
+class PushRequest(_RevisionRequest):
+    """A new revision of the cluster configuration."""
+
+    text: str = Field(
+        description="TOML with the sites and the tables `[https]`, `[origin]`, `[cache]` and "
+        "`[policy]`"
+    )
+    name: str = Field("text", description="File name to use in error messages")
+    base: int | None = Field(
+        None, description="Reject the push unless this revision is still active"
+    )
+
+
+class SiteEditRequest(_RevisionRequest):
+    """A revision that adds, replaces or removes one site."""
+
+    base: int = Field(description="Reject the edit unless this revision is still active")
+    name: str | None = Field(None, description="The site to replace or remove; omit it to add one")
+    site: dict[str, Any] | None = Field(None, description="The complete new `[[site]]` table")
+    remove: bool = Field(False, description="Remove the site `name`")
 
 
 class RollbackRequest(RequestModel):
@@ -131,6 +160,83 @@ async def compare_revisions(
 )
 async def push_revision(body: PushRequest, services: Services, by: Actor) -> Json[Pushed]:
     """Roll out a new revision to all nodes, like `neurocache ctl config push`."""
+    return await _push(body, body.text, body.name, services, by)
+
+
+@router.route("GET", "/api/v1/config/recipes", Access.READ)
+async def list_recipes() -> Json[Recipes]:
+    """List the recipes that a site can use."""
+    rows: list[RecipeRow] = [
+        {
+            "name": name,
+            "description": recipe.description,
+            "purges": recipe.purges,
+            "starter": tomllib.loads(recipe.starter).get("site", {}),
+            "text": recipe.text,
+        }
+        for name, recipe in RECIPES.items()
+    ]
+    return Json({"recipes": rows})
+
+
+@router.route("GET", "/api/v1/config/site", Access.OPERATE, errors=_NOT_FOUND)
+async def get_site(
+    services: Services,
+    name: Annotated[
+        str, Query(max_length=NAME_LENGTH_MAX, description="The site's name in logs and metrics")
+    ] = DEFAULT_TITLE,
+) -> Json[SiteTable]:
+    """Get one site of the active revision, as it is written."""
+    with _use_revisions(services) as revisions:
+        active = await revisions.show(0)
+        table = await asyncio.to_thread(site_edits.read_site, active["text"], name)
+    table = table or _make_implied_table(services.reloader.loaded, name)
+    return Json({"revision": active["number"], "site": table})
+
+
+@router.route(
+    "POST",
+    "/api/v1/config/site",
+    Access.OPERATE,
+    body_bytes_max=SITE_BODY_BYTES_MAX,
+    errors=_ERRORS,
+)
+async def edit_site(body: SiteEditRequest, services: Services, by: Actor) -> Json[Pushed]:
+    """Roll out a revision that adds, replaces or removes one site, and keeps all other text."""
+    if body.remove == (body.site is not None) or (body.remove and body.name is None):
+        raise ApiError(400, "invalid request body: give either `site`, or `name` and `remove`")
+    edit = functools.partial(_edit_text, body, services.reloader.loaded)
+    return await _push(body, edit, "new revision", services, by)
+
+
+def _edit_text(body: SiteEditRequest, loaded: LoadedConfig, text: str) -> str:
+    if body.name is None:
+        return site_edits.add_site(text, body.site or {})
+    if site_edits.read_site(text, body.name) is not None:
+        return site_edits.replace_site(text, body.name, body.site)
+    implied = _make_implied_table(loaded, body.name)
+    if body.site is None:
+        raise ApiError(400, "cannot remove the default site: unset `origin.url` or `--origin`")
+    return text if body.site == implied else site_edits.add_site(text, body.site)
+
+
+def _make_implied_table(loaded: LoadedConfig, name: str) -> site_edits.Table:
+    """Return the table for the site of `origin.url`. Raise `ApiError` for any other name."""
+    if name == DEFAULT_TITLE and loaded.config.origin.url is not None:
+        return {"name": name}
+    if any(site.title == name for site in loaded.local.argument_sites):
+        text = f"site `{name}` comes from `--site`: remove that flag, and add the site again"
+        raise ApiError(404, text, "site_from_flag")
+    raise ApiError(404, f"site `{name[:NAME_LENGTH_MAX]}` not found", "site_not_found")
+
+
+async def _push(
+    body: PushRequest | SiteEditRequest,
+    content: str | Callable[[str], str],
+    name: str,
+    services: NodeServices,
+    by: str,
+) -> Json[Pushed]:
     try:
         files = await asyncio.to_thread(_decode_files, body.files)
     except ValueError:
@@ -138,9 +244,9 @@ async def push_revision(body: PushRequest, services: Services, by: Actor) -> Jso
         raise ApiError(400, text) from None
     with _use_revisions(services) as revisions:
         pushed = await revisions.push(
-            body.text,
+            content,
             files,
-            name=body.name,
+            name=name,
             base=body.base,
             note=body.note,
             canary_s=body.canary_s,
@@ -172,10 +278,10 @@ def _use_revisions(services: NodeServices) -> Iterator["RevisionCommands"]:
     """Provide the revision commands, and convert their errors to responses."""
     if services.cluster.revisions is None:
         text = (
-            "cluster configuration is disabled: this node uses a local configuration; "
-            "enable `cluster.shared_config`"
+            "this node has no revisions, because it is a witness, runs with `--no-cluster` or has "
+            "a read-only disk; edit its file and reload it"
         )
-        raise ApiError(404, text, "no_shared_config")
+        raise ApiError(404, text, "no_revisions")
     try:
         yield services.cluster.revisions
     except RevisionRejected as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 
 KeyPath = tuple[str, ...]
@@ -33,7 +34,7 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
     depth = inline_count = 0
     is_in_array = False
     originals = text.split("\n")
-    for number, line in enumerate(_blank_strings(text).split("\n"), start=1):
+    for number, line in enumerate(blank_strings(text).split("\n"), start=1):
         if not line:
             continue
         original = originals[number - 1]
@@ -57,6 +58,32 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
                 inline_count += 1
             depth += 1 if bracket in "[{" else -1
     return lines
+
+
+def split_statements(text: str) -> list[tuple[KeyPath, str]]:
+    """Split valid TOML `text` before each header or key, and return the parts with their paths.
+
+    A part includes the comment lines directly above it. Text before the first has the path `()`.
+    """
+    lines = re.findall(r".*\n|.+", text)
+    paths = {number: path for path, number in find_key_lines(text).items()}
+    starts: dict[int, KeyPath] = {0: ()}
+    for number, path in sorted(paths.items()):
+        start = number - 1
+        while start and _is_comment(lines[start - 1]):
+            start -= 1
+        starts[start] = path
+    bounds = itertools.pairwise([*starts, len(lines)])
+    return [(starts[start], "".join(lines[start:end])) for start, end in bounds]
+
+
+def has_multiline_strings(text: str) -> bool:
+    """Whether a line of `text` that looks like a header or a comment may be part of a string."""
+    return '"""' in text or "'''" in text
+
+
+def _is_comment(line: str) -> bool:
+    return line.lstrip().startswith("#") and not has_multiline_strings(line)
 
 
 def _index_table_path(path: KeyPath, counts: dict[KeyPath, int], *, is_array: bool) -> KeyPath:
@@ -85,6 +112,6 @@ def _split_key(text: str) -> tuple[KeyPath, str]:
     return tuple(parts), text[position:]
 
 
-def _blank_strings(text: str) -> str:
+def blank_strings(text: str) -> str:
     """Blank out strings and comments, keeping newlines, so that brackets can be counted."""
     return _STRING.sub(lambda match: re.sub(r"[^\n]", " ", match[0]), text)

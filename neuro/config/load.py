@@ -1,7 +1,8 @@
 """Loader that merges flags, environment variables and a TOML file into a validated `Config`.
 
-Flags take precedence over `NEUROCACHE_*` variables, then the file, then defaults. The cluster
-configuration is outside this order: an option that it sets must not be set anywhere else.
+Flags take precedence over `NEUROCACHE_*` variables, then the file, then defaults. The active
+revision takes the place of the file's shared sections, unless only the file has changed; see
+`file_import`.
 
 The loader records the source of each value. It collects all errors instead of stopping at the
 first, so that the operator can fix a file in one pass.
@@ -9,6 +10,7 @@ first, so that the operator can fix a file in one pass.
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import functools
 import re
@@ -23,6 +25,7 @@ from neuro.config.directories import (
     find_directory_errors,
     list_argument_directories,
 )
+from neuro.config.file_import import FileState, OwnText, compare_file, read_import_record
 from neuro.config.file_snapshot import config_files
 from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.overrides import (
@@ -41,6 +44,7 @@ from neuro.config.revision import (
 from neuro.config.rule_sources import RuleLocator, SitesText
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
+from neuro.config.shared_sections import digest_settings, extract_shared
 from neuro.config.sites.conditions import GEO_SETTINGS, find_geo_conditions
 from neuro.config.sites.site_loader import (
     SITES_KEY,
@@ -55,7 +59,7 @@ from neuro.errors import ConfigError, UnitError
 from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from neuro.config.option_declaration import Option
     from neuro.config.sites.schema import SiteConfig
@@ -115,13 +119,37 @@ class LoadedConfig:
     shared: SharedText | None = None
     sites_text: SitesText | None = field(default=None, repr=False, compare=False)
     """The text that defines the sites: the node's file, or the cluster configuration."""
+    runs_file: bool = True
+    """Whether the shared settings come from the file, because it equals `shared` or is newer."""
+    is_file_ahead: bool = False
+    """Whether the node runs a file that is newer than `shared`."""
+    overridden: tuple[str, ...] = ()
+    """The options of `shared` that a flag or variable sets to another value."""
+    revision_error: ConfigError | None = field(default=None, compare=False)
+    """Why the saved revision is unusable. The node runs its file, so that it can be repaired."""
+
+    @property
+    def own(self) -> OwnText:
+        """The shared sections of the node's file."""
+        return self.local.own
+
+    @property
+    def is_single_node(self) -> bool:
+        """Whether no setting of the node refers to a cluster with other nodes."""
+        return _is_single_node(self.local.values)
+
+    def compare_file(self, shared: SharedText) -> FileState:
+        """Compare the node's file with the revision `shared`, using the record on disk."""
+        return _compare_file(self.local, shared, self.config.node.data_dir)
 
     def make_rule_locator(self) -> RuleLocator:
         """Return a locator for the site rules of this configuration."""
         sources = {item.option.path: item.source for item in self.values}
         return RuleLocator(self.config.sites, self.sites_text, sources)
 
-    def with_shared(self, shared: SharedText | None) -> LoadedConfig:
+    def with_shared(
+        self, shared: SharedText | None, *, is_file_ahead: bool = False
+    ) -> LoadedConfig:
         """Return this node's local settings merged with another cluster configuration revision.
 
         The node's file, environment and flags are not read again.
@@ -129,7 +157,7 @@ class LoadedConfig:
         Raises:
             ConfigError: The merged configuration is invalid. The exception lists all errors.
         """
-        return _finish(self.local, self.file, shared)
+        return _finish(self.local, self.file, shared, is_file_ahead=is_file_ahead)
 
     def describe(self) -> dict[str, str]:
         """Return `{path: formatted value}` for all node options and all non-default site keys."""
@@ -138,19 +166,24 @@ class LoadedConfig:
 
     def describe_settings(self) -> list[dict[str, str]]:
         """Return one row per setting, with its `path`, `value`, `source` and help `text`."""
-        known = {item.option.path: item for item in self.values}
-        sites_source = str(self.file or "flags")
-        if self.shared is not None and not self.local.sites:
-            sites_source = self.shared.name
-        return [
-            {
-                "path": path,
-                "value": value,
-                "source": known[path].source if path in known else sites_source,
-                "text": known[path].option.help if path in known else "",
-            }
-            for path, value in self.describe().items()
+        rows = [
+            (item.option.path, item.option.format(item.value), item.source, item.option.help)
+            for item in self.values
         ]
+        rows += [(*row, "") for row in self.describe_site_settings()]
+        return [dict(zip(("path", "value", "source", "text"), row, strict=True)) for row in rows]
+
+    def describe_site_settings(self) -> Iterator[tuple[str, str, str]]:
+        """Yield the path, value and source of each site key that differs from its default."""
+        locator = self.make_rule_locator()
+        name = str(self.file) if self.runs_file or self.shared is None else self.shared.name
+        written = self.sites_text.site_count if self.sites_text else 0
+        origin = next(item.source for item in self.values if item.option.path == "origin.url")
+        for position, site in enumerate(self.config.sites):
+            source = name if position < written else origin if site.name else SITE_FLAG
+            for path, value in describe_sites((site,)).items():
+                key = path.removeprefix(f"{SITES_KEY}.{site.title}.")
+                yield path, value, locator.find_recipe_source(site, key) or source
 
 
 @dataclass(slots=True)
@@ -162,6 +195,10 @@ class _LoadState:
     sites: tuple[SiteConfig, ...] = ()
     sites_source: str = ""
     sites_text: SitesText | None = None
+    own: OwnText = field(default_factory=OwnText)
+    argument_paths: frozenset[str] = frozenset()
+    """The options that flags and variables set."""
+    argument_sites: tuple[SiteConfig, ...] = ()
     has_read_file: bool = False
     skips_sites: bool = False
 
@@ -199,7 +236,20 @@ def load_config(
     if file is not None:
         _read_file(state, file, base)
     _read_arguments(state, flags, environ, base)
-    return _finish(state, file, _find_shared(state))
+    complete = _copy(state)
+    _fill_defaults(complete)
+    values = complete.values
+    has_revisions = values["cluster.enabled"] and not values["cluster.witness"]
+    saved = load_saved_revision(values["node.data_dir"]) if has_revisions else None
+    if saved is None or state.errors:
+        return _finish(state, file, None)
+    is_ahead = _compare_file(state, saved, values["node.data_dir"]) is FileState.AHEAD
+    try:
+        return _finish(state, file, saved, is_file_ahead=is_ahead)
+    except ConfigError as error:
+        with contextlib.suppress(ConfigError):
+            return replace(_finish(state, file, None), revision_error=error)
+        raise
 
 
 def load_node_values(
@@ -217,23 +267,14 @@ def load_node_values(
     return state.values, file
 
 
-def _find_shared(local: _LoadState) -> SharedText | None:
-    """Return the cluster configuration to start with: the saved revision, or the initial one."""
-    if not local.values.get("cluster.shared_config"):
-        return None
-    complete = _copy(local)
-    _fill_defaults(complete)
-    saved, first = (
-        load_saved_revision(complete.values["node.data_dir"]),
-        complete.values["cluster.initial_config"],
-    )
-    if saved is not None or first is None:
-        return saved
-    try:
-        return SharedText(str(first), read_text(first), first.parent)
-    except ConfigError as error:
-        local.errors.append(f"{first}: {error.message}")
-        return None
+def _is_single_node(values: Mapping[str, Any]) -> bool:
+    is_member = any(values.get(f"cluster.{key}") for key in ("join", "managed_ca", "control_plane"))
+    return not is_member and len(values.get("cluster.peers") or ()) <= 1
+
+
+def _compare_file(local: _LoadState, shared: SharedText, data_dir: Path) -> FileState:
+    digests = local.own.digest, read_import_record(data_dir).digest, digest_settings(shared.text)
+    return compare_file(*digests, is_single_node=_is_single_node(local.values))
 
 
 def _copy(local: _LoadState) -> _LoadState:
@@ -246,30 +287,31 @@ def _copy(local: _LoadState) -> _LoadState:
     )
 
 
-def _add_shared(state: _LoadState, shared: SharedText) -> None:
-    """Merge the cluster configuration into the node's local settings, and report overlaps."""
+def _use_revision(state: _LoadState, shared: SharedText) -> tuple[str, ...]:
+    """Replace the file's shared settings with a revision. Return its overridden options."""
+    for path in filter(is_shared, state.values.keys() - state.argument_paths):
+        del state.values[path], state.sources[path]
+    shared, overridden = state.own.attach_files(shared), []
     cluster_state = _LoadState(errors=state.errors)
     _read_document(cluster_state, shared.name, shared.text, shared.locate)
     if isinstance(paths := cluster_state.values.get(CERTIFICATES_KEY), tuple):
         cluster_state.values[CERTIFICATES_KEY] = shared.attach_certificates(paths)
     state.invalid_paths |= cluster_state.invalid_paths
-    twice = (
-        "also set in {}; a setting can be in the cluster configuration or on the node, not both: "
-        "remove one"
-    )
     for path, source in cluster_state.sources.items():
         if not is_shared(path):
             reason = "not allowed in the cluster configuration; move it to the node's own file"
             state.errors.append(f"{source}: {path}: {reason}")
-        elif path in state.sources:
-            state.errors.append(f"{source}: {path}: {twice.format(state.sources[path])}")
-        else:
+        elif path not in state.argument_paths:
             state.values[path], state.sources[path] = cluster_state.values[path], source
-    if cluster_state.sites and state.sites:
-        reason = twice.format(state.sites_source)
-        state.errors.append(f"{cluster_state.sites_source}: {SITES_KEY}: {reason}")
-    if cluster_state.sites:
-        state.sites, state.sites_text = cluster_state.sites, cluster_state.sites_text
+        elif state.values[path] != cluster_state.values[path]:
+            overridden.append(path)
+    state.sites, state.sites_text = cluster_state.sites, cluster_state.sites_text
+    state.sites_source = cluster_state.sites_source
+    if state.argument_sites:
+        sites = [*state.sites, *state.argument_sites]
+        state.sites, errors = read_sites(sites, lambda *_: SITE_FLAG, shared.locate)
+        state.errors.extend(errors)
+    return tuple(overridden)
 
 
 def _find_missing_databases(state: _LoadState) -> list[str]:
@@ -283,14 +325,19 @@ def _find_missing_databases(state: _LoadState) -> list[str]:
     ]
 
 
-def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> LoadedConfig:
+def _finish(
+    local: _LoadState, file: Path | None, shared: SharedText | None, *, is_file_ahead: bool = False
+) -> LoadedConfig:
     state = _copy(local)
-    if shared is not None:
-        _add_shared(state, shared)
+    # An equal file is preferred, so that messages name the lines that the operator edits.
+    runs_file = shared is None or is_file_ahead or digest_settings(shared.text) == local.own.digest
+    overridden = () if runs_file or shared is None else _use_revision(state, shared)
     _fill_defaults(state)
     if not state.invalid_paths:
         values = state.values
-        if shared is None and values["cluster.shared_config"]:
+        awaits_sites = values["cluster.join"] or values["cluster.managed_ca"]
+        has_own = local.own.digest or state.sites or any(map(is_shared, local.argument_paths))
+        if shared is None and awaits_sites and not has_own:
             # Without a revision the node serves nothing yet. Certificates are checked for each
             # revision.
             values = values | {"https.certificates": ACME}
@@ -305,7 +352,7 @@ def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> 
             f"{source}: https.certificates: {reason}"
             for reason in find_https_conflicts(state.values, state.sites)
         )
-        if shared is None:  # Each node checks a revision against its own files.
+        if runs_file:  # Each node checks a revision against its own files.
             state.errors.extend(_find_missing_databases(state))
     if state.errors:
         count = len(state.errors)
@@ -320,10 +367,20 @@ def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> 
     sites = join_sites(state.values, state.sites)
     config = replace(_build_config(state.values, sites), file=file)
     # A link that has changed must not prevent the recovery from a crash. The file server checks it.
-    is_new_file = shared is None and not config_files.is_replaying
+    is_new_file = runs_file and not config_files.is_replaying
     if is_new_file and (errors := find_directory_errors(collect_directories(config).values())):
         raise ConfigError("a directory cannot be served", faults=tuple(errors))
-    return LoadedConfig(config, effective, file, local, shared, state.sites_text)
+    return LoadedConfig(
+        config,
+        effective,
+        file,
+        local,
+        shared,
+        state.sites_text,
+        runs_file=runs_file,
+        is_file_ahead=is_file_ahead and shared is not None,
+        overridden=overridden,
+    )
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
@@ -368,6 +425,9 @@ def _read_file(state: _LoadState, file: Path, base: Path) -> None:
         state.errors.append(f"{name}: {error.message}")
         return
     _read_document(state, name, text, _locate_in(file.parent))
+    if not (state.errors or state.skips_sites):
+        shared, _ = extract_shared(text)
+        state.own = OwnText(shared, digest_settings(shared), file.parent)
 
 
 def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver) -> None:
@@ -437,6 +497,7 @@ def _read_arguments(
     """Apply the environment, then the flags."""
     _check_variable_names(state, environ)
     for arguments in resolve_arguments(flags, environ):
+        state.argument_paths |= frozenset(arguments)
         for path, (text, source) in arguments.items():
             if (error := find_key_error(path)) is not None:
                 state.errors.append(f"{source}: {error}")
@@ -462,13 +523,14 @@ def _add_sites(state: _LoadState, flags: Mapping[str, str], base: Path) -> None:
     except UnitError as error:
         state.errors.append(error.message)
         return
-    if not all(site.hosts for site in state.sites):
+    if state.sites and not any(site.hosts for site in state.sites):
         reason = "the file's rules do not apply to it; add `[[site]]` above the rules instead"
         state.errors.append(f"{SITE_FLAG}: {reason}")
         return
     state.sites, errors = read_sites(
         [*state.sites, *tables], lambda *_: SITE_FLAG, _locate_in(base)
     )
+    state.argument_sites = state.sites[-len(tables) :]
     state.sites_source = state.sites_source or SITE_FLAG
     state.errors.extend(errors)
 

@@ -35,7 +35,8 @@ An option can be set in three places. In order of precedence:
 1. `--set SECTION.KEY=VALUE` on the command line, or else the option's own flag. Write the value
    without TOML quotes, and separate the items of a list with commas.
 2. An environment variable.
-3. A key in a TOML file.
+3. A key in a TOML file. For sites and the other shared sections, a newer
+   [revision](../guides/cluster/cluster-configuration.md) takes the place of the file.
 
 The node reads one file; files are not merged. It uses the file named by `--config` or
 `NEUROCACHE_CONFIG`, or else the first of these that exists:

@@ -2,8 +2,9 @@
 
 This module defines their serialization, the options that they may set, and their layout in a node's
 data directory. Values are validated by `load`. A revision can reference only the files that it
-contains, never other files on the node that runs it. Certificates, of which there may be thousands,
-are read from the revision itself. The other files are written to the data directory.
+contains, and those that the node's own file permits (`file_import`). Certificates, of which there
+may be thousands, are read from the revision itself. The other files are written to the data
+directory.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from neuro.config.sites.site_loader import FILE_KEY_PATTERN, split_sites
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Container, Iterator, Mapping
 
 SHARED_SECTIONS: Final = ("site", "https", "zone", "origin", "cache", "policy")
 CERTIFICATES_KEY: Final = "https.certificates"
@@ -77,10 +78,8 @@ class SharedText:
     """Name used in messages: `revision 17`, or the path of a file."""
     text: str = field(repr=False)
     directory: Path
-    local_paths: Mapping[str, Path] | None = None
-    """Local path of each referenced file. None if the text was read from a plain file, whose
-    references are resolved relative to `directory`.
-    """
+    local_paths: Mapping[str, Path]
+    """Local path of each referenced file."""
     number: int = 0
     digest: str = ""
     bundled: Mapping[str, BundledFiles] = field(default_factory=dict)
@@ -89,10 +88,8 @@ class SharedText:
     def locate(self, named: Path) -> Path:
         """Return the path on this node of a file that the configuration references.
 
-        For a revision, it is always below `directory`, and unreadable without a local copy.
+        A name without a local path gives a path below `directory` that does not exist.
         """
-        if self.local_paths is None:
-            return (self.directory / named.expanduser()).absolute()
         return self.local_paths.get(str(named)) or self._make_placeholder(str(named))
 
     def attach_certificates(self, paths: tuple[Path, ...]) -> tuple[Path | BundledFiles, ...]:
@@ -163,7 +160,7 @@ class Revision:
         """
         root = data_dir / DIRECTORY_NAME / _FILES_NAME
         local_paths, bundled = {}, {}
-        for named, keys in _find_uses(self.text).items():
+        for named, keys in find_file_uses(self.text).items():
             if not (inside := self.files_under(named)):
                 continue
             if keys == {CERTIFICATES_KEY}:
@@ -198,11 +195,11 @@ def find_referenced_files(text: str) -> dict[str, bool]:
 
     The result is empty if `text` is not valid TOML.
     """
-    return {name: any(map(FILE_KEYS.get, keys)) for name, keys in _find_uses(text).items()}
+    return {name: any(map(FILE_KEYS.get, keys)) for name, keys in find_file_uses(text).items()}
 
 
-@functools.lru_cache(maxsize=2)  # A push needs it several times for the old and the new text.
-def _find_uses(text: str) -> Mapping[str, set[str]]:
+@functools.lru_cache(maxsize=3)  # The node's file, the active revision and the next one.
+def find_file_uses(text: str) -> Mapping[str, set[str]]:
     """Return the file paths referenced in `text`, each with the keys that reference it."""
     naming = (
         piece
@@ -266,31 +263,43 @@ def gather_files(text: str, directory: Path) -> Revision:
     files: dict[str, bytes] = {}
     remaining_bytes = FILES_BYTES_MAX
     for name in find_referenced_files(text):
-        path = directory / Path(name).expanduser()
-        try:
-            for file in _list_files(path):
-                with file.open("rb") as stream:
-                    data = stream.read(remaining_bytes + 1)
-                if (remaining_bytes := remaining_bytes - len(data)) < 0:
-                    limit = f"{FILES_BYTES_MAX >> 20} MiB"
-                    raise make_config_error(
-                        f"`{name}` takes the referenced files above the total limit of {limit}; "
-                        "reference fewer or smaller files"
-                    )
-                files[name if file == path else f"{name}/{file.relative_to(path)}"] = data
-        except OSError as error:
-            raise make_config_error(
-                f"`{error.filename}` cannot be read: {error.strerror}"
-            ) from error
+        found = read_referenced(name, directory, remaining_bytes)
+        files |= found
+        remaining_bytes -= sum(map(len, found.values()))
     return Revision(text, files)
 
 
-def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> Revision:
+def read_referenced(name: str, directory: Path, bytes_max: int) -> dict[str, bytes]:
+    """Return the entries of `Revision.files` for one file or directory; none if it is missing.
+
+    Raises:
+        ConfigError: A file is unreadable, or the content exceeds `bytes_max`.
+    """
+    path, files = directory / Path(name).expanduser(), {}
+    try:
+        for file in _list_files(path):
+            with file.open("rb") as stream:
+                data = stream.read(bytes_max + 1)
+            if (bytes_max := bytes_max - len(data)) < 0:
+                raise make_config_error(
+                    f"`{name}` takes the referenced files above the total limit of "
+                    f"{FILES_BYTES_MAX >> 20} MiB; reference fewer or smaller files"
+                )
+            files[name if file == path else f"{name}/{file.relative_to(path)}"] = data
+    except OSError as error:
+        raise make_config_error(f"`{error.filename}` cannot be read: {error.strerror}") from error
+    return files
+
+
+def complete_files(
+    text: str, files: Mapping[str, bytes], stable: Revision, optional: Container[str] = ()
+) -> Revision:
     """Build a configuration revision from TOML `text` and the files that the text references.
 
     Args:
         files: Uploaded file contents, by the path that is written in `text`.
         stable: The active revision, which supplies any referenced file that was not uploaded.
+        optional: Names that may be in neither, because nodes read them from their hosts.
 
     Raises:
         ConfigError: A referenced file is in neither, or a secret from `stable` would be reused for
@@ -298,13 +307,13 @@ def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> R
     """
     given, found = Revision(text, files), dict[str, bytes]()
     allowed: dict[str, set[str]] = {}
-    for name, keys in _find_uses(stable.text).items() if stable.files else ():
+    for name, keys in find_file_uses(stable.text).items() if stable.files else ():
         if any(map(FILE_KEYS.get, keys)):
             for rest in stable.files_under(name):
                 allowed.setdefault(name + rest, set()).update(keys)
-    for name, keys in _find_uses(text).items():
+    for name, keys in find_file_uses(text).items():
         if not (inside := given.files_under(name)):
-            if not (inside := stable.files_under(name)):
+            if not (inside := stable.files_under(name)) and name not in optional:
                 raise make_config_error(
                     f"file not found: `{name}`; push from a host that has this file"
                 )
@@ -359,12 +368,12 @@ def load_saved_revision(data_dir: Path) -> SharedText | None:
     except ConfigError:
         return None
     shared = revision.to_shared_text(data_dir, f"revision {number}", number, hash_bytes(packed))
-    return shared if all(path.exists() for path in (shared.local_paths or {}).values()) else None
+    return shared if all(path.exists() for path in shared.local_paths.values()) else None
 
 
 def remove_other_files(data_dir: Path, used: SharedText) -> None:
     """Delete the files of all revisions except `used`, because they may contain private keys."""
-    in_use = {path.parent for path in (used.local_paths or {}).values()}
+    in_use = {path.parent for path in used.local_paths.values()}
     for directory in (data_dir / DIRECTORY_NAME / _FILES_NAME).glob("*"):
         if directory not in in_use:
             shutil.rmtree(directory, ignore_errors=True)

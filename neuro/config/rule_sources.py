@@ -8,12 +8,14 @@ parsed, but finding it takes a pass over the text, so callers on the event loop 
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.option_declaration import accepts_single, subtables_of
+from neuro.config.sites.recipe_merge import locate_in_recipe, trace_rule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY
 
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
     from neuro.config.key_lines import KeyPath
 
-_SITE_HEADER: Final = re.compile(r"""\n[ \t]*\[\[[ \t]*["']?site["']?[ \t]*\]\]""")
+SITE_HEADER: Final = re.compile(r"""\n[ \t]*\[\[[ \t]*["']?site["']?[ \t]*\]\]""")
 
 
 class RuleSource(NamedTuple):
@@ -48,7 +50,7 @@ class SitesText:
         if len(self._starts) == self.site_count:
             start, end = (*self._starts[position : position + 2], len(self.text))[:2]
             lines, position = find_key_lines(self.text[start:end]), 0
-            offset = self.text.count("\n", 0, start)
+            offset = self._line_offsets[start]
         else:  # The sites are inline tables, or a string contains `[[site]]`, or there is none.
             lines, offset = self._all_lines, 0
         prefix = (SITES_KEY, str(position)) if (SITES_KEY, "0") in lines else (SITES_KEY,)
@@ -60,7 +62,12 @@ class SitesText:
 
     @functools.cached_property
     def _starts(self) -> list[int]:
-        return [match.start() for match in _SITE_HEADER.finditer(f"\n{self.text}")]
+        return [match.start() for match in SITE_HEADER.finditer(f"\n{self.text}")]
+
+    @functools.cached_property
+    def _line_offsets(self) -> dict[int, int]:
+        counts = (self.text.count("\n", *span) for span in itertools.pairwise([0, *self._starts]))
+        return dict(zip(self._starts, itertools.accumulate(counts), strict=True))
 
     @functools.cached_property
     def _all_lines(self) -> dict[KeyPath, int]:
@@ -91,11 +98,18 @@ class RuleLocator:
         if "." in table:
             source = self._option_sources.get(table)
             return RuleSource(table, None if source == "default" else source)
-        if id(site) not in self._lines:
-            self._lines[id(site)] = site, self._find_lines(site)
-        lines, path = self._lines[id(site)][1], (SITES_KEY, table, str(index))
+        if table in subtables_of(SiteConfig) and subtables_of(SiteConfig)[table][1]:
+            defined_by, index = trace_rule(site, table, index)
+            if defined_by == "recipe":
+                location = locate_in_recipe(site.recipe, table, str(index))
+                return RuleSource(f"[[{SITES_KEY}.{table}]]", location)
+            if defined_by == "public_paths":
+                return self.locate(site, defined_by, 0)._replace(name=defined_by)
+        lines, path = self._get_lines(site), (SITES_KEY, table, str(index))
         number = find_nearest_line(lines, path)
         location = f"{self._text.name}:{number}" if self._text and number else None
+        if lines and path[:2] not in lines:
+            location = locate_in_recipe(site.recipe, table) or location
         if table not in subtables_of(SiteConfig):
             return RuleSource(f"[[{SITES_KEY}]]", location)
         is_array = subtables_of(SiteConfig)[table][1]
@@ -103,6 +117,20 @@ class RuleLocator:
             is_array = path in lines or path[:2] not in lines
         name = f"[{SITES_KEY}.{table}]"
         return RuleSource(f"[{name}]" if is_array else name, location)
+
+    def find_recipe_source(self, site: SiteConfig, key: str) -> str | None:
+        """Return `recipe NAME:LINE` if the recipe sets `key`, as `describe_sites` spells it."""
+        if site.recipe is None:
+            return None
+        if rule := re.match(rf"(\w+)\[{site.recipe}:(\d+)\]", key):
+            return locate_in_recipe(site.recipe, rule[1], str(int(rule[2]) - 1))
+        source = locate_in_recipe(site.recipe, *key.split("."))
+        return None if source and (SITES_KEY, *key.split(".")) in self._get_lines(site) else source
+
+    def _get_lines(self, site: SiteConfig) -> dict[KeyPath, int]:
+        if id(site) not in self._lines:
+            self._lines[id(site)] = site, self._find_lines(site)
+        return self._lines[id(site)][1]
 
     def _find_lines(self, site: SiteConfig) -> dict[KeyPath, int]:
         position = self._positions.get(site.hosts)

@@ -68,10 +68,6 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
             f"`{origin}` is this node's own `edge.bind`, so requests would loop; use the address "
             "of your origin server",
         )
-    if values["cluster.shared_config"] and not values["cluster.enabled"]:
-        yield format_error("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
-    if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
-        yield format_error("cluster.initial_config", "requires `cluster.shared_config = true`")
     if 0 < (lag_ms := values["cluster.purge_lag_max"]) < _PURGE_LAG_MS_MIN:
         yield format_error("cluster.purge_lag_max", f"expected 0 or at least 1s, got {lag_ms}ms")
     has_no_vote = values["cluster.control_plane"] or values["cluster.join"]

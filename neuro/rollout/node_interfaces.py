@@ -33,6 +33,9 @@ class ConfigReloader(Protocol):
     async def apply_cluster_config(self, shared: SharedText) -> None:
         """Apply the cluster configuration `shared` to the running node."""
 
+    async def confirm_file(self, shared: SharedText) -> bool:
+        """Return whether `shared` equals the running file, and if so make it the revision."""
+
 
 class EdgeSettingsFactory(Protocol):
     """Converter from a node's configuration to the settings of its edge service."""

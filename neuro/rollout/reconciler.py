@@ -19,14 +19,23 @@ from neuro.config import revision as revisions
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary_cache_isolation, state_machine
-from neuro.rollout.canary_response_counts import SiteSampler, find_changed_site_names
+from neuro.rollout.canary_response_counts import (
+    READING_INTERVAL_S,
+    READINGS_KEPT,
+    SiteSampler,
+    find_changed_site_names,
+)
 from neuro.rollout.dry_run import RecentRequests, replay
+from neuro.rollout.file_importer import FileImporter
 from neuro.rollout.origin_connectivity_check import check_new_origins
 from neuro.rollout.revision_store import RevisionStore, write_files
 from neuro.rollout.state_machine import Counts, Report
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
+    from neuro.config import LoadedConfig
     from neuro.config.revision import Revision, SharedText
     from neuro.engine.settings import EdgeSettings
     from neuro.engine.storage import ObjectStore
@@ -38,12 +47,14 @@ if TYPE_CHECKING:
     from neuro.tls.service import HttpsService
 
 INTERVAL_S: Final = 1.0
-BASELINE_INTERVALS: Final = 60
+"""Interval of the loop during a rollout or after a failure."""
 RETRY_INTERVAL_S: Final = 10.0
 """Delay before retrying an active revision that this node failed to apply."""
 SILENCE_S: Final = 15.0
 """How long a canary node may be cut off from the cluster before it rolls back by itself."""
 ERROR_LENGTH_MAX: Final = 1_000
+OVERRIDES_MAX: Final = 10
+"""Limit of the messages in one report, which goes through the log."""
 _log = logging.getLogger("neuro.server")
 
 
@@ -58,6 +69,7 @@ class ReconcilerDependencies:
     purger: Purger
     https: HttpsService
     store: ObjectStore
+    has_peers: Callable[[], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +80,8 @@ class CheckResult:
     """How recent requests would be handled differently."""
     site_titles: frozenset[str] | None
     """The affected sites; None means all."""
+    overrides: tuple[str, ...]
+    """Messages about the parts of the revision that have no effect on this node."""
 
 
 @dataclass(slots=True)
@@ -86,14 +100,20 @@ class Reconciler:
         node = parts.reloader.loaded.config.node
         self._node, self._data_dir = node.id, node.data_dir
         self._directory = node.data_dir / revisions.DIRECTORY_NAME
-        self._directory.mkdir(mode=0o700, exist_ok=True)
+        with contextlib.suppress(OSError):  # A node can start on a full disk.
+            self._directory.mkdir(mode=0o700, exist_ok=True)
         self.revision_store = RevisionStore(parts.plane.secrets)
+        self._changed = asyncio.Event()
+        self.importer = FileImporter(
+            parts.reloader, self.revision_store, parts.has_peers, self._changed.set
+        )
         self._pending_purges = canary_cache_isolation.PendingPurgeList(
             self._directory, parts.purger
         )
         self._recent = RecentRequests(parts.store.find_key)
         self._now_s = asyncio.get_running_loop().time
-        self._counts: deque[Counts] = deque([Counts()], maxlen=BASELINE_INTERVALS + 1)
+        self._counts: deque[Counts] = deque([Counts()], maxlen=READINGS_KEPT)
+        self._baseline_due_s = 0.0
         self._sampler = SiteSampler(parts.edge)
         self._counted_s = self._heard_s = self._now_s()
         self._report = Report()
@@ -102,7 +122,8 @@ class Reconciler:
         self._step: tuple[int, float] = (0, 0.0)  # State version, and when it was first seen.
         self._failed: tuple[int, float] = (0, 0.0)
         self._dropped: tuple[int, float, list[str]] | None = None
-        self._is_expected = True  # Assume that the cluster has a revision until known otherwise.
+        cluster = parts.reloader.loaded.config.cluster
+        self._is_expected = cluster.join or cluster.managed_ca  # Until the state is known.
         self.is_current = asyncio.Event()
         """Set once the node has applied the cluster's active revision, or has failed to."""
 
@@ -113,11 +134,11 @@ class Reconciler:
 
     @property
     def is_missing(self) -> bool:
-        """Whether this node still lacks the cluster configuration.
+        """Whether this node has neither the cluster configuration nor sites of its own.
 
-        Also true at startup, until the node learns whether the cluster has one.
+        Also true for a joining node, until it learns whether the cluster has one.
         """
-        return self._shared is None and self._is_expected
+        return self._shared is None and self._is_expected and not self._reloader.loaded.config.sites
 
     def describe(self) -> RevisionStatus:
         """Return this node's revision, canary flag and error, for the status document."""
@@ -126,6 +147,7 @@ class Reconciler:
             "revision": revision,
             "is_canary": self._canary_run is not None,
             "error": self.apply_error or None,
+            "file_error": self.importer.error or None,
         }
 
     @property
@@ -152,6 +174,7 @@ class Reconciler:
         parts = self._parts
         try:
             shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
+            await asyncio.to_thread(_require_files, revision, self._reloader.loaded)
             loaded = await self._reloader.preview_cluster_config(shared)
             await parts.https.prepare(loaded.config)
             old = await self._build_settings()
@@ -162,13 +185,15 @@ class Reconciler:
             parts.edge.access.drain()
             locators = self._reloader.loaded.make_rule_locator(), loaded.make_rule_locator()
             changes = await asyncio.to_thread(replay, self._recent.gather(), old, new, locators)
-            return CheckResult(changes, await asyncio.to_thread(find_changed_site_names, old, new))
+            titles = await asyncio.to_thread(find_changed_site_names, old, new)
+            overrides = await asyncio.to_thread(_describe_overrides, revision, loaded)
+            return CheckResult(changes, titles, overrides)
         except OSError as error:
             raise revisions.make_config_error(str(error)) from error
 
     async def run(self) -> None:
-        """Reconcile on every change of the cluster's state, and once a second, until cancelled."""
-        edge, secrets, changed_event = self._parts.edge, self._parts.plane.secrets, asyncio.Event()
+        """Reconcile on every change of the cluster's state or the file, until cancelled."""
+        edge, secrets, changed_event = self._parts.edge, self._parts.plane.secrets, self._changed
         edge.watch_responses(self._recent.record)
         subscription = edge.access.subscribe(pick=self._recent.pick)
         unsubscribe = secrets.watch(changed_event.set)
@@ -176,15 +201,19 @@ class Reconciler:
             await secrets.wait_current()
             while True:
                 changed_event.clear()
-                await self._reconcile()
+                if await self._reconcile():
+                    due_s = self._baseline_due_s if self._parts.has_peers() else None
+                else:
+                    due_s = self._counted_s + INTERVAL_S
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout_at(self._counted_s + INTERVAL_S):
+                    async with asyncio.timeout_at(due_s):
                         await changed_event.wait()
         finally:
             unsubscribe()
             edge.access.unsubscribe(subscription)
 
-    async def _reconcile(self) -> None:
+    async def _reconcile(self) -> bool:
+        """Take one step, and return whether nothing is left to do until the next change."""
         version, state = self.revision_store.read()
         if version != self._step[0]:
             self._step = version, self._now_s()
@@ -195,7 +224,9 @@ class Reconciler:
                 candidate=state.next, candidate_error="restarted during the canary phase"
             )
         await self._end_canary(state)
-        await self._apply_stable(state)
+        local = self._reloader.loaded.local
+        if not await self.importer.evaluate(state) and local is self._reloader.loaded.local:
+            await self._apply_stable(state)
         if state.stable or not (state.next or self._shared):
             self.is_current.set()
         await self._pending_purges.purge()
@@ -209,6 +240,7 @@ class Reconciler:
             await self.revision_store.report(self._node, self._report)
             self._heard_s = self._now_s()
             await self._advance(version, state)
+            await self.importer.submit(version, state)
             await self._purge_everywhere()
         except NeuroCacheError as error:
             _log.debug("revision sync deferred", extra={"reason": error.message})
@@ -217,6 +249,9 @@ class Reconciler:
                     self._report,
                     candidate_error="lost contact with the cluster during the canary phase",
                 )
+            return False
+        is_busy = state.next or self.apply_error or self._dropped or self._canary_run
+        return not is_busy and self.importer.is_settled.is_set()
 
     # ------------------------------------------------------------- active revision
 
@@ -224,7 +259,9 @@ class Reconciler:
         entry, shared = state.find(state.stable), self._shared
         if entry is None or self._canary_run is not None:
             return
-        if shared is not None and (shared.number, shared.digest) == (entry.number, entry.digest):
+        is_applied = shared and (shared.number, shared.digest) == (entry.number, entry.digest)
+        if is_applied and not self._reloader.loaded.is_file_ahead:
+            self._report = replace(self._report, apply_error="")
             return
         if self._failed[0] == entry.number and self._now_s() < self._failed[1] + RETRY_INTERVAL_S:
             return
@@ -233,7 +270,8 @@ class Reconciler:
         try:
             new, packed = await self._fetch(entry)
             hosts = await self._record_invalidated_hosts(new) if drops else []
-            await self._reloader.apply_cluster_config(new)
+            if not await self._reloader.confirm_file(new):
+                await self._reloader.apply_cluster_config(new)
         except (ConfigError, OSError) as error:
             self._failed, problem = (entry.number, self._now_s()), _describe(error)
             if problem != self.apply_error:
@@ -288,6 +326,7 @@ class Reconciler:
             revisions.pack_saved_revision(shared.number, packed),
         )
         try:
+            await asyncio.to_thread(self._directory.mkdir, mode=0o700, exist_ok=True)
             await asyncio.to_thread(replace_file, file, data)
         except OSError as error:
             _log.error(
@@ -308,14 +347,14 @@ class Reconciler:
             return
         if (packed := self.revision_store.read_packed(entry)) is None:
             return
-        changes: list[HandlingChange] = []
-        problem = ""
+        result, problem = CheckResult([], None, ()), ""
         try:
             revision = await self.revision_store.decode(entry, packed)
             # Rollbacks and the first revision have no canary phase, and no origin may block them.
             name, has_canary = f"revision {entry.number}", entry.canary_s > 0
-            result = await self.check(revision, name, probes_origins=has_canary)
-            changes = result.changes
+            loaded = self._reloader.loaded
+            if not (loaded.runs_file and entry.file_digest == loaded.own.digest):
+                result = await self.check(revision, name, probes_origins=has_canary)
             self._sampler.select(result.site_titles)
         except ConfigError as error:
             problem = _describe(error)
@@ -323,7 +362,8 @@ class Reconciler:
             apply_error=self.apply_error,
             candidate=entry.number,
             candidate_error=problem,
-            replay=tuple(changes),
+            replay=tuple(result.changes),
+            overrides=result.overrides,
             before=self._read_counts().since(self._counts[0]),
         )
 
@@ -395,7 +435,10 @@ class Reconciler:
     def _count(self, state: State) -> None:
         """Update the response counts once a second at most, or each report would cause another."""
         now_s = self._now_s()
-        self._sampler.tick(now_s)
+        if now_s >= self._baseline_due_s and self._parts.has_peers():  # One node has no canary.
+            self._baseline_due_s = now_s + READING_INTERVAL_S
+            self._sampler.tick(now_s)
+            self._counts.append(self._read_counts())
         is_watching = state.step == state_machine.CANARY and self._report.candidate == state.next
         if is_watching and (self._watched is None or self._watched[0] != state.next):
             self._watched = state.next, now_s
@@ -403,7 +446,6 @@ class Reconciler:
         if now_s < self._counted_s + INTERVAL_S:
             return
         self._counted_s = now_s
-        self._counts.append(self._read_counts())
         if is_watching and self._watched is not None:
             canary_elapsed_s = int(now_s - self._watched[1])
             samples = self._sampler.sample()
@@ -450,7 +492,29 @@ class Reconciler:
         name = f"revision {entry.number}"
         revision = await self.revision_store.decode(entry, packed)
         shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
+        await asyncio.to_thread(_require_files, revision, self._reloader.loaded)
         return replace(shared, number=entry.number, digest=entry.digest), packed
+
+
+def _require_files(revision: Revision, loaded: LoadedConfig) -> None:
+    """Raise `ConfigError` for a referenced file that is neither included nor permitted here."""
+    permitted = loaded.own.find_permitted_files(revision.text)
+    revisions.complete_files(revision.text, revision.files, revision, permitted)
+
+
+def _describe_overrides(revision: Revision, loaded: LoadedConfig) -> tuple[str, ...]:
+    node, own = loaded.config.node.id, loaded.own
+    found = [
+        f"`{path}` has no effect on node {node}, where `{loaded.local.sources[path]}` sets it"
+        for path in loaded.overridden
+    ]
+    for name in own.find_permitted_files(revision.text):
+        copy = {name + rest: data for rest, data in revision.files_under(name).items()}
+        if copy and copy != revisions.read_referenced(
+            name, own.directory, revisions.FILES_BYTES_MAX
+        ):
+            found.append(f"node {node} uses its own `{name}`, which differs from the revision's")
+    return tuple(found[:OVERRIDES_MAX])
 
 
 def _describe(error: ConfigError | OSError) -> str:

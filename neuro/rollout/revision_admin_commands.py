@@ -1,7 +1,7 @@
 """Admin commands for the cluster configuration: push, roll back, diff and show.
 
-Also creates a cluster's initial revision. Any node accepts a command. A command returns once the
-revision is in the log; the revision history shows the rollout's progress.
+Any node accepts a command. A command returns once the revision is in the log; the revision history
+shows the rollout's progress.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from neuro.config.revision import (
     Revision,
     complete_files,
     find_referenced_files,
-    gather_files,
     hash_bytes,
     make_config_error,
     read_saved_revision,
@@ -33,7 +32,7 @@ from neuro.tls.service import is_cluster_traffic_private
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 
     from neuro.config.revision import SharedText
     from neuro.telemetry.schemas.revisions import (
@@ -55,27 +54,43 @@ _log = logging.getLogger("neuro.server")
 
 
 @contextlib.asynccontextmanager
-async def run_reconciler(parts: ReconcilerDependencies) -> AsyncIterator[RevisionCommands]:
+async def run_reconciler(
+    parts: ReconcilerDependencies, *, is_first_worker: bool
+) -> AsyncIterator[RevisionCommands]:
     """Keep this node on the cluster's active configuration while the context is open.
 
     Runs a `Reconciler` in the background, and yields the object that executes admin commands such
     as push and rollback. On entry, waits up to `START_WAIT_S` for the node to apply the active
-    revision.
+    revision, if that may differ from the one that it has loaded.
     """
     commands = RevisionCommands(parts)
     tasks = [
         keep_running(commands.reconciler.run, "revision reconciler"),
-        keep_running(commands.create_initial_revision, "create initial revision"),
+        keep_running(commands.restore_saved_revision, "restore saved revision"),
     ]
     try:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_WAIT_S):
-                await commands.reconciler.is_current.wait()
+                await _wait_for_start(parts, commands.reconciler, is_first_worker=is_first_worker)
         yield commands
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _wait_for_start(
+    parts: ReconcilerDependencies, reconciler: Reconciler, *, is_first_worker: bool
+) -> None:
+    loaded = parts.reloader.loaded
+    saved = await asyncio.to_thread(read_saved_revision, loaded.config.node.data_dir)
+    # The previous worker may have applied a revision while this one was loading.
+    is_outdated = saved is not None and (loaded.shared is None or loaded.shared.number != saved[0])
+    may_be_behind = is_first_worker and parts.has_peers() and saved is not None
+    if is_outdated or may_be_behind or reconciler.is_missing:
+        await reconciler.is_current.wait()
+    elif not parts.has_peers() and (loaded.is_file_ahead if saved else loaded.own.digest):
+        await reconciler.importer.is_settled.wait()
 
 
 class RevisionCommands:
@@ -91,11 +106,8 @@ class RevisionCommands:
         self._revision_store = self.reconciler.revision_store
         self._node = parts.reloader.loaded.config.node.id
 
-    async def create_initial_revision(self) -> None:
-        """Create the cluster's initial revision from this node's configuration, if it has none.
-
-        If the Raft log was lost, restores the last revision saved on this node's disk instead.
-        """
+    async def restore_saved_revision(self) -> None:
+        """Submit the revision that is saved on this node if the cluster has lost its log."""
         loaded = self._parts.reloader.loaded
         if (shared := loaded.shared) is None:
             return
@@ -138,7 +150,8 @@ class RevisionCommands:
             "down_nodes": sorted(
                 {*self._parts.plane.cache_nodes} - {*live, *self._parts.plane.list_leases()}
             ),
-            "replay": summarize_replay(row for report in reports.values() for row in report.replay),
+            "replay": summarize_replay(row for report in reports.values() for row in report.replay)
+            + [line for report in reports.values() for line in report.overrides],
         }
 
     async def show(self, number: int) -> RevisionText:
@@ -163,7 +176,7 @@ class RevisionCommands:
 
     async def push(
         self,
-        text: str,
+        text: str | Callable[[str], str],
         files: Mapping[str, bytes],
         *,
         name: str,
@@ -176,6 +189,7 @@ class RevisionCommands:
         """Validate a new cluster configuration, and start rolling it out.
 
         Args:
+            text: The configuration, or a function that derives it from the active one in a thread.
             name: File name of `text` in error messages.
             base: The revision that must still be active; None for any.
             canary_s: Duration of the canary phase; None for the default.
@@ -186,16 +200,26 @@ class RevisionCommands:
             the configuration is unchanged.
         """
         version, state = await self._read_current()
+        if not (state.stable or state.next) and self._parts.reloader.loaded.own.digest:
+            await self.reconciler.importer.settle()  # The sites of the file come first.
+            version, state = self._revision_store.read()
         base = state.stable if base is None else base
         if state.next or base != state.stable:
             raise await self._explain_conflict(state, base)
         stable = await self._read(state, state.stable)
-        revision = await asyncio.to_thread(complete_files, text, files, stable)
+        if not isinstance(text, str):
+            text = await asyncio.to_thread(text, stable.text)
+        own = await asyncio.to_thread(self._parts.reloader.loaded.own.find_permitted_files, text)
+        revision = await asyncio.to_thread(complete_files, text, files, stable, own)
         packed = await asyncio.to_thread(self._pack, revision)
         canary_s = state_machine.CANARY_S if canary_s is None else canary_s
         result = await self.reconciler.check(revision, name, probes_origins=canary_s > 0)
         lines = await asyncio.to_thread(diff_revisions, stable, revision)
-        response: Pushed = {"number": 0, "lines": lines, "replay": summarize_replay(result.changes)}
+        response: Pushed = {
+            "number": 0,
+            "lines": lines,
+            "replay": [*summarize_replay(result.changes), *result.overrides],
+        }
         if is_dry_run or (state.stable and revision == stable):
             return response
         entry = self._make_entry(packed, note=note, canary_s=canary_s, before=state.stable)
@@ -253,13 +277,15 @@ class RevisionCommands:
 
     def _pack_initial(self, shared: SharedText) -> bytes:
         data_dir = self._parts.reloader.loaded.config.node.data_dir
-        if shared.number and (saved := read_saved_revision(data_dir)):
-            return self._pack(Revision.from_bytes(saved[1]))
-        return self._pack(gather_files(shared.text, shared.directory))
+        if (saved := read_saved_revision(data_dir)) is None:
+            raise make_config_error(f"cannot read the saved {shared.name}")
+        return self._pack(Revision.from_bytes(saved[1]))
 
     def _pack(self, revision: Revision) -> bytes:
         secret = [
-            name for name, is_secret in find_referenced_files(revision.text).items() if is_secret
+            name
+            for name, is_secret in find_referenced_files(revision.text).items()
+            if is_secret and revision.files_under(name)
         ]
         if secret and not is_cluster_traffic_private(self._parts.reloader.loaded.config):
             raise make_config_error(

@@ -151,7 +151,7 @@ def read_stable_revision(secrets: Mapping[str, bytes]) -> Revision | None:
 def write_files(revision: Revision, data_dir: Path, name: str) -> SharedText:
     """Write the files of a revision that need a local path, and return its text."""
     shared = revision.to_shared_text(data_dir, name)
-    for name_in_config, directory in (shared.local_paths or {}).items():
+    for name_in_config, directory in shared.local_paths.items():
         for rest, data in revision.files_under(name_in_config).items():
             _write_private(directory / rest.lstrip("/"), data)
     return shared
@@ -189,7 +189,7 @@ def _parse_report(data: bytes) -> Report:
         SiteCanaryCounts(title, SiteResponseCounts(*before), SiteResponseCounts(*during))
         for title, before, during in report.samples
     )
-    texts: list[object] = [report.apply_error, report.candidate_error]
+    texts: list[object] = [report.apply_error, report.candidate_error, *report.overrides]
     numbers: list[object] = [report.revision, report.candidate, report.canary_elapsed_s]
     numbers += report.before
     for title, before, during in samples:

@@ -103,6 +103,8 @@ class Entry:
     """Revision that a rollback from this one returns to."""
     purges_cache: bool = False
     """Whether this is a rollback that purges the objects of the sites it changes."""
+    file_digest: str | None = None
+    """`digest_settings` of the node's file that was imported; None for any other revision."""
     was_active: bool = False
     decision: str = ""
     """Why the revision was aborted, or the result of its canary phase."""
@@ -141,6 +143,8 @@ class Report:
     candidate_error: str = ""
     replay: tuple[tuple[str, str, int, int, str], ...] = ()
     """Dry-run results, as the rows that `dry_run.replay` returns."""
+    overrides: tuple[str, ...] = ()
+    """Messages about the parts of the candidate that have no effect on this node."""
     before: Counts = Counts()  # noqa: RUF009  (a tuple)
     """Response counts in the minute before validation."""
     canary_elapsed_s: int = 0

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _NOT_COMPARED: Final = (
     # Written by the node, or read only once by design.
-    *("node.data_dir", "log.access_file", "cluster.initial_config"),
+    *("node.data_dir", "log.access_file"),
     # Watched: the node applies a new file without a reload.
     *("cluster.tls_", "etcd.tls_certificate_file", "etcd.tls_key_file"),
     *("node.geo_file", "node.asn_file"),

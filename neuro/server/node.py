@@ -198,6 +198,8 @@ class Node:
         probe_addresses(config, self._inherited)
         warn_about_limits(config)
         if self._cause == Cause.RESTART:
+            if self._loaded.revision_error is not None:
+                raise self._loaded.revision_error
             self._certificates = prepare_takeover(config)
         if self._link is not None:
             await self._link.wait_for_takeover()
@@ -439,20 +441,32 @@ class Node:
     async def _follow_revisions(
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, store: ObjectStore
     ) -> RevisionCommands | None:
-        """Start the revision reconciler; return None if cluster configuration is disabled.
+        """Start the revision reconciler; return None on a witness or without a control plane.
 
         The active revision is applied on return, provided that the cluster responds in time.
         """
-        plane = None if self.control is None else self.control.plane
-        purger, https = edge.purger, self.https
-        if not (self._config.cluster.shared_config and plane and purger and https):
+        control, purger, https = self.control, edge.purger, self.https
+        if self._config.cluster.witness or not (control and control.plane and purger and https):
             return None
         from neuro.rollout import reconciler, revision_admin_commands  # noqa: PLC0415  (as the control plane)
 
         parts = reconciler.ReconcilerDependencies(
-            plane, self.reloader, self._settings_factory, edge, purger, https, store
+            control.plane,
+            self.reloader,
+            self._settings_factory,
+            edge,
+            purger,
+            https,
+            store,
+            lambda: control.has_peers,
         )
-        return await stack.enter_async_context(revision_admin_commands.run_reconciler(parts))
+        commands = await stack.enter_async_context(
+            revision_admin_commands.run_reconciler(
+                parts, is_first_worker=self._cause == Cause.FIRST
+            )
+        )
+        self.reloader.importer = commands.reconciler.importer
+        return commands
 
     def _open_peer_listener(self, stack: contextlib.AsyncExitStack) -> PeerListener | None:
         """Open the listener for peer requests. Return None on a witness."""

@@ -2,7 +2,8 @@
 
 Compares the new configuration with the active one, applies the options that can change without a
 restart, and logs an audit event. A reload is atomic: everything is prepared before it is used, and
-a failure keeps the old configuration.
+a failure keeps the old configuration. Changed shared sections then become a revision, unless they
+conflict with one; see `neuro.rollout.file_importer`.
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.file_import import FileState, describe_conflict
 from neuro.config.file_snapshot import config_files
-from neuro.config.revision import make_config_error
+from neuro.config.shared_sections import digest_settings
 from neuro.config.sites.site_loader import hide_credentials
 from neuro.errors import ConfigError
 from neuro.server.config_file_digests import digest_named_files, find_replaced_files
@@ -22,6 +24,7 @@ from neuro.server.config_file_digests import digest_named_files, find_replaced_f
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
+    from neuro.rollout.file_importer import FileImporter
     from neuro.telemetry.schemas.stats import Reload, Setting
 
 _log = logging.getLogger("neuro.server")
@@ -44,6 +47,7 @@ class ReloadReport:
     changes: tuple[tuple[str, str, str], ...] = ()
     needs_restart: tuple[str, ...] = ()
     errors: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     def to_document(self) -> Reload:
         """Return the report as a JSON document for the admin API."""
@@ -52,6 +56,7 @@ class ReloadReport:
             "changes": [{"path": path, "old": old, "new": new} for path, old, new in self.changes],
             "needs_restart": list(self.needs_restart),
             "errors": list(self.errors),
+            "warnings": list(self.warnings),
         }
 
 
@@ -71,6 +76,7 @@ class Reloader:
         self._apply = apply
         self._on_reload = on_reload
         self._lock = asyncio.Lock()
+        self.importer: FileImporter | None = None
 
     @property
     def has_file(self) -> bool:
@@ -103,6 +109,15 @@ class Reloader:
         async with self._lock:
             await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
 
+    async def confirm_file(self, shared: SharedText) -> bool:
+        """Return whether `shared` equals the running file, and if so make it the revision."""
+        digest = await asyncio.to_thread(digest_settings, shared.text)
+        async with self._lock:
+            if not self._loaded.runs_file or digest != self._loaded.own.digest:
+                return False
+            self._loaded = replace(self._loaded, shared=shared, is_file_ahead=False)
+            return True
+
     def keep_files(self) -> None:
         """Record the files that were just applied as the ones to use after a crash."""
         named = [file for file, _ in self._files.values()]
@@ -134,8 +149,11 @@ class Reloader:
         """
         async with self._lock:
             report = await self._run(is_dry_run=is_dry_run)
+        if report.is_applied and self.importer is not None:
+            report = await self._await_revision(self.importer, report)
         extra = {
             "by": by,
+            "warnings": list(report.warnings),
             "changes": [path for path, _, _ in report.changes],
             "needs_restart": list(report.needs_restart),
         }
@@ -147,33 +165,53 @@ class Reloader:
             _log.info("configuration reloaded", extra=extra)
         return report
 
+    async def _await_revision(self, importer: FileImporter, report: ReloadReport) -> ReloadReport:
+        if await importer.settle():
+            return replace(report, errors=(importer.error,) if importer.error else ())
+        if importer.compare(self._loaded) is not FileState.AHEAD:
+            return report
+        text = (
+            "the change applies only to this node until the cluster accepts it as a revision: see "
+            "`neurocache ctl config history`"
+        )
+        return replace(report, warnings=(text,))
+
     async def _run(self, *, is_dry_run: bool) -> ReloadReport:
         try:
-            loaded, changes = await asyncio.to_thread(self._read)
+            loaded, report = await asyncio.to_thread(self._read)
         except ConfigError as error:
             return ReloadReport(False, errors=error.faults or (error.message,))
-        fixed = tuple(path for path, _, _ in changes if not _is_live(path))
         if is_dry_run:
-            return ReloadReport(False, changes, fixed)
+            return report
         try:
             await self._put(loaded)
         except (ConfigError, OSError) as error:
-            return ReloadReport(False, changes, fixed, errors=(str(error),))
+            return replace(report, errors=(str(error),))
         self.keep_files()
         self._on_reload()
-        return ReloadReport(True, changes, fixed)
+        return replace(report, is_applied=True)
 
-    def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:
+    def _read(self) -> tuple[LoadedConfig, ReloadReport]:
         old, new = self._loaded, self._load()
-        if new.config.cluster.shared_config != old.config.cluster.shared_config:
-            raise make_config_error(
-                "cluster.shared_config: cannot be changed by a reload, because it selects the "
-                "source of all sites: restart the node"
-            )
-        if new.shared != old.shared:  # Only a rollout changes the cluster configuration.
-            new = new.with_shared(old.shared)
+        state, shared = FileState.EQUAL, old.shared
+        if shared is not None:
+            state = self.importer.compare(new) if self.importer else new.compare_file(shared)
+        # The loader has used the saved revision, which is not the running one on a canary node.
+        if (new.shared, new.is_file_ahead) != (shared, state is FileState.AHEAD):
+            new = new.with_shared(shared, is_file_ahead=state is FileState.AHEAD)
         changes = _compare(_describe_changed(old, new), _describe_changed(new, old))
-        return new, (*changes, *find_replaced_files(self._files, digest_named_files(new)))
+        changes += find_replaced_files(self._files, digest_named_files(new))
+        fixed = tuple(path for path, _, _ in changes if not _is_live(path))
+        report = ReloadReport(False, tuple(changes), fixed)
+        if shared and state is FileState.CONFLICT:
+            report = replace(report, errors=(describe_conflict(new.file, shared.number),))
+        elif shared and state is FileState.BEHIND and (new.own.digest or old.own.digest):
+            text = (
+                f"{shared.name} differs from the file and stays active; to replace it, run "
+                f"`neurocache ctl config push {new.file}`"
+            )
+            report = replace(report, warnings=(text,))
+        return new, report
 
     async def _put(self, loaded: LoadedConfig) -> None:
         merged = merge_reloadable(self._loaded, loaded)

@@ -176,7 +176,7 @@ def warn_about_limits(config: Config) -> None:
             extra={"fix": "set `node.user` to an unprivileged user"},
         )
     has_tls = config.https.certificates not in (AUTO, OFF)
-    has_tls |= config.cluster.shared_config and not config.sites  # TLS arrives with the sites.
+    has_tls |= config.cluster.managed_ca and not config.sites  # TLS arrives with the sites.
     for path, address in (("edge.bind", edge.bind), ("admin.bind", config.admin.bind)):
         if not address.is_loopback and not (has_tls and path == "edge.bind"):
             _log.warning(
@@ -217,7 +217,7 @@ def import_lazy_modules(config: Config) -> None:
     elif config.cluster.enabled:
         names += [*_CLUSTER_MODULES, "neuro.cluster.lifecycle.raft_control_plane"]
         names += [f"neuro.kvstore.transport.{config.cluster.transport}"]
-    if config.https.certificates == ACME or config.cluster.shared_config:
+    if config.https.certificates == ACME or config.cluster.managed_ca:
         names += ["neuro.tls.acme_issuer", "netrc"]  # Its HTTP client imports the latter.
     for name in names:
         importlib.import_module(name)

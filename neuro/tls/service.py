@@ -173,6 +173,8 @@ class HttpsService:
         https, secret_store, challenges = self._config.https, self._secret_store, self._challenges
         if https.certificates != ACME or secret_store is None or challenges is None:
             return
+        if not _names_of(self._config):
+            return
         # Imported lazily, because only ACME needs these packages.
         from neuro.tls.acme_issuer import AcmeIssuer  # noqa: PLC0415
 

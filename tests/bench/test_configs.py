@@ -19,7 +19,7 @@ from bench.configs.cells import Cell
 from bench.configs.rows import ROWS, Row
 from bench.configs.servers import Node, run_origin
 from bench.servers import start
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 
 SINGLE_NODE_ROWS = [name for name, row in ROWS.items() if row.nodes == 1]
 MISSES = 5

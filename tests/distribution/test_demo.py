@@ -12,7 +12,6 @@ import pytest
 import smoke
 
 import processes
-from neuro.cli.local.site_config_templates import RECIPES
 from tests.support.node_process import wait_until
 from tests.support.ports import reserve_ports
 from tests.support.program import find_single_binary
@@ -33,7 +32,7 @@ def test_single_binary_passes_the_smoke_test() -> None:
 def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
     args = ("config", "init", "-", "--for", "django", f"--admin=127.0.0.1:{reserve_ports(1)[0]}")
     said = subprocess.check_output([find_single_binary(), *args], cwd=tmp_path, text=True)
-    assert said.endswith(RECIPES["django"].rules)
+    assert said.endswith('recipe = "django"\n')
 
 
 def read_predicted_pages(edge: int, rules_path: str) -> list[str]:

@@ -52,17 +52,16 @@ def revision_cluster(directory: Path, count: int, **options: Any) -> Iterator[Cl
 
 
 def spawn_with_settings(cluster: Cluster, node: int, settings: str = "", *args: str) -> ServedNode:
-    """Start a node with the shared configuration. `settings` follows `[cluster]` in its file."""
+    """Start a node with `settings` in its file."""
     file = cluster.make_directory(node) / "neurocache.toml"
-    file.write_text(f"[cluster]\nshared_config = true\n{settings}")
+    file.write_text(settings)
     return cluster.spawn(node, *args)
 
 
 def start_with_revision(cluster: Cluster, text: str) -> None:
     """Start all nodes, and wait until they run the first revision, which node 1 supplies."""
-    (cluster.directory / "initial.toml").write_text(text)
     for node in cluster.ids:
-        spawn_with_settings(cluster, node, 'initial_config = "../initial.toml"\n' * (node == 1))
+        spawn_with_settings(cluster, node, text * (node == 1))
     cluster.wait_until_ready()
     wait_for_revision(cluster, 1)
 

@@ -7,7 +7,7 @@ import typer
 from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.ctl import config_revisions
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.error_output import print_detail, print_error
+from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 
@@ -47,6 +47,9 @@ def reload(
     Changes to sites, origins and `[cache]` apply immediately; requests in flight finish under the
     old rules. Other changes are listed and need a restart. If the file has errors, the node keeps
     its configuration and the exit code is 2.
+
+    Changed sites and shared sections become a revision for all nodes, without a canary phase. If
+    someone else has changed the configuration too, they are not applied and the exit code is 2.
     """
     endpoint = admin_endpoints.RELOAD.with_query(dry_run=int(dry_run))
     report = node.fetch_json(endpoint, _OK, _UNPROCESSABLE, method="POST")
@@ -59,8 +62,13 @@ def reload(
 
 
 def _print_report(report: "Reload", *, is_dry_run: bool) -> None:
+    print_warnings(report.get("warnings", ()))
     if report["errors"]:
-        print_error("the new configuration was rejected; the old one stays active")
+        print_error(
+            "only the node settings were reloaded"
+            if report["applied"]
+            else "the new configuration was rejected; the old one stays active"
+        )
         for error in report["errors"]:
             print_detail(error)
         return

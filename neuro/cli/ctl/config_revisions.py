@@ -85,14 +85,15 @@ def push(
     code is 1. An invalid file gives exit code 2.
 
     FILE replaces the whole configuration. If that removes a site or the DNS zone, the command asks
-    first; without a terminal, it requires `--yes`.
+    first; without a terminal, it requires `--yes`. Node settings in FILE are skipped.
     """
     from neuro.config.revision import gather_files, read_text  # noqa: PLC0415 (slow to import)
 
     active = node.get(admin_endpoints.CONFIG_HISTORY)["stable"]
     base = active if base is None else base
     try:
-        revision = gather_files(read_text(file), file.parent)
+        text, aligned = _skip_node_settings(read_text(file))
+        revision = gather_files(text, file.parent)
     except ConfigError as error:
         fail(f"{file}: {error.message}")
     if active and base == active and not (yes or dry_run):  # Another base is a conflict.
@@ -107,15 +108,42 @@ def push(
     }
     if canary_ms is not None:
         request["canary_s"] = -(-canary_ms // _MS_PER_S)
+    if aligned != text:  # Errors must have the line numbers of the file.
+        check = request | {"text": aligned, "dry_run": True}
+        _submit(node, "json", admin_endpoints.CONFIG_PUSH, check)
+    _roll_out(node, output, request)
+
+
+def _roll_out(node: AdminClient, output: str, request: dict[str, Any]) -> None:
     response = _submit(node, output, admin_endpoints.CONFIG_PUSH, request)
     if response["number"]:
         _follow_rollout(node, output, response["number"])
     elif output in _JSON:
         print_json(output, response)
-    elif dry_run:
+    elif request["dry_run"]:
         print(*response["replay"], "dry run: nothing was applied", sep="\n")
     else:
-        print(f"nothing has changed: revision {base} stays active")
+        print(f"nothing has changed: revision {request['base']} stays active")
+
+
+def _skip_node_settings(text: str) -> tuple[str, str]:
+    """Return `text` without its node settings, and with blank lines in their place.
+
+    Invalid TOML, or a text with only node settings, stays as it is for the node to reject.
+    """
+    from neuro.config.shared_sections import digest_settings, extract_shared  # noqa: PLC0415
+
+    try:
+        shared, skipped = extract_shared(text)
+    except ValueError:
+        return text, text
+    if skipped and not digest_settings(shared):
+        return text, text
+    if skipped:
+        print_warnings(
+            [f"not pushed, because each node's own file sets them: {', '.join(skipped)}"]
+        )
+    return shared, extract_shared(text, keeps_line_numbers=True)[0]
 
 
 def _confirm_removals(file: Path, old_text: str, new_text: str) -> None:
@@ -289,7 +317,5 @@ def _warn_about_nodes(history: "Revisions") -> None:
         if node["error"]
     )
     print_warnings(
-        f"node {node} does not use the cluster configuration: "
-        "start it with this version and `--set cluster.shared_config=true`"
-        for node in history["unmanaged_nodes"]
+        f"node {node} has not reported its revision yet" for node in history["unmanaged_nodes"]
     )

@@ -1,7 +1,6 @@
 """`neurocache config init | show | validate`: create, display and check a configuration file.
 
-The comments in a generated file come from the schema, so they cannot become outdated. The sites for
-`--for` are in site_config_templates.py.
+The comments in a generated file come from the schema, so they cannot become outdated.
 """
 
 from __future__ import annotations
@@ -17,20 +16,20 @@ import typer
 from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
-from neuro.cli.local.site_config_templates import RECIPES
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.option_declaration import COMMON_PATHS
 from neuro.config.overrides import render_sites
+from neuro.config.sites.recipes import RECIPES, render_recipe_use
+from neuro.config.sites.site_loader import hide_credentials
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from neuro.config.load import EffectiveValue
 
 _HEADER: Final = """\
 # NeuroCache configuration. Commented-out settings show their default; uncomment one to change it.
@@ -152,7 +151,7 @@ def render_recipe(name: str, chosen: Mapping[str, object]) -> str:
             sections.setdefault(option.section, []).append(_PURGE_FROM)
     tables = [f"[{section}]\n{''.join(lines)}" for section, lines in sections.items()]
     keys = "".join(f"{_SITE_KEYS[path].format(value)}\n" for path, value in site.items())
-    return "\n".join([*tables, f'[[site]]\nhosts = ["*"]\n{keys}', recipe.rules])
+    return "\n".join([*tables, f'[[site]]\nhosts = ["*"]\n{keys}{render_recipe_use(name)}'])
 
 
 _SITE_KEYS: Final = {
@@ -196,29 +195,30 @@ def show(
     Accepts every option of `neurocache serve`, such as `--config FILE` or `--id N`.
     """
     loaded = _load(ctx.args)
-    shown = [value for value in loaded.values if effective or value.source != "default"]
+    rows = [
+        (each.option.path, each.option.format(each.value), each.source)
+        for each in loaded.values
+        if effective or each.source != "default"
+    ]
+    if loaded.sites_text is not None:
+        sites = loaded.describe_site_settings()
+        rows += [(path, hide_credentials(path, value), source) for path, value, source in sites]
     if as_json:
-        rows = {
-            value.option.path: {
-                "value": value.option.format(value.value),
-                "source": value.source,
-            }
-            for value in shown
-        }
-        print(json.dumps(rows, indent=2))
+        print(
+            json.dumps({path: {"value": text, "source": by} for path, text, by in rows}, indent=2)
+        )
         return
-    print(render_values(loaded.file, shown, is_terminal=sys.stdout.isatty()))
+    print(render_values(loaded.file, rows, is_terminal=sys.stdout.isatty()))
 
 
 def render_values(
-    file: Path | None, values: Sequence[EffectiveValue], *, is_terminal: bool = False
+    file: Path | None, rows: Sequence[tuple[str, str, str]], *, is_terminal: bool = False
 ) -> str:
     """Format the file's name, then each option with its value and source, in aligned columns.
 
     Args:
         is_terminal: Print the options that are not at their default in bold.
     """
-    rows = [(each.option.path, each.option.format(each.value), each.source) for each in values]
     name_width = max((len(row[0]) for row in rows), default=0)
     value_width = max((len(row[1]) for row in rows), default=0)
     lines = [f"{name:<{name_width}}  {text:<{value_width}}  {by}" for name, text, by in rows]
@@ -251,6 +251,11 @@ def validate(
     if args and not args[0].startswith("-"):
         args = ["--config", *args]
     loaded = _load(args or ())
+    if loaded.own.digest and not loaded.runs_file:
+        try:
+            loaded = loaded.with_shared(None)
+        except ConfigError as error:
+            _fail_invalid(error)
     from neuro.tls.certificate_store import validate_certificates  # noqa: PLC0415  (slow import)
 
     try:

@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 import typer
 
 from neuro.cli.admin_client import fetch
+from neuro.cli.error_output import print_warnings
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
+from neuro.config.file_import import FileState, describe_conflict
 from neuro.config.overrides import SITE_FLAG
 from neuro.errors import AdminError, ConfigError
 from neuro.util.local_node_discovery import find_local_node
@@ -49,7 +51,13 @@ def load(args: Sequence[str]) -> LoadedConfig:
         ConfigError: The configuration is invalid.
     """
     flags, config_file = read_flags(args)
-    return load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
+    loaded = load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
+    if loaded.revision_error is not None:
+        faults = "; ".join(loaded.revision_error.faults)
+        print_warnings([f"the node's saved revision is unusable with these settings: {faults}"])
+    elif loaded.shared and loaded.compare_file(loaded.shared) is FileState.CONFLICT:
+        print_warnings([describe_conflict(loaded.file, loaded.shared.number)])
+    return loaded
 
 
 def load_running(args: Sequence[str]) -> RunningConfig:
@@ -70,7 +78,7 @@ def load_running(args: Sequence[str]) -> RunningConfig:
     try:
         _, body = fetch(loaded.config.admin.bind, "/api/v1/config", timeout_ms=TIMEOUT_MS)
         running = json.loads(body)
-        found, flags = loaded, _derive_site_flags(running)
+        found, flags = loaded, _derive_site_flags(running) if loaded.sites_text is None else {}
         for _ in range(3):  # Defaults depend on other options, up to three levels deep.
             own = found.describe()
             differing = [one for one in OPTIONS if running[one.path] != own[one.path]]
@@ -95,6 +103,6 @@ def _derive_site_flags(running: Mapping[str, str]) -> dict[str, str]:
         and (origin := running.get(path.removesuffix("hosts") + "origins"))
         and "," not in origin
     ]
-    if not sites or 2 * len(sites) != len(paths) or running["cluster.shared_config"] == "true":
+    if not sites or 2 * len(sites) != len(paths):
         return {}
     return {SITE_FLAG: "\n".join(sites)}

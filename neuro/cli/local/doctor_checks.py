@@ -54,6 +54,7 @@ _FIXES: Final = {
     "unregistered": "check that this node reaches etcd or the Raft leader",
     "config_missing": "wait for the cluster configuration; `neurocache ctl config history` shows "
     "any errors",
+    "config_file_not_applied": "`neurocache ctl config reload` prints the cause and the fix",
     "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "
     "push the configuration",
     "purges_replaying": "wait until the node has applied the purges that it missed while down",

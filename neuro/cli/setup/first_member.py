@@ -6,11 +6,11 @@ Each way creates a new CA and writes the node's configuration file last.
 
 from __future__ import annotations
 
-import re
+import json
 import secrets
 import shutil
+import stat
 import tempfile
-import tomllib
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -28,7 +28,17 @@ from neuro.cluster.lifecycle.raft_control_plane import DIRECTORY_NAME as RAFT_DI
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import KeyList, describe_certificate, get_key_list_path
 from neuro.cluster.pki.revocation_list import read_certificate
-from neuro.config.revision import Revision, SharedText, hash_bytes, is_shared, read_text
+from neuro.config.file_import import RECORD_FILE_NAME, ImportRecord, OwnText
+from neuro.config.revision import (
+    DIRECTORY_NAME,
+    Revision,
+    SharedText,
+    find_referenced_files,
+    gather_files,
+    hash_bytes,
+    is_shared,
+)
+from neuro.config.shared_sections import digest_settings
 from neuro.errors import StartError
 from neuro.kvstore.log import offline_recovery
 from neuro.kvstore.log.filesystem_interface import RealDisk
@@ -41,30 +51,23 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.config.load import LoadedConfig
 
-_INITIAL_FILE_NAME: Final = "initial.toml"
-_INITIAL_HEADER: Final = """\
-# Cluster configuration. To apply a change, run `neurocache ctl config push FILE`.
-"""
 _RESTORED_FILE_NAME: Final = "restored-from"
 """File in the data directory with the hash of the restored backup."""
-_TABLE_HEADER: Final = re.compile(r"""\s*\[{1,2}\s*["']?([\w-]+)[^=]*\]\s*(#.*)?\s*""")
 
 
 def render_initial(home: Home, sites: str) -> str:
     """Return the initial cluster configuration of a new cluster with these `[[site]]` tables."""
-    return _INITIAL_HEADER + homes.render(_choose_shared(home)) + sites
+    return homes.render(_choose_shared(home)) + sites
 
 
 def create(home: Home, host: str, sites: str, backup: Path | None = None) -> None:
     """Set up node 1 for `sites`, with the KV store and certificates of `backup` if given."""
-    shared = _choose_shared(home)
-    settings = {path: text for path, text in home.make_settings(host).items() if path not in shared}
-    config = homes.check(settings | shared, sites)
+    settings = home.make_settings(host) | _choose_shared(home)
+    config = homes.check(settings, sites)
     _prepare_host(home, config, backup)
     if backup is not None:
         _restore_log(home, host, config, backup)
-    settings["cluster.initial_config"] = _write_initial(home, render_initial(home, sites))
-    _finish(home, host, settings, config.cluster.name, 1)
+    _finish(home, host, settings, config, sites)
 
 
 def restore(home: Home, host: str, sites: str, backup: Path) -> None:
@@ -78,7 +81,7 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
     if revision is None:
         if not sites:
             raise BackupUnusable(
-                f"`{backup}` has no sites: its node did not use a cluster configuration",
+                f"`{backup}` has no sites: they were set by flags",
                 hint="add `--site HOST=ORIGIN`, then push the full configuration",
             )
         create(home, host, sites, backup)
@@ -89,10 +92,20 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
             hint="restore it first, then run `neurocache ctl config push FILE`",
         )
     settings = home.make_settings(host)
-    config = _check_revision(settings, revision)
+    if all(map(revision.files_under, find_referenced_files(revision.text))):
+        text, config = "", _check_revision(settings, revision)
+    else:  # A single node does not copy its secrets, and only the file can permit reading them.
+        local = gather_files(revision.text, home.file.parent).files
+        for name, data in revision.files.items():
+            if local.get(name) != data:  # An uploaded file must not expose one of this host.
+                raise BackupUnusable(
+                    f"`{name}` is missing on this host, or differs from its copy in `{backup}`",
+                    hint="first restore the files that the configuration refers to",
+                )
+        text, config = revision.text, _check_text(home, settings, revision.text)
     _prepare_host(home, config, backup)
     _restore_log(home, host, config, backup)
-    _finish(home, host, settings, config.cluster.name, 1)
+    _finish(home, host, settings, config, text, mode=0o600 if text else 0o644)
 
 
 def was_restored_from(data_dir: Path, backup: Path) -> bool:
@@ -104,7 +117,7 @@ def was_restored_from(data_dir: Path, backup: Path) -> bool:
 def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     """Make the stopped single node with the configuration `loaded` the first member.
 
-    Its sites and shared settings become the cluster configuration. It keeps its ID, its listen
+    Its flags move to its file, and so reach the next revision. It keeps its ID, its listen
     addresses for clients, and its data directory. `sites` holds the tables of its `--site` flags.
 
     Raises:
@@ -112,16 +125,23 @@ def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     """
     config, cluster = loaded.config, loaded.config.cluster
     _check_adoptable(loaded)
-    settings, first = home.make_settings(host), ""
-    if loaded.shared is None:
-        shared = {path: settings.pop(path) for path in filter(is_shared, home.given)}
-        first = _INITIAL_HEADER + homes.render(shared) + _extract_sites(loaded.file) + sites
-    elif cluster.initial_config is not None:
-        settings["cluster.initial_config"] = str(cluster.initial_config)
+    settings = home.make_settings(host) | {"node.id": str(config.node.id)}
+    # The file is imported again if flags are added to it, so it must include all other changes.
+    has_flags = bool(sites) or any(map(is_shared, home.given))
+    newer = None if loaded.runs_file else loaded.shared
+    permitted = loaded.own.find_permitted_files(newer.text) if newer else {}
+    if newer and has_flags and find_referenced_files(newer.text).keys() - permitted.keys():
+        raise StartError(
+            f"cannot add the flags to {newer.name}, because it has uploaded files",
+            hint="push their settings with `neurocache ctl config push FILE`, and omit the flags",
+        )
+    text = (newer.text if newer and has_flags else loaded.own.text) + sites
     # A log whose membership is rewritten needs a new name, like any other `force-new`.
     name = settings["cluster.name"] = f"{cluster.name[:50]}-{secrets.token_hex(4)}"
-    text = SharedText(_INITIAL_FILE_NAME, first, home.file.parent) if first else loaded.shared
-    checked = homes.check(settings | {"cluster.shared_config": "true"}, shared=text)
+    if newer and not has_flags:
+        checked = homes.check(settings, shared=loaded.own.attach_files(newer))
+    else:
+        checked = _check_text(home, settings, text)
     stop_unit(home.file)
     with closing(_lock_log(home)) as disk:
         homes.probe(checked)
@@ -134,9 +154,12 @@ def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     if (path := config.node.data_dir / PURGE_LOG_NAME).exists():
         with closing(LocalPurgeLog(path)) as purges:
             purges.forget_shared_log()
-    if first:
-        settings["cluster.initial_config"] = _write_initial(home, first)
-    _finish(home, host, settings, name, config.node.id)
+    mode = stat.S_IMODE(loaded.file.stat().st_mode) if loaded.file else 0o644
+    if newer and has_flags:
+        mode &= ~stat.S_IROTH  # The revision may have secrets.
+        record = json.dumps(ImportRecord(digest_settings(newer.text), newer.number))
+        homes.write_file(home.data_dir / DIRECTORY_NAME / RECORD_FILE_NAME, record.encode(), 0o644)
+    _finish(home, host, settings, checked, text, mode=mode)
 
 
 def _check_adoptable(loaded: LoadedConfig) -> None:
@@ -159,11 +182,8 @@ def _check_adoptable(loaded: LoadedConfig) -> None:
             "the node has no site",
             hint="pass the same `--config`, `--site` and `--origin` as to `neurocache serve`",
         )
-    if loaded.shared is not None and loaded.local.sites:
-        raise StartError(
-            f"`{loaded.file}` has sites that are not in the cluster configuration",
-            hint="move them there with `neurocache ctl config push FILE`",
-        )
+    if loaded.revision_error is not None:
+        raise loaded.revision_error
 
 
 def _make_not_single_error() -> StartError:
@@ -174,25 +194,12 @@ def _make_not_single_error() -> StartError:
     )
 
 
-def _extract_sites(file: Path | None) -> str:
-    """Return the text of the `[[site]]` tables in a configuration file, with their comments."""
-    text, lines, is_site = "" if file is None else read_text(file), ["\n"], False
-    for line in text.splitlines(keepends=True):
-        if header := _TABLE_HEADER.fullmatch(line):
-            is_site = header[1] == "site"
-        if is_site:
-            lines.append(line)
-    sites, wanted = "".join(lines), tomllib.loads(text).get("site")
-    try:
-        is_complete = tomllib.loads(sites) == ({"site": wanted} if wanted else {})
-    except tomllib.TOMLDecodeError:
-        is_complete = False
-    if not is_complete:
-        raise StartError(
-            f"cannot separate the sites in `{file}` from the other settings",
-            hint="write each site as a `[[site]]` table",
-        )
-    return sites
+def _check_text(home: Home, settings: Settings, text: str) -> Config:
+    """Validate settings together with shared sections that refer to files of this host."""
+    text = homes.render_file({key: settings[key] for key in filter(is_shared, settings)}, text)
+    paths = OwnText(text, directory=home.file.parent).find_permitted_files(text)
+    own = {path: value for path, value in settings.items() if not is_shared(path)}
+    return homes.check(own, shared=SharedText("the sites", text, home.data_dir, paths))
 
 
 def _choose_shared(home: Home) -> Settings:
@@ -204,7 +211,7 @@ def _check_revision(settings: Settings, revision: Revision) -> Config:
     """Validate a restored revision together with this host's settings."""
     with tempfile.TemporaryDirectory() as directory:
         shared = write_files(revision, Path(directory), "the backup's configuration")
-        return homes.check(settings | {"cluster.shared_config": "true"}, shared=shared)
+        return homes.check(settings, shared=shared)
 
 
 def _prepare_host(home: Home, config: Config, backup: Path | None) -> None:
@@ -243,15 +250,11 @@ def _format_own_address(home: Home, host: str) -> str:
     return format_member_address(*(format_address(host, home.port + at) for at in (0, 1)))
 
 
-def _write_initial(home: Home, text: str) -> str:
-    file = home.file.with_name(_INITIAL_FILE_NAME)
-    homes.write_file(file, text.encode(), 0o600)  # It may contain secrets.
-    return str(file)
-
-
-def _finish(home: Home, host: str, settings: Settings, cluster_name: str, node: int) -> None:
+def _finish(
+    home: Home, host: str, settings: Settings, config: Config, shared: str, *, mode: int = 0o644
+) -> None:
     """Write a new CA, the node's certificate, a key list with only that key, and the settings."""
-    tls = home.tls
+    tls, node = home.tls, config.node.id
     shutil.rmtree(tls.ca.parent, ignore_errors=True)  # Left over from a failed attempt.
     ca.init_ca(tls.ca.parent)
     files = ca.issue_node(tls.ca.parent, node, hosts=(host,), days=MEMBER_DAYS)
@@ -262,6 +265,6 @@ def _finish(home: Home, host: str, settings: Settings, cluster_name: str, node: 
     key_list = replace(KeyList.start(certificate), keys=dict([own]), is_enforced=True)
     homes.write_file(get_key_list_path(tls), key_list.sign(key).encoded, 0o644)
     # A record without peers permits the first start to bootstrap the cluster.
-    MembershipRecord(cluster_name, node).save(home.data_dir)
+    MembershipRecord(config.cluster.name, node).save(home.data_dir)
     peers = f"{node}={format_address(host, home.port)}/{home.port + 1}"
-    home.write("up", settings | {"cluster.shared_config": "true"}, node, peers)
+    home.write("up", settings, node, peers, shared, mode)

@@ -10,6 +10,7 @@ import contextlib
 import json
 import os
 import tempfile
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -23,6 +24,7 @@ from neuro.cli.typer_extensions import fail
 from neuro.config import OPTIONS, Config, load_config
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
+from neuro.config.revision import is_shared
 from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.engine.storage.data_format import check_data_format
@@ -66,11 +68,11 @@ PortOption = Annotated[
 _AUTOMATIC_OPTIONS: Final = (
     *("node.id", "cluster.enabled", "cluster.control_plane", "cluster.peers", "cluster.join"),
     *("cluster.tls_", "cluster.managed_ca", "cluster.witness", "cluster.raft_bind"),
-    *("cluster.client_bind", "sharing.content_bind", "cluster.shared_", "cluster.initial_"),
+    *("cluster.client_bind", "sharing.content_bind"),
 )
 _HEADER: Final = """\
-# Settings of this node, written by `neurocache {command}`. Sites, HTTPS and other settings that all
-# nodes share are in the cluster configuration: docs/getting-started/deploy-a-cluster.md
+# Written by `neurocache {command}`. Sites and other shared sections apply to all nodes, and
+# `neurocache ctl config get` prints the active ones: docs/guides/cluster/cluster-configuration.md
 """
 
 
@@ -93,8 +95,12 @@ class Home:
 
     @classmethod
     def of_node(cls, loaded: LoadedConfig, port: int) -> Home:
-        """Describe an existing node. `given` holds its explicit options and its listeners."""
-        kept = {*loaded.local.values, "edge.bind", "admin.bind", "node.data_dir"}
+        """Describe an existing node. `given` holds its node settings, flags and listeners."""
+        local = loaded.local
+        explicit = (
+            path for path in local.values if path in local.argument_paths or not is_shared(path)
+        )
+        kept = {*explicit, "edge.bind", "admin.bind", "node.data_dir"}
         given = {
             each.option.path: each.option.format(each.value)
             for each in loaded.values
@@ -171,8 +177,20 @@ class Home:
             settings["edge.bind"] = ":443"
         return settings | self.given
 
-    def write(self, command: str, settings: Settings, node: int, peers: str) -> None:
-        """Write the configuration file. This comes last, because it marks the node as set up."""
+    def write(
+        self,
+        command: str,
+        settings: Settings,
+        node: int,
+        peers: str,
+        shared: str = "",
+        mode: int = 0o644,
+    ) -> None:
+        """Write the configuration file. This comes last, because it marks the node as set up.
+
+        Args:
+            shared: TOML with sites and shared sections.
+        """
         tls = self.tls
         settings = settings | {
             "node.id": str(node),
@@ -182,10 +200,14 @@ class Home:
             "cluster.tls_certificate_file": str(tls.certificate),
             "cluster.tls_key_file": str(tls.key),
         }
-        if self.file.exists():
+        before = self.file.stat() if self.file.exists() else None
+        if before is not None:
             backup = self.file.replace(self.file.with_name(f"{self.file.name}.before"))
             print(f"saved the previous configuration as {backup}")
-        write_file(self.file, (_HEADER.format(command=command) + render(settings)).encode(), 0o644)
+        text = _HEADER.format(command=command) + render_file(settings, shared)
+        write_file(self.file, text.encode(), mode)
+        if before is not None and os.geteuid() == 0:
+            os.chown(self.file, before.st_uid, before.st_gid)
         print(f"wrote {self.file}; data and keys are in {self.data_dir}")
 
 
@@ -225,7 +247,7 @@ def find_own_address(values: Mapping[str, Any]) -> Address:
 
 
 def check(settings: Settings, sites: str = "", shared: SharedText | None = None) -> Config:
-    """Validate the settings, except for the TLS files, and return the configuration.
+    """Validate a member's settings, except for the TLS files, and return the configuration.
 
     The sites are either the tables in `sites`, or in the cluster configuration `shared`.
 
@@ -237,9 +259,10 @@ def check(settings: Settings, sites: str = "", shared: SharedText | None = None)
         file.touch(0o600)
         # Validation only checks that the TLS files exist, so any file will do.
         tls = {f"cluster.tls_{name}_file": str(file) for name in ("ca", "certificate", "key")}
-        file.write_text(render(settings | tls) + sites, encoding="utf-8")
+        text = render(settings | tls | {"cluster.managed_ca": "true"}) + sites
+        file.write_text(text, encoding="utf-8")
         loaded = load_config({}, {}, config_file=file, directory=Path(directory))
-        return (loaded if shared is None else loaded.with_shared(shared)).config
+        return loaded.with_shared(shared).config
 
 
 def probe(config: Config) -> None:
@@ -281,6 +304,22 @@ def render(settings: Settings) -> str:
         is_bare = option.kind in (BOOLEAN, INTEGER)
         lines.append(f"{option.key} = {text if is_bare else quote(text)}\n")
     return "".join(lines)
+
+
+def render_file(settings: Settings, shared: str) -> str:
+    """Render settings together with the shared sections in `shared`, which they override."""
+    sections = tomllib.loads(shared).keys()
+    inside = {path: text for path, text in settings.items() if path.partition(".")[0] in sections}
+    if inside:
+        import tomlkit  # noqa: PLC0415 (rarely needed)
+
+        document: Any = tomlkit.parse(shared)
+        for section, table in tomllib.loads(render(inside)).items():
+            document[section].update(table)
+        shared = tomlkit.dumps(document)
+    rest = render({path: text for path, text in settings.items() if path not in inside})
+    # Dotted keys at the top of `shared` must stay above all headers.
+    return f"{rest}\n{shared}" if shared.lstrip()[:1] in ("", "[") else f"{shared}\n{rest}"
 
 
 def quote(text: str) -> str:

@@ -161,7 +161,7 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     host = host or (seen.own_host if is_public else homes.read_host(seen.fields["observed_host"]))
     is_witness = seen.fields["witness"]
     settings = home.make_settings(host, is_witness=is_witness)
-    config = homes.check(settings if is_witness else settings | {"cluster.shared_config": "true"})
+    config = homes.check(settings)
     stop_unit(home.file)
     homes.probe(config)
 
@@ -178,7 +178,8 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     )
     settings |= {path: redeemed["options"][path] for path in ("cluster.name", "cluster.transport")}
     settings["cluster.join"] = "true"
-    settings["cluster.witness" if is_witness else "cluster.shared_config"] = "true"
+    if is_witness:
+        settings["cluster.witness"] = "true"
     peers = ",".join(_format_peer(*member) for member in redeemed["members"])
     home.write("join", settings, redeemed["node"], peers)
     return int(redeemed["replaces"])

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import pwd
+import stat
 import subprocess
 import time
 from importlib import resources
@@ -207,8 +208,8 @@ class Service:
                 [f"cannot use {UNIT}: it needs {needs}, and the data directory in {STATE}"]
             )
             return False
-        if (first := self.values["cluster.initial_config"]) is not None:
-            let_group_read(first, user.pw_gid)
+        if not self._file.stat().st_mode & stat.S_IROTH:  # An adopted file may have secrets.
+            let_group_read(self._file, user.pw_gid)
         give_data_to(user, data_dir)
         os.chown(STATE, user.pw_uid, user.pw_gid)
         if _run("systemctl", "cat", UNIT) != 0:

@@ -28,30 +28,25 @@ def give_data_to(user: pwd.struct_passwd, data_dir: Path) -> None:
     change_owner(data_dir.resolve() if is_trusted else data_dir, user.pw_uid, user.pw_gid)
 
 
-def _give_files_to(user: pwd.struct_passwd, values: Mapping[str, Any]) -> None:
-    give_data_to(user, values["node.data_dir"])
-    # This file can have secrets, and many users may share the group, as with `nobody`.
-    if (first := values["cluster.initial_config"]) is not None and first.exists():
-        os.lchown(first, user.pw_uid, -1)
-
-
 def configure_user(file: Path, values: Mapping[str, Any], name: str) -> None:
     """Set `node.user` in `file` unless it is set. Warn instead if that user cannot run the node.
 
     Raises:
         StartError: The user does not exist.
     """
-    _give_files_to(find_user(values["node.user"] or name), values)
+    give_data_to(find_user(values["node.user"] or name), values["node.data_dir"])
     if values["node.user"]:
         return
     text = file.read_text(encoding="utf-8")
     obstacle = _find_obstacle(file, values, name) if _SECTION in text else "no `[node]` section"
     if obstacle:
-        _give_files_to(pwd.getpwuid(0), values)
+        give_data_to(pwd.getpwuid(0), values["node.data_dir"])
         print_warnings([f"the node runs as root ({obstacle}); fix that, and set `node.user`"])
         return
     text = text.replace(_SECTION, f"{_SECTION}user = {quote(name)}\n", 1)
-    write_file(file, text.encode(), file.stat().st_mode & 0o777)
+    before = file.stat()
+    write_file(file, text.encode(), before.st_mode & 0o777)
+    os.chown(file, before.st_uid, before.st_gid)
     print(f"the node handles requests as the user {name}")
 
 

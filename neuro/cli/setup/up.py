@@ -18,7 +18,6 @@ import typer
 from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
-from neuro.cli.local.site_config_templates import COMPRESSION, RECIPES
 from neuro.cli.serve import SiteOption, read_flags
 from neuro.cli.setup import first_member
 from neuro.cli.setup import install_layout as homes
@@ -28,6 +27,8 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.config import load_config
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, render_sites
+from neuro.config.shared_sections import extract_shared
+from neuro.config.sites.recipes import RECIPES, render_recipe_use
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import StartError
 from neuro.kvstore.client.blocking import BlockingClient
@@ -44,6 +45,7 @@ _EXAMPLES: Final = (
 )
 _RECIPES: Final = [name for name in RECIPES if name != "bucket"]
 """The recipes that work without editing."""
+_COMPRESSION: Final = '\n[site.compression]\nencodings = ["zstd", "br", "gzip"]\n'
 START_S: Final = 300.0
 """The first start preallocates the cache file, which can be slow."""
 _MEMBERS_WANTED: Final = 3
@@ -104,7 +106,7 @@ def up(
             home = _adopt(args, port, host)
         else:
             home = Home.find(ctx.args, port)
-            _set_up(home, host, render_sites(read_flags(args)[0], f"\n{rules}"), backup)
+            _set_up(home, host, render_sites(read_flags(args)[0], rules), backup)
         _start(home)
     if recipe is not None and RECIPES[recipe].purges and "admin.purge_from" not in home.given:
         print_warnings(["to accept the application's PURGE requests, set `admin.purge_from`"])
@@ -113,7 +115,7 @@ def up(
 def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str:
     """Return the tables that follow each `[[site]]`."""
     if recipe is None:
-        return COMPRESSION
+        return _COMPRESSION
     if not has_new_sites:
         fail("`--for` needs `--site`, and cannot be combined with `--adopt`")
     if recipe not in RECIPES:
@@ -121,7 +123,7 @@ def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str:
     if recipe not in _RECIPES:
         fix = f"edit the file of `config init --for {recipe}`, `serve` it, then run `up --adopt`"
         fail(f"the recipe `{recipe}` needs settings that `up` has no options for", fix)
-    return RECIPES[recipe].rules
+    return render_recipe_use(recipe)
 
 
 def _set_up(home: Home, host: str, sites: str, backup: Path | None) -> None:
@@ -134,8 +136,7 @@ def _set_up(home: Home, host: str, sites: str, backup: Path | None) -> None:
             first_member.restore(home, host or _find_own_host(), sites, backup)
         return
     if backup is None:
-        file, first = values["cluster.initial_config"], first_member.render_initial(home, sites)
-        is_same = file is not None and _has_same_settings(file, first)
+        is_same = _has_same_settings(home.file, first_member.render_initial(home, sites))
         fix = "change its sites with `neurocache ctl config push FILE`"
     else:
         is_same = first_member.was_restored_from(values["node.data_dir"], backup)
@@ -178,9 +179,12 @@ def _start(home: Home) -> None:
 
 
 def _has_same_settings(file: Path, text: str) -> bool:
-    """Whether the file has the settings in `text`."""
+    """Whether the shared sections of the file have the settings in `text`."""
     try:
-        return tomllib.loads(file.read_text("utf-8")) == tomllib.loads(text)
+        shared, _ = extract_shared(file.read_text("utf-8"))
+        return {
+            name: table for name, table in tomllib.loads(shared).items() if table
+        } == tomllib.loads(text)
     except ValueError:
         return False
 

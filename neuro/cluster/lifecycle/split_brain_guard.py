@@ -59,10 +59,9 @@ def find_peers_to_rejoin(config: Config, initial: Configuration) -> dict[NodeId,
         ) from error
     if record is None or (record.cluster_id, record.node) != (config.cluster.name, config.node.id):
         # `neurocache up` writes a record before the first start, so this is a later start.
-        # A restored node has no initial configuration, but it has a key list.
         cluster, tls = config.cluster, find_tls_files(config)
-        has_key_list = record is None and tls is not None and get_key_list_path(tls).exists()
-        return {} if cluster.managed_ca and (cluster.initial_config or has_key_list) else None
+        has_key_list = tls is not None and get_key_list_path(tls).exists()
+        return {} if cluster.managed_ca and has_key_list else None
     return None if record.allows_bootstrap(initial) else record.peers
 
 

@@ -96,19 +96,6 @@ class ClusterConfig:
         default=15_000,
         minimum=0,
     )
-    shared_config: bool = option(
-        BOOLEAN,
-        "Take the sites and the `[https]`, `[zone]`, `[origin]`, `[cache]` and `[policy]` "
-        "sections from the cluster configuration. `neurocache ctl config push` changes them on "
-        "all nodes",
-        reason="each node uses only its own file unless you opt in",
-        default=False,
-    )
-    initial_config: Path | None = option(
-        PATH,
-        "File with the cluster configuration that becomes revision 1, if the cluster has no "
-        "revision yet. Requires `cluster.shared_config`",
-    )
     raft_bind: Address = option(
         ADDRESS,
         "Listen address for Raft traffic from other members",

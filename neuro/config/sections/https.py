@@ -231,7 +231,8 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     if values["https.certificates"] != ACME:
         return
     names = certificate_names(values["https.names"], sites)
-    if not names:
+    # A node without any site gets its host names with its first revision.
+    if not names and (sites or values["origin.url"] or not values["cluster.enabled"]):
         yield "`acme` requires host names; add `--site HOST=ORIGIN`, or set `https.names`"
     # The naming restrictions of other CAs are unknown, so only Let's Encrypt's are checked.
     is_public = (urlsplit(values["https.acme_directory"]).hostname or "").endswith(

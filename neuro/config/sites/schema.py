@@ -30,12 +30,13 @@ from neuro.config.sites.access import (
     RequestBufferingRule,
     SignedConfig,
 )
-from neuro.config.sites.conditions import GEO_SETTINGS, Conditions, KeyProblem
+from neuro.config.sites.conditions import GEO_SETTINGS, PATHS, Conditions, KeyProblem
 from neuro.config.sites.forward_auth import ForwardAuthRule
 from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.origins import SHIELDS_MAX, OriginsConfig, RouteRule
 from neuro.config.sites.overload import OverloadConfig
 from neuro.config.sites.purge import PurgeConfig
+from neuro.config.sites.recipes import RECIPES
 from neuro.config.sites.rules import (
     DAY_MS,
     YEAR_MS,
@@ -320,6 +321,20 @@ class SiteConfig(OriginsConfig):
         "Site name in logs and metrics",
         default="",
         default_text="the first host",
+        effect=CacheEffect.NONE,
+    )
+    # These two have no effect of their own: `recipe_merge` turns them into other members.
+    recipe: str | None = option(
+        choice(*RECIPES),
+        "Built-in rules for an application, which upgrades keep current. The site's own settings "
+        "take precedence, but the recipe's bypass rules always apply",
+        effect=CacheEffect.NONE,
+    )
+    public_paths: tuple[str, ...] = option(
+        PATHS,
+        "Paths that are the same for all users, such as stylesheets. `GET` requests for them reach "
+        "the origin without cookies, and are exempt from the recipe's bypass for logged-in users",
+        default=(),
         effect=CacheEffect.NONE,
     )
     x_cache: bool = option(

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from neuro.config.option_declaration import Option, keys_of, subtables_of
 from neuro.config.sites.conditions import Conditions, ResponseConditions
 from neuro.config.sites.origins import RouteRule
+from neuro.config.sites.recipe_merge import PLACEHOLDER_KEYS, expand_site, trace_rule
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.config.toml_table import KeyLocator, PathResolver, TableReader
@@ -37,7 +38,26 @@ _RULES_CACHE_SIZE = 256
 """Number of cached rule texts. Large configurations are generated from a few templates."""
 _DEFAULT_SITE = SiteConfig()
 _RULE_TABLES = subtables_of(SiteConfig).keys()
-_PLACEHOLDER_KEYS = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
+DEFAULT_TITLE = "default"
+"""Name of the site that `origin.url` defines."""
+
+
+class _SiteReader(TableReader):
+    """Reader that expands recipes, and accepts the site of `origin.url`, which has no hosts."""
+
+    def read(self, table_type: type[Any], value: Mapping[str, Any], *path: str) -> Any:
+        if table_type is not SiteConfig:
+            return super().read(table_type, value, *path)
+        if value.get("name") == DEFAULT_TITLE and value.keys().isdisjoint(PLACEHOLDER_KEYS):
+            rules = self.read(SiteConfig, {**value, **PLACEHOLDER_KEYS}, *path)
+            return rules and replace(rules, hosts=(), origins=())
+        own = super().read(SiteConfig, value, *path)
+        if own is None or (site := expand_site(own, value)) is own:
+            return own
+        errors = list(site.find_errors())
+        for key, reason in errors:
+            self.add_error((*path, *key.split(".")), f"together with the recipe: {reason}")
+        return None if errors else site
 
 
 def split_sites(text: str) -> list[str]:
@@ -94,7 +114,7 @@ def _parse_single_site(text: str) -> SiteConfig | None:
     if len(document) != 1 or len(document[SITES_KEY]) != 1:
         return None
     site_keys = {"hosts": json.loads(prefix[1]), "origins": json.loads(prefix[2])} if prefix else {}
-    reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
+    reader = _SiteReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
     site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | site_keys, SITES_KEY)
     return site
 
@@ -113,10 +133,10 @@ def read_sites(
     The sites are incomplete if there are errors. Rule tables without a `[[site]]` above them
     produce one site without hosts and origins, which `join_sites` completes from `origin.url`.
     """
-    reader = TableReader(where, locate)
+    reader = _SiteReader(where, locate)
     if isinstance(value, dict) and value and value.keys() <= _RULE_TABLES:
-        rules = reader.read(SiteConfig, value | _PLACEHOLDER_KEYS, SITES_KEY)
-        return (replace(rules, hosts=(), origins=()),) if rules else (), reader.errors
+        rules = reader.read(SiteConfig, value | {"name": DEFAULT_TITLE}, SITES_KEY)
+        return (rules,) if rules else (), reader.errors
     sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
     if not reader.errors:
         for index, key, reason in find_site_conflicts(sites):
@@ -132,26 +152,23 @@ def find_origin_conflicts(
     `origin.url` defines a catch-all site named `default`, so no other site may match every host or
     have that name. Site rules without any `[[site]]` require `origin.url`.
     """
-    if _are_only_rules(sites):
-        if values["origin.url"] is None:
+    if values["origin.url"] is None:
+        if not all(site.hosts for site in sites):
             yield (
                 "the file has site rules but no site; set `--origin URL`, or add `[[site]]` above "
                 "the rules"
             )
-    elif values["origin.url"] is not None:
+    else:
         for site in sites:
             if site.is_default:
                 yield (
                     f"conflicts with site `{site.title}`, which already matches every host; "
                     "remove one of them"
                 )
-            elif site.title == _DEFAULT_TITLE:
+            elif site.hosts and site.title == DEFAULT_TITLE:
                 yield (
                     "creates a site named `default`, but that name is taken; rename the other site"
                 )
-
-
-_DEFAULT_TITLE = "default"
 
 
 def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tuple[SiteConfig, ...]:
@@ -159,21 +176,18 @@ def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tupl
     url = values["origin.url"]
     if url is None:
         return sites
-    rules, others = (sites[0], ()) if _are_only_rules(sites) else (SiteConfig(), sites)
+    at = next((at for at, site in enumerate(sites) if not site.hosts), len(sites))
+    rules = sites[at] if at < len(sites) else _DEFAULT_SITE
     default = replace(
         rules,
         hosts=(DEFAULT_HOST,),
         origins=(OriginEntry(url),),
-        name=_DEFAULT_TITLE,
-        origin_host=values["origin.host"],
-        tls_ca_file=values["origin.tls_ca_file"],
-        tls_server_name=values["origin.tls_server_name"],
+        name=DEFAULT_TITLE,
+        origin_host=values["origin.host"] or rules.origin_host,
+        tls_ca_file=values["origin.tls_ca_file"] or rules.tls_ca_file,
+        tls_server_name=values["origin.tls_server_name"] or rules.tls_server_name,
     )
-    return (*others, default)
-
-
-def _are_only_rules(sites: tuple[SiteConfig, ...]) -> bool:
-    return len(sites) == 1 and not sites[0].hosts
+    return (*sites[:at], default, *sites[at + 1 :])
 
 
 def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:
@@ -202,9 +216,18 @@ def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
         value = getattr(table, name)
         if is_array:
             for index, item in enumerate(value):
-                yield from _describe(item, f"{path}.{name}[{index + 1}]")
+                yield from _describe(item, f"{path}.{name}[{_label_rule(table, name, index)}]")
         elif value is not getattr(_DEFAULT_SITE, name, None) and value != type(value)():
             yield from _describe(value, f"{path}.{name}")
+
+
+def _label_rule(table: Any, name: str, index: int) -> str:
+    """Return a rule's position, such as `2`, or `php:2` for the second such rule of a recipe."""
+    if isinstance(table, SiteConfig):
+        source, index = trace_rule(table, name, index)
+        if source != "site":
+            return f"{table.recipe}:{index + 1}" if source == "recipe" else source
+    return str(index + 1)
 
 
 def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterator[str]:

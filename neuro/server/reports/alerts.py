@@ -145,6 +145,8 @@ def _check_revision(status: Status) -> Iterator[Row]:
     if (revision := status.get("revision")) and (apply_error := revision["error"]):
         text = f"this node cannot apply the cluster configuration: {apply_error}"
         yield "error", text, "neurocache ctl config history"
+    if revision and (file_error := revision.get("file_error")):
+        yield "error", file_error, "neurocache ctl config history"
 
 
 def _check_certificates(status: Status) -> Iterator[Row]:

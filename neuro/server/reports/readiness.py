@@ -101,6 +101,8 @@ class NodeReadiness:
     def get_warnings(self, members: Sequence[MemberHealth]) -> list[str]:
         """Return the codes of problems that do not make the node unready."""
         warnings = self._find_lag_warnings()
+        if (revisions := self._cluster.revisions) and revisions.reconciler.importer.error:
+            warnings.append("config_file_not_applied")
         warnings += [warning.code for warning in self._capacity.warnings]
         for member in members:
             if member["node"] != self._node_id:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from typing_extensions import TypedDict
 
@@ -67,7 +67,30 @@ class Revisions(TypedDict):
     nodes: list[RevisionNode]
     unmanaged_nodes: Annotated[
         list[int],
-        "Nodes that use a local configuration or run a version without cluster configuration",
+        "Live nodes that have not reported their revision yet",
     ]
     down_nodes: Annotated[list[int], "Members that are down. They catch up when they return"]
     replay: Annotated[list[str], "How the newest revision affects the recent requests of all nodes"]
+
+
+class SiteTable(TypedDict):
+    """One site as it is written in the active revision."""
+
+    revision: Annotated[int, "The `base` for an edit"]
+    site: Annotated[dict[str, Any], "The `[[site]]` table, without defaults and recipe rules"]
+
+
+class RecipeRow(TypedDict):
+    """A value of a site's `recipe` key."""
+
+    name: str
+    description: str
+    purges: Annotated[bool, "Whether the application needs `admin.purge_from` to send purges"]
+    starter: Annotated[dict[str, Any], "Sample tables that the site must have itself"]
+    text: Annotated[str, "The recipe's TOML file"]
+
+
+class Recipes(TypedDict):
+    """The recipes of this version."""
+
+    recipes: list[RecipeRow]

@@ -230,6 +230,7 @@ class Reload(TypedDict):
     changes: list[Change]
     needs_restart: Annotated[list[str], "Changed keys that take effect only after a restart"]
     errors: Annotated[list[str], "Why the configuration was rejected, with line numbers"]
+    warnings: Annotated[list[str], "Why the file differs from the active revision"]
 
 
 class Restart(TypedDict):

@@ -82,6 +82,7 @@ class RevisionStatus(TypedDict):
     revision: Annotated[int, "0 if the node has not applied a revision yet"]
     is_canary: Annotated[bool, "Whether the node is running a new revision as the canary"]
     error: Annotated[str | None, "Why the node cannot apply the active revision"]
+    file_error: Annotated[str | None, "Why the node's changed file has not become a revision"]
 
 
 class ZoneNode(TypedDict):
@@ -213,5 +214,5 @@ class Status(TypedDict):
     store: Annotated[Store | None, "Null if the node runs without the KV store"]
     shared: Annotated[Shared | None, "Null on a node without a cluster"]
     revision: NotRequired[
-        Annotated[RevisionStatus | None, "Null if the node uses a local configuration"]
+        Annotated[RevisionStatus | None, "Null on a witness or without a control plane"]
     ]

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from tests.applications.browser.shop import ACTIONS, LINKS, PAGES, STYLESHEET
 
 DELIVERY = {

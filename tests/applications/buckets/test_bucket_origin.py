@@ -143,7 +143,7 @@ def test_explain_shows_the_object_key(site: BucketSite) -> None:
 @pytest.mark.slow
 def test_pushed_credentials_sign_requests_and_health_checks(tmp_path: Path) -> None:
     (tmp_path / "operator").mkdir()
-    with run_stand_in() as server, served(tmp_path, "--set", "cluster.shared_config=true") as node:
+    with run_stand_in() as server, served(tmp_path) as node:
         server.put("site/a", b"a", "no-store")
         keys = 'name = "site"\n[site.health]\npath = "/up.txt"'
         file = write_config(tmp_path / "operator", f"http://127.0.0.1:{server.server_port}", keys)

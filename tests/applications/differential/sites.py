@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from neuro.config.sites.site_loader import read_sites
 from tests.applications.differential.origins import ORIGINS
 from tests.support.certificates import make_certificate

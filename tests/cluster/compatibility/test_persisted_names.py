@@ -70,6 +70,7 @@ CONSTANTS = {
     "kvstore.log.member_identity_file:NAME": "identity.json",
     "kvstore.log.member_identity_file:COPY_NAME": "identity-copy.json",
     "cluster.lifecycle.membership_record:FILE_NAME": "members.json",
+    "config.file_import:RECORD_FILE_NAME": "imported",
     "config.revision:DIRECTORY_NAME": "config",
     "config.revision:SAVED_FILE_NAME": "revision",
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
@@ -142,7 +143,8 @@ def test_site_without_rules_has_an_empty_digest(tmp_path: Path) -> None:
 
 async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     entry = {"number": 2, "digest": "d", "size_bytes": 3, "at_s": 4, "node": 5, "note": "n"}
-    entry |= {"canary_s": 6, "before": 1, "purges_cache": True, "was_active": True, "decision": "v"}
+    entry |= {"canary_s": 6, "before": 1, "purges_cache": True, "file_digest": "f"}
+    entry |= {"was_active": True, "decision": "v"}
     stored = msgpack.packb(
         {"entries": [entry], "stable": 1, "next": 2, "step": "canary", "canary_node": 3}
     )
@@ -162,7 +164,7 @@ async def test_node_report_round_trips_with_its_stored_keys() -> None:
         "candidate": 2,
         "candidate_error": "f",
     }
-    report |= {"replay": [["a", "b", 1, 2, "c"]], "before": [3, 1]}
+    report |= {"replay": [["a", "b", 1, 2, "c"]], "overrides": ["o"], "before": [3, 1]}
     report |= {"canary_elapsed_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
     store: Any = MemoryStore()
     store.values["config/node/7"] = stored = msgpack.packb(report)

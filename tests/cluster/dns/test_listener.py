@@ -24,7 +24,6 @@ from tests.support.ports import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-AS_JOINED = {"cluster.shared_config": "true"}
 COSTLY = pack_query(options=b"\0\x63\0\0" * 290)
 
 
@@ -102,7 +101,7 @@ async def test_doctor_knows_a_name_server_of_the_zone_from_others_and_from_none(
 
 async def test_address_from_the_hosts_file_is_not_advertised() -> None:
     settings = {"cluster.peers": "1=localhost:7001/7002", "edge.bind": "192.0.2.7:443"}
-    assert await detect_public_addresses(check(settings | AS_JOINED)) == ("192.0.2.7",)
+    assert await detect_public_addresses(check(settings)) == ("192.0.2.7",)
 
 
 def test_unusable_edge_address_is_not_advertised(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,13 +111,13 @@ def test_unusable_edge_address_is_not_advertised(monkeypatch: pytest.MonkeyPatch
     assert "2001:db8::7" in refused.value.faults[0]
     home = Home.find(["--set", f"dns.addresses={both['dns.addresses']}"], 7001)
     monkeypatch.setattr("neuro.config.value_types.has_ipv6", lambda: True)
-    edge = check(home.make_settings("192.0.2.7") | AS_JOINED).edge
+    edge = check(home.make_settings("192.0.2.7")).edge
     assert [*map(str, (edge.bind, *edge.extra_binds))] == ["[::]:443", "[::]:80"]
 
 
 @pytest.mark.parametrize("host", ["192.0.2.7", "[2001:db8::7]"])
 async def test_a_node_on_all_addresses_advertises_its_peer_address(host: str) -> None:
     settings = {"cluster.peers": f"1={host}:7001", "edge.bind": "[::]:443", "dns.bind": "[::]:53"}
-    config = check(settings | AS_JOINED)
+    config = check(settings)
     assert await detect_public_addresses(config) == (host.strip("[]"),)
     assert [*map(str, get_bind_addresses(config, ()))] == ["0.0.0.0:53", "[::]:53"]

@@ -64,7 +64,7 @@ def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
 def start_two(cluster: Cluster, port: int) -> tuple[ServedNode, ServedNode]:
     """Start two nodes and wait until each sees the other ready. If neither is, DNS also lists both."""
     for node in (1, 2):
-        own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
+        own = (cluster.directory / "initial.toml").read_text() if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
         spawn_with_settings(
             cluster, node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0"
@@ -115,7 +115,7 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
     ):
 
         def spawn(node: int, edge: int) -> ServedNode:
-            own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
+            own = (cluster.directory / "initial.toml").read_text() if node == 1 else ""
             own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
             return spawn_with_settings(
                 cluster, node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0"

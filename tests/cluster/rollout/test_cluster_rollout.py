@@ -112,8 +112,8 @@ def push_with_a_file(group: Cluster, capsys: Capture) -> None:
     )
 
     hook = '[acme_dns]\nhook = "/bin/sh"\n'
-    assert push_config(group, 1, hook + site_table(group.origin), "--yes") == exit_codes.USAGE
-    assert "acme_dns.hook: not allowed in the cluster" in capsys.readouterr().err
+    with pytest.raises(AdminRejected, match=r"acme_dns\.hook: not allowed in the cluster"):
+        push_revision(group, 1, hook + site_table(group.origin))
     assert push_config(group, 3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
     assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
     for reply, code in (("\n", exit_codes.FAILED), ("y\n", exit_codes.USAGE)):
@@ -216,27 +216,25 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         etcd.start()
         stack.callback(etcd.kill)
         root = write(tmp_path / "root.pem", pebble.read_root())
-        shutil.copy(pebble.ca_file, tmp_path / "acme.pem")
+        shutil.copy(pebble.ca_file, group.make_directory(1) / "acme.pem")
         https = f'[https]\ncertificates = "acme"\nnames = ["{name}"]\nacme_ca_file = "acme.pem"\n'
         https += "redirect = false\n"
         https += f'acme_directory = "{pebble.directory_url}"\n'
-        (tmp_path / "initial.toml").write_text(https + site_table(group.origin))
-        # The ACME server validates against the node that has only its local file.
+        # The ACME server validates against the node that has no sites in its file.
         second = spawn_with_settings(
-            group, 2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}"
+            group, 2, "", "--set", "cache.negative_ttl=1s", "--edge", f"127.0.0.1:{port}"
         )
         second.wait_until_ready()
-        spawn_with_settings(group, 1, 'initial_config = "../initial.toml"\n').wait_until_ready()
+        spawn_with_settings(group, 1, https + site_table(group.origin)).wait_until_ready()
         wait_for_revision(group, 1)
-        (tmp_path / "acme.pem").unlink()
         for running in group.nodes.values():
             wait_for_certificate(running, name, root)
         assert get_page(group, 2, "/a") == (200, "/a")
 
         text = f'[cache]\nnegative_ttl = "2s"\n{https}{site_table(group.origin)}'
-        assert push_config(group, 1, text) == exit_codes.FAILED
-        both = "node 2: revision 2:2: cache.negative_ttl: also set in neurocache.toml:4"
-        assert both in capsys.readouterr().err
+        assert push_config(group, 1, text, "--canary", "0s") == exit_codes.OK
+        assert "`cache.negative_ttl` has no effect on node 2" in capsys.readouterr().out
+        wait_for_revision(group, 2)
 
         # A cluster that lost its log recovers the revision that its nodes were running.
         etcd.kill()
@@ -245,5 +243,5 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         group.kill(1)
         group.kill(2)
         spawn_with_settings(group, 2).wait_until_ready()
-        wait_for_revision(group, 1)
+        wait_for_revision(group, 2)
         assert call_config_api(group, 2, "revision")["files"] == ["acme.pem"]

@@ -32,7 +32,9 @@ def site(host: str, more: str = "") -> str:
 
 
 def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
-    (directory / "neurocache.toml").write_text(f"[cluster]\nshared_config = true\n{own}")
+    (directory / "neurocache.toml").write_text(
+        f"[cluster]\njoin = true\npeers = '2=127.0.0.1:1'\n{own}"
+    )
     loaded = load_config({"--data": str(directory)}, {}, directory=directory)
     with pytest.raises(ConfigError) as caught:
         loaded.with_shared(Revision(text).to_shared_text(directory, "revision 7"))
@@ -52,11 +54,6 @@ def test_rule_without_declared_effect_or_file_use_is_an_error() -> None:
         select_by_effect(Site, CacheEffect.STORED_RESPONSE)
     with pytest.raises(TypeError, match="`file` must declare its `FileUse`"):
         collect_file_keys(Site)
-
-
-def test_sites_in_local_file_and_revision_are_an_error(tmp_path: Path) -> None:
-    (fault,) = find_faults(tmp_path, site("a.test"), "\n" + site("b.test"))
-    assert fault.startswith("revision 7:2: site: also set in neurocache.toml:3;")
 
 
 def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ PAGE = build_response(b"routed", b"Cache-Control: max-age=600")
 
 
 def load(text: str) -> Config:
-    loaded = load_config({"cluster.shared_config": "true", "--data": "/nowhere"}, {})
+    loaded = load_config({"--data": "/nowhere"}, {})
     return loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), "text")).config
 
 

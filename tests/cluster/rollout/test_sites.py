@@ -34,7 +34,7 @@ def origin() -> Iterator[RecordingOrigin]:
 
 
 def load(text: str, name: str = "text") -> LoadedConfig:
-    loaded = load_config({"cluster.shared_config": "true", "--data": "/nowhere"}, {})
+    loaded = load_config({"--data": "/nowhere"}, {})
     return loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), name))
 
 

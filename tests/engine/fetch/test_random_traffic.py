@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from neuro.engine.http.dates import format_date
 from tests.engine.fetch.invariants import Case, check_cases
 

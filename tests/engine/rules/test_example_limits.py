@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from tests.support.edge import run_edge
 from tests.support.repository import ROOT
 from tests.support.scripted_origin import ScriptedOrigin

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cli.local.site_config_templates import RECIPES
+from neuro.config.sites.recipes import RECIPES
 from neuro.explain.config_suggestions import suggest_for_uncacheable
 from neuro.telemetry.miss_causes import suggest_for_causes
 from tests.engine.images.samples import PHOTO, decode
@@ -307,3 +307,16 @@ async def test_suggestion_of_explain_caches_only_public_files(origin: ScriptedOr
         assert (await edge.get(b"/files/private.jpg")).status == 401
         assert b"; hit" in (await edge.get(b"/files/public.jpg", SESSION)).cache_status
     assert suggest_for_uncacheable("/files/*", "no-explicit-freshness", 403) is None
+
+
+async def test_public_paths_are_shared_but_never_fetched_with_a_session(
+    origin: ScriptedOrigin,
+) -> None:
+    origin.gives(b"/lib/css.php", b"a {}", b"Content-Type: text/css")
+    protect(origin, b"/lib/a.jpg")
+    rules = read_site('recipe = "php"\npublic_paths = ["/lib/*"]')
+    async with run_edge(origin.url, rules=rules) as edge:
+        for cookie in (SESSION, b"Cookie: other=2"):
+            assert (await edge.get(b"/lib/css.php", cookie)).body == b"a {}"
+        assert [request.get(b"cookie") for request in origin.requests] == [None]
+        assert (await edge.get(b"/lib/a.jpg", SESSION)).status == 401

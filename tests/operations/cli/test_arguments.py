@@ -215,7 +215,7 @@ def test_a_closed_stdin_is_empty(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_up_recognizes_its_settings_in_a_file_with_other_comments(tmp_path: Path) -> None:
     site = '[[site]]\nhosts = ["a"]\n'
-    file = tmp_path / "initial.toml"
+    file = tmp_path / "config.toml"
     file.write_text(f'# Old header\n[policy]\norigin_cost = "high"\n{site}')
     assert _has_same_settings(file, f'[policy]\norigin_cost = "high"\n{site}')
     assert not _has_same_settings(file, f'[policy]\norigin_cost = "low"\n{site}')

@@ -152,7 +152,7 @@ def test_node_started_with_serve_becomes_the_first_member(
             first.get("/page")
             first.run("ctl", "put", "color", "blue", *endpoints)
             said = first.run("ctl", "cluster", "backup", str(first.place / "backup"), *endpoints)
-            assert "has no sites" in said
+            assert "has no sites" not in said
             assert "stop it" in first.run(*adopt, code=1)
         finally:
             node.signal(signal.SIGTERM)

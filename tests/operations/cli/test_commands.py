@@ -141,8 +141,9 @@ def test_config_show_lists_values_with_their_sources(
 
 def test_on_a_terminal_bold_only_repeats_what_the_source_says(tmp_path: Path) -> None:
     loaded = load_config({"--id": "2"}, {}, directory=tmp_path)
-    text = render_values(None, loaded.values, is_terminal=True)
-    assert text.replace("\033[1m", "").replace("\033[0m", "") == render_values(None, loaded.values)
+    rows = [(e.option.path, e.option.format(e.value), e.source) for e in loaded.values]
+    text = render_values(None, rows, is_terminal=True)
+    assert text.replace("\033[1m", "").replace("\033[0m", "") == render_values(None, rows)
     bold = [line.split() for line in text.splitlines() if line.startswith("\033[1m")]
     assert bold == [["\033[1mnode.id", "2", "--id\033[0m"]]
 

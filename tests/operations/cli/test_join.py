@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli.local.site_config_templates import RECIPES
 from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service_launcher import let_group_read
 from neuro.util.linux_process import find_worker_pid
@@ -114,8 +113,7 @@ def test_detectable_errors_do_not_consume_a_join_token(
     assert "join token redeemed" not in (first.place / "data/node.log").read_text()
     assert not second.file.exists()
     assert "ctl config push" in first.up("http://127.0.0.1:2", code=1)
-    assert (first.place / "initial.toml").read_text().endswith(RECIPES["wordpress"].rules)
-    assert (first.place / "initial.toml").stat().st_mode & 0o777 == 0o600
+    assert first.file.read_text().endswith('recipe = "wordpress"\n')
     assert (second.place / "data").stat().st_mode & 0o777 == 0o700
     assert (second.place / "data/tls/node.key").stat().st_mode & 0o777 == 0o600
 
@@ -151,7 +149,7 @@ def test_join_commands_of_an_insecure_node_are_marked(
 
 def test_service_gid_may_read_but_not_write_a_secret_file(tmp_path: Path) -> None:
     cluster = 54_321 if os.geteuid() == 0 else os.getegid()
-    write_file(file := tmp_path / "initial.toml", b"", 0o600)
+    write_file(file := tmp_path / "config.toml", b"", 0o600)
     let_group_read(file, cluster)
     found = file.stat()
     assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (os.geteuid(), cluster, 0o640)

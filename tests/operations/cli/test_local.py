@@ -18,9 +18,9 @@ from neuro.cli.local import doctor_checks
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
-from neuro.cli.local.site_config_templates import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
+from neuro.config.sites.recipes import RECIPES
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import served
 from tests.support.ports import reserve_port

@@ -133,13 +133,7 @@ def lone_etcd_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedN
 
 def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
     for node in (1, 2, 3):
-        sites = (
-            "--set",
-            "cluster.shared_config=true",
-            "--set",
-            "cluster.initial_config=../sites.toml",
-        )
-        cluster.spawn(node, *sites)
+        cluster.spawn(node, "--config", "../sites.toml")
     for node in (4, 5):
         cluster.spawn(node, "--join", "--set", "cluster.witness=true", members=(1, 2, 3, node))
     for node, running in cluster.nodes.items():

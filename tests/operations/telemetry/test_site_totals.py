@@ -172,9 +172,8 @@ def test_each_node_has_the_sums_of_all_access_logs(
     with revision_cluster(tmp_path, 3) as group:
         hosts = [f"s{n}.test" for n in range(EAGER_SITES_MAX + 2)]  # The last ones share a block.
         sites = [site_table(group.origin, host=host) for host in (*hosts, "*.wild.test")]
-        (tmp_path / "initial.toml").write_text("".join(sites))
         for node in (1, 2, 3):
-            own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
+            own = "".join(sites) if node == 1 else ""
             log = '[log]\naccess = true\naccess_format = "json"\naccess_file = "access.log"\n'
             spawn_with_settings(group, node, own + log)
         for running in group.nodes.values():

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import json
 import signal
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
+from neuro.cli.admin_client import request_json
 from tests.engine.protocols.tls_transports import Transport, open_connection
 from tests.support.certificate_files import write
 from tests.support.https import (
@@ -70,23 +72,26 @@ def test_one_node_orders_another_serves_the_challenge_and_all_get_it(tmp_path: P
     peers = ",".join(f"{node}=127.0.0.1:{each}" for node, each in enumerate(raft, 1))
     clients = [reserve_port() for _ in raft]
     nodes: list[ServedNode] = []
+    words: list[str] = []
     with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
         root = write(tmp_path / "root.pem", pebble.read_root())
         # The ACME server reaches only node 2, and only node 1 wants a certificate.
         for node, source in ((1, "acme"), (2, "auto")):
             directory = tmp_path / str(node)
-            write_config(directory, pebble, source, "a.example.org")
+            write_config(directory, pebble, "acme", "a.example.org")
             edge = f"127.0.0.1:{port if node == 2 else 0}"
             words = ["--id", str(node), "--peers", peers, "--config", "neurocache.toml"]
             words += ["--client-bind", f"127.0.0.1:{clients[node - 1]}", "--edge", edge]
-            nodes.append(ServedNode(directory, *words))
+            nodes.append(ServedNode(directory, *words, "--tls", source))
         try:
             for each in nodes:
                 each.wait_until_ready()
             wait_for_certificate(nodes[0], "a.example.org", root)
             assert read_requested(nodes[0]) == [("a.example.org", "http-01")]
-            write_config(tmp_path / "2", pebble, "acme", "a.example.org")
-            nodes[1].signal(signal.SIGHUP)
+            nodes[1].signal(signal.SIGTERM)
+            nodes[1].wait()
+            nodes[1] = ServedNode(tmp_path / "2", *words)
+            nodes[1].wait_until_ready()
             wait_for_certificate(nodes[1], "a.example.org", root)
             assert not read_requested(nodes[1])
             one, other = nodes[0].edge, nodes[1].edge
@@ -103,3 +108,19 @@ def test_one_node_orders_another_serves_the_challenge_and_all_get_it(tmp_path: P
             for each in nodes:
                 each.process.kill()
                 each.process.wait()
+
+
+@pytest.mark.slow
+def test_first_site_of_a_node_without_a_file_gets_a_certificate(tmp_path: Path) -> None:
+    port = reserve_port()
+    with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
+        args = ["--edge", f"127.0.0.1:{port}", "--tls", "acme"]
+        args += ["--set", f"https.acme_directory={pebble.directory_url}"]
+        with served(tmp_path, *args, "--set", f"https.acme_ca_file={pebble.ca_file}") as node:
+            site = {"hosts": ["a.example.org"], "respond": [{"status": 421, "body": "none"}]}
+            body = json.dumps({"base": 0, "site": site}).encode()
+            request_json(
+                node.admin, "/api/v1/config/site", timeout_ms=60_000, body=body, token=None
+            )
+            root = write(tmp_path / "root.pem", pebble.read_root())
+            wait_for_certificate(node, "a.example.org", root)

@@ -28,7 +28,7 @@ export function BlockDialog(props: Props) {
       {props.hasClusterConfig && !can_operate && <LoginHint purpose="block a client" />}
       {!props.hasClusterConfig && (
         <>
-          <p>This node uses a local configuration file. Add this rule to the site, above its other client rules, and reload:</p>
+          <p>This node has no revision to edit. Add this rule to the site in its file, above its other client rules, and reload:</p>
           <pre className="lines">{formatDenyRule(props.target)}</pre>
           <Command text="neurocache ctl config reload" />
         </>

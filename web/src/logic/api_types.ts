@@ -1100,19 +1100,19 @@ export interface PurgeRequest {
 
 /** A new revision of the cluster configuration. */
 export interface PushRequest {
-  /** TOML with the sites and the tables `[https]`, `[origin]`, `[cache]` and `[policy]` */
-  text: string;
-  /** File name to use in error messages */
-  name?: string;
   /** Base64 content of the files that the text refers to, by name. Files that are omitted stay unchanged */
   files?: Record<string, string>;
-  /** Reject the push unless this revision is still active */
-  base?: number;
   /** One line of up to 200 characters for the history */
   note?: string;
   /** Duration of the canary phase, 0 to 3,600; default 30 */
   canary_s?: number;
   dry_run?: boolean;
+  /** TOML with the sites and the tables `[https]`, `[origin]`, `[cache]` and `[policy]` */
+  text: string;
+  /** File name to use in error messages */
+  name?: string;
+  /** Reject the push unless this revision is still active */
+  base?: number;
 }
 
 /** A revision whose rollout has started. */
@@ -1157,6 +1157,23 @@ export interface RecentPurge {
   by: string;
 }
 
+/** A value of a site's `recipe` key. */
+export interface RecipeRow {
+  name: string;
+  description: string;
+  /** Whether the application needs `admin.purge_from` to send purges */
+  purges: boolean;
+  /** Sample tables that the site must have itself */
+  starter: Record<string, unknown>;
+  /** The recipe's TOML file */
+  text: string;
+}
+
+/** The recipes of this version. */
+export interface Recipes {
+  recipes: RecipeRow[];
+}
+
 /** Results of refresh-ahead, which revalidates popular objects before they expire. */
 export interface Refresh {
   fetched: number;
@@ -1189,6 +1206,8 @@ export interface Reload {
   needs_restart: string[];
   /** Why the configuration was rejected, with line numbers */
   errors: string[];
+  /** Why the file differs from the active revision */
+  warnings: string[];
 }
 
 /** Requests that the predictor learned from since the node started, and those it skipped, by reason. */
@@ -1265,6 +1284,8 @@ export interface RevisionStatus {
   is_canary: boolean;
   /** Why the node cannot apply the active revision */
   error: string | null;
+  /** Why the node's changed file has not become a revision */
+  file_error: string | null;
 }
 
 /** The content of one revision. */
@@ -1288,7 +1309,7 @@ export interface Revisions {
   /** Newest first */
   revisions: RevisionRow[];
   nodes: RevisionNode[];
-  /** Nodes that use a local configuration or run a version without cluster configuration */
+  /** Live nodes that have not reported their revision yet */
   unmanaged_nodes: number[];
   /** Members that are down. They catch up when they return */
   down_nodes: number[];
@@ -1431,9 +1452,36 @@ export interface Site {
   origins: string[];
 }
 
+/** A revision that adds, replaces or removes one site. */
+export interface SiteEditRequest {
+  /** Base64 content of the files that the text refers to, by name. Files that are omitted stay unchanged */
+  files?: Record<string, string>;
+  /** One line of up to 200 characters for the history */
+  note?: string;
+  /** Duration of the canary phase, 0 to 3,600; default 30 */
+  canary_s?: number;
+  dry_run?: boolean;
+  /** Reject the edit unless this revision is still active */
+  base: number;
+  /** The site to replace or remove; omit it to add one */
+  name?: string;
+  /** The complete new `[[site]]` table */
+  site?: Record<string, unknown>;
+  /** Remove the site `name` */
+  remove?: boolean;
+}
+
 /** The sites of the active configuration, in its order. */
 export interface SiteList {
   sites: Site[];
+}
+
+/** One site as it is written in the active revision. */
+export interface SiteTable {
+  /** The `base` for an edit */
+  revision: number;
+  /** The `[[site]]` table, without defaults and recipe rules */
+  site: Record<string, unknown>;
 }
 
 /** A slab size class: objects of similar size that share slab pages. */
@@ -1565,7 +1613,7 @@ export interface Status {
   store: Store | null;
   /** Null on a node without a cluster */
   shared: Shared | null;
-  /** Null if the node uses a local configuration */
+  /** Null on a witness or without a control plane */
   revision?: RevisionStatus | null;
 }
 

@@ -24,9 +24,9 @@ export function Configuration({ live, query }: PageProps) {
     return (
       <>
         <p className="notice">
-          This node uses a local configuration. To change it, edit the file and run <Command text="neurocache ctl config reload" />
+          This node has no revisions. To change it, edit the file and run <Command text="neurocache ctl config reload" />
           <span className="muted block">
-            The editor, canary rollouts and rollback need the cluster configuration: use <code>neurocache up</code>, or start the node with <code>--set cluster.shared_config=true</code>.
+            The editor, canary rollouts and rollback are not available on a witness, with <code>--no-cluster</code> or on a read-only disk.
           </span>
         </p>
         <Settings query={query} />
@@ -35,6 +35,7 @@ export function Configuration({ live, query }: PageProps) {
   }
   return (
     <>
+      {live.status.revision.file_error && <p className="notice error"><Prose text={live.status.revision.file_error} /></p>}
       <ClusterConfiguration now={live.now} />
       <Folded title={`Effective settings of node ${live.status.id}`}><Settings query={query} /></Folded>
     </>
@@ -102,7 +103,7 @@ function RolloutStatus({ revisions }: { revisions: Revisions }) {
       {newest?.state === "aborted" && <p className="notice error">Revision {newest.number} was aborted: <Prose text={newest.decision} /></p>}
       {nodes.map(({ node, error }) => error && <p key={node} className="notice error">Node {node} cannot apply the active revision: <Prose text={error} /></p>)}
       {down_nodes.map((node) => <p key={node}><State tone="bad" text={`node ${node} is down`} /> It applies the active revision when it returns.</p>)}
-      {unmanaged_nodes.map((node) => <p key={node}>Node {node} does not use the cluster configuration.</p>)}
+      {unmanaged_nodes.map((node) => <p key={node}>Node {node} has not reported its revision yet.</p>)}
     </section>
   );
 }

@@ -60,7 +60,7 @@ export function Traffic({ live, query, scope, site }: PageProps) {
       <TopLists rows={rows} onBlock={setTarget} />
       <OverloadStatus origins={filterOrigins(live.overload?.origins ?? [], site)} node={id} />
       <RequestLog rows={rows.slice(0, LOG_ROWS)} hasNodes={isMerged} />
-      {target && <BlockDialog target={target} site={scope.site} hasClusterConfig={Boolean(revision)} onEnd={(text) => { setTarget(null); setDone(text); }} />}
+      {target && <BlockDialog target={target} site={scope.site} hasClusterConfig={Boolean(revision?.revision)} onEnd={(text) => { setTarget(null); setDone(text); }} />}
     </>
   );
 }

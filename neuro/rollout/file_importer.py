@@ -1,0 +1,264 @@
+"""Turns the shared sections of a node's file into revisions.
+
+A node runs a changed file at once, so that neither a start nor a reload needs a quorum. The
+reconciler then calls this module to submit the file. If another node rejects it, or if another
+change came first, the node returns to the active revision and reports that.
+`neuro.config.file_import` has the comparison.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import time
+from typing import TYPE_CHECKING, Final
+
+from neuro.config import revision as revisions
+from neuro.config.file_import import (
+    RECORD_FILE_NAME,
+    FileState,
+    ImportRecord,
+    compare_file,
+    describe_conflict,
+    read_import_record,
+)
+from neuro.config.file_snapshot import config_files
+from neuro.config.revision import Revision
+from neuro.config.shared_sections import digest_settings
+from neuro.engine.storage.atomic_files import replace_file
+from neuro.errors import ConfigError
+from neuro.rollout import state_machine
+from neuro.rollout.state_machine import Entry, State
+from neuro.tls.service import is_cluster_traffic_private
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.config import LoadedConfig
+    from neuro.rollout.node_interfaces import ConfigReloader
+    from neuro.rollout.revision_store import RevisionStore
+
+SETTLE_WAIT_S: Final = 3.0
+"""How long a reload waits for its revision. It is shorter than the default timeout of `ctl`."""
+COPIED_BYTES_MAX: Final = state_machine.PACKED_BYTES_MAX // 2
+"""Size limit of the referenced files that an import copies for other nodes."""
+_log = logging.getLogger("neuro.server")
+
+
+class FileImporter:
+    """Importer of one node's file. Only the reconciler's task calls `evaluate` and `submit`.
+
+    Attributes:
+        error: Why the file is not applied; empty if there is no problem.
+        is_settled: Set while there is nothing to submit or to wait for.
+    """
+
+    def __init__(
+        self,
+        reloader: ConfigReloader,
+        store: RevisionStore,
+        has_peers: Callable[[], bool],
+        wake: Callable[[], None],
+    ) -> None:
+        self._reloader, self._store, self._has_peers, self._wake = reloader, store, has_peers, wake
+        self._loaded = loaded = reloader.loaded
+        self._node = loaded.config.node
+        self._record = read_import_record(self._node.data_dir)
+        self._state = State()
+        self._active = None if loaded.shared is None else digest_settings(loaded.shared.text)
+        self._active_entry: Entry | None = None
+        self._submitted = self._aborted = 0
+        # After a crash, the files on disk may have edits that the operator has not reloaded.
+        self._must_copy = not config_files.is_replaying
+        self._is_ahead = self._is_evaluated = False
+        self.error = ""
+        self.is_settled = asyncio.Event()
+        if self.compare(loaded) is FileState.CONFLICT and loaded.shared is not None:
+            # This stands until the cluster's state is known, which needs a quorum.
+            self.error = describe_conflict(loaded.file, loaded.shared.number)
+
+    def compare(self, loaded: LoadedConfig) -> FileState:
+        """Compare a node's file with the last known active revision."""
+        digest = loaded.own.digest
+        if self._active is None:
+            found = FileState.AHEAD if digest else FileState.EQUAL
+        else:
+            imported = self._find_imported(digest).digest
+            is_single = loaded.is_single_node and not self._has_peers()
+            found = compare_file(digest, imported, self._active, is_single_node=is_single)
+        rollout = self._state.find(self._state.next)
+        is_late = rollout is not None and rollout.file_digest is None and self._state.stable
+        return FileState.CONFLICT if found is FileState.AHEAD and is_late else found
+
+    async def settle(self) -> bool:
+        """Wait for the result of a reload. Return False if the cluster has not decided in time."""
+        self.is_settled.clear()
+        self._wake()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SETTLE_WAIT_S):
+                await self.is_settled.wait()
+        return self.is_settled.is_set()
+
+    async def evaluate(self, state: State) -> bool:
+        """Compare the file with `state`, and return whether the file is to become a revision."""
+        if (entry := state.find(state.stable)) is not None and entry != self._active_entry:
+            text = (await self._read(entry)).text
+            self._active, self._active_entry = await asyncio.to_thread(digest_settings, text), entry
+        if self._is_reloaded or not self._is_evaluated:
+            self._submitted, self._aborted, self.error = 0, 0, ""
+            self._must_copy |= self._is_reloaded
+            self._is_evaluated = True
+        self._state, self._loaded = state, self._reloader.loaded
+        loaded, submitted = self._loaded, state.find(self._submitted)
+        found = self.compare(loaded)
+        if submitted and not submitted.was_active and submitted.number != state.next:
+            self._submitted, self._aborted = 0, submitted.number
+            self._fail(
+                f"revision {submitted.number} from {loaded.file} was aborted: "
+                f"{submitted.decision}; fix the cause, and run `neurocache ctl config reload`"
+            )
+        elif found is FileState.CONFLICT and (number := state.next or state.stable):
+            self._fail(describe_conflict(loaded.file, number))
+        elif found is not FileState.AHEAD and state.stable > self._aborted:
+            self.error = ""
+        record = self._find_imported(loaded.own.digest)
+        if found is FileState.EQUAL and state.stable:
+            record = record._replace(digest=loaded.own.digest, number=state.stable)
+        await self._remember(record)
+        # After an error, only another reload submits the file. A rollback must not trigger it.
+        self._is_ahead = found is FileState.AHEAD and not self.error
+        return self._is_ahead
+
+    async def submit(self, version: int, state: State) -> None:
+        """Begin the rollout of the file, or of new content of the files that it references.
+
+        Raises:
+            NeuroCacheError: The cluster did not confirm a write. The next call continues.
+        """
+        stable, rollout = state.find(state.stable), state.find(state.next)
+        if rollout is not None:
+            await self._resume(rollout)
+            if self._is_ahead or rollout.number == self._submitted:
+                return
+        elif self._is_ahead:
+            if stable or self._loaded.shared is None:  # Otherwise, the saved revision comes first.
+                await self._begin(version, state, await self._bundle(), self._loaded.own.digest)
+            return
+        elif stable and self._must_copy and not self.error:
+            if (updated := await self._update_copies(stable)) is not None:
+                await self._begin(version, state, updated, None)
+                return
+            self._must_copy = False
+        if not self._is_reloaded:
+            self.is_settled.set()
+
+    @property
+    def _is_reloaded(self) -> bool:
+        return self._reloader.loaded.local is not self._loaded.local
+
+    def _fail(self, error: str) -> None:
+        if not self.error:
+            _log.error("configuration file not applied", extra={"reason": error})
+        self.error = error
+
+    def _find_imported(self, digest: str) -> ImportRecord:
+        """Return the record, updated with later imports by this node or of the same file."""
+        record = self._record
+        for entry in self._state.entries:
+            is_own = entry.node == self._node.id or entry.file_digest == digest
+            is_later = entry.was_active and entry.number > record.number
+            if is_own and is_later and entry.file_digest is not None:
+                record = record._replace(digest=entry.file_digest, number=entry.number)
+        return record
+
+    async def _remember(self, record: ImportRecord) -> None:
+        if record == self._record:
+            return
+        self._record = record
+        file = self._node.data_dir / revisions.DIRECTORY_NAME / RECORD_FILE_NAME
+        # After a restart, the history replaces a record that could not be written.
+        with contextlib.suppress(OSError):
+            await asyncio.to_thread(replace_file, file, json.dumps(record).encode())
+
+    async def _read(self, entry: Entry) -> Revision:
+        """Load a revision. A damaged one counts as empty, and the reconciler reports it."""
+        with contextlib.suppress(ConfigError):
+            if (packed := self._store.read_packed(entry)) is not None:
+                return await self._store.decode(entry, packed)
+        return Revision("")
+
+    async def _bundle(self) -> Revision:
+        return await asyncio.to_thread(_bundle, self._loaded)
+
+    async def _update_copies(self, stable: Entry) -> Revision | None:
+        """Return the active revision with this node's files, if they have changed and differ."""
+        own = await self._bundle()
+        packed = await asyncio.to_thread(Revision("", own.files).to_bytes) if own.files else b""
+        if (digest := revisions.hash_bytes(packed) if packed else "") == self._record.files_digest:
+            return None
+        # The files of a new node may be outdated, so they only fill gaps.
+        active, is_new = await self._read(stable), not self._record.files_digest
+        updated = await asyncio.to_thread(_replace_copies, active, own, only_adds=is_new)
+        submitted = self._state.find(self._submitted)
+        if updated != active and not (submitted and submitted.was_active):
+            return updated
+        await self._remember(self._record._replace(files_digest=digest))
+        return None
+
+    async def _begin(
+        self, version: int, state: State, revision: Revision, file_digest: str | None
+    ) -> None:
+        packed = await asyncio.to_thread(revision.to_bytes)
+        source = self._loaded.file or "a start without a file"
+        entry = Entry(
+            digest=revisions.hash_bytes(packed),
+            size_bytes=len(packed),
+            at_s=int(time.time()),
+            node=self._node.id,
+            note=f"new content of files in {source}" if file_digest is None else f"from {source}",
+            before=state.stable,
+            file_digest=file_digest,
+        )
+        begun = state_machine.begin(state, entry)
+        if await self._store.swap(version, begun):
+            self._submitted = begun.next
+            await self._store.write_packed(begun.next, packed)
+
+    async def _resume(self, rollout: Entry) -> None:
+        """Write the data of this node's import if a crash or an election has interrupted that."""
+        if rollout.node != self._node.id or rollout.file_digest != self._loaded.own.digest:
+            return
+        if self._store.read_packed(rollout) is None:
+            packed = await asyncio.to_thread((await self._bundle()).to_bytes)
+            if revisions.hash_bytes(packed) == rollout.digest:
+                await self._store.write_packed(rollout.number, packed)
+
+
+def _bundle(loaded: LoadedConfig) -> Revision:
+    """Return the file's shared sections, with the referenced files that may be replicated."""
+    own, files, left_bytes = loaded.own, dict[str, bytes](), COPIED_BYTES_MAX
+    shares_secrets = not loaded.is_single_node and is_cluster_traffic_private(loaded.config)
+    for name, is_secret in revisions.find_referenced_files(own.text).items():
+        if shares_secrets or not is_secret:
+            with contextlib.suppress(ConfigError):  # A node that needs the copy reports it.
+                found = revisions.read_referenced(name, own.directory, left_bytes)
+                files |= found
+                left_bytes -= sum(map(len, found.values()))
+    return Revision(own.text, files)
+
+
+def _replace_copies(active: Revision, own: Revision, *, only_adds: bool) -> Revision:
+    files = dict(active.files)
+    for name in revisions.find_referenced_files(own.text):
+        old, new = active.files_under(name), own.files_under(name)
+        if new and not (only_adds and old):
+            for rest in old:
+                files.pop(name + rest, None)
+            files |= {name + rest: data for rest, data in new.items()}
+    try:  # This rejects a revision that uses the name of a secret for another setting.
+        optional = revisions.find_referenced_files(active.text)
+        return revisions.complete_files(active.text, {}, Revision(own.text, files), optional)
+    except ConfigError:
+        return active
