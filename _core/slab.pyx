@@ -143,7 +143,7 @@ cdef int check_status(nc_status status, str operation) except -1:
 
 
 cdef tuple PREVIOUS = (
-    "none", "clean", "killed", "crashed", "other_schema", "other_layout", "other_size", "damaged",
+    "none", "clean", "killed", "crashed", "other_schema", "other_layout", "damaged",
     "clock_back", "gave_up",
 )
 
@@ -220,6 +220,8 @@ cdef class Slab:
             if error == 11:  # EWOULDBLOCK of flock
                 raise SlabBusy(f"cache file `{path}` is in use by another process")
             raise OSError(error, os.strerror(error), path)
+        if status == NC_NO_SPACE:
+            raise SlabFull("its uploaded objects do not fit into the smaller size")
         check_status(status, "open slab")
         self.object_bytes_max = options.object_bytes_max
 

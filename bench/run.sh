@@ -43,6 +43,9 @@ refresh) # simulate refresh-ahead with PPO and with the baseline rule (3 minutes
 eviction) # compare PPO with the eviction formula on public logs, in the simulator and the slab (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.eviction.run ${BENCH_ARGS:-}
     ;;
+cache-size) # measure small, growing and 8 TiB caches (1 minute each); BENCH_ARGS="small --traces DIR", grow, objects or pages
+    $python -m bench.cache_size ${BENCH_ARGS:-grow}
+    ;;
 full-cache) # compare waiting times with a full cache with nginx and Varnish (5 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.eviction.live ${BENCH_ARGS:-}
     ;;

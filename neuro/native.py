@@ -106,7 +106,7 @@ if TYPE_CHECKING:
     )
     from neuro._core.wal_fsync_thread import SyncThread
 
-ABI_VERSION = 24
+ABI_VERSION = 25
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"

@@ -34,7 +34,9 @@ BUFFER_BYTES_MIN: Final = 16 * _MIB
 
 ARENA_FILE_NAME: Final = "arena"
 SIZE_BYTES_MIN: Final = 8 * _MIB
-SIZE_BYTES_MAX: Final = 256 * 1024 * _MIB
+SIZE_BYTES_MAX: Final = 32 << 40
+OBJECT_BYTES_MAX: Final = 64 << 30
+"""The largest body of one object: NC_BODY_BYTES_MAX in zig/include/neurocache.h."""
 DEFAULT_BYTES_MIN: Final = 64 * _MIB
 DEFAULT_BYTES_MAX: Final = 2048 * _MIB
 """Upper bound for the default cache size. A larger cache must be configured explicitly."""
@@ -43,6 +45,9 @@ FREE_BYTES_MIN: Final = 256 * _MIB
 """Free disk space below which a warning is raised: 4 times the level at which the KV store rejects
 writes.
 """
+
+SIZE_PER_TABLE_BYTE: Final = 4096
+"""A cache that is full of large files has 1 byte of tables in memory per this many on disk."""
 
 _LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
@@ -59,8 +64,8 @@ def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
     """Return the default cache size in bytes, for when `node.cache_size` is not set.
 
     If `memory_bytes` (`node.memory`) is set, it is also the cache size. Otherwise an existing cache
-    keeps its size, because resizing would empty it. A new cache gets 1/8 of the host's memory, but
-    at most 1/4 of the free disk space, as a power of two from 64 MiB to 2 GiB.
+    keeps its size. A new cache gets 1/8 of the host's memory, but at most 1/4 of the free disk
+    space, as a power of two from 64 MiB to 2 GiB.
     """
     if memory_bytes is not None:
         return memory_bytes
@@ -74,6 +79,11 @@ def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
     return 1 << max(size, DEFAULT_BYTES_MIN).bit_length() - 1
 
 
+def estimate_slab_table_bytes(size_bytes: int) -> int:
+    """Return the memory, rounded down to MiB, with which a full cache tracks its slab pages."""
+    return size_bytes // SIZE_PER_TABLE_BYTE // _MIB * _MIB
+
+
 def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: int) -> int:
     """Return how many bytes of the cache are kept in memory.
 
@@ -82,7 +92,8 @@ def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
         memory_bytes: Configured memory size, or None for as much of the cache as fits.
         host_bytes: Memory limit of the host or cgroup.
     """
-    available = host_bytes - max(RESERVED_BYTES, host_bytes // 4)
+    reserved = RESERVED_BYTES + estimate_slab_table_bytes(size_bytes)
+    available = host_bytes - max(reserved, host_bytes // 4)
     return min(
         size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, available // _MIB * _MIB)
     )
@@ -96,6 +107,7 @@ def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
     are those of `choose_memory_bytes`.
     """
     cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, host_bytes)
+    cache_bytes += estimate_slab_table_bytes(size_bytes)
     return max(BUFFER_BYTES_MIN, (host_bytes - cache_bytes - PROCESS_BYTES) // 2)
 
 
@@ -147,7 +159,7 @@ def check_free_space(free_bytes: int) -> Iterator[CapacityWarning]:
             "disk_full",
             f"low disk space: only {format_size_rounded(free_bytes)} is left for the KV store and "
             "logs",
-            "free up disk space, or reduce `--cache-size` (this empties the cache)",
+            "free up disk space, or reduce `--cache-size`",
         )
 
 

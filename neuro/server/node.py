@@ -427,7 +427,7 @@ class Node:
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""
-        self._store = store = open_store(self._config)
+        self._store = store = open_store(self._config, self._link.channel if self._link else None)
         stack.callback(close_store, store)
         self._directory.check_usable(self._config, store)
         report = RestoreLogger(store, is_handover=self._cause == Cause.RESTART)

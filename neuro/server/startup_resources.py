@@ -18,14 +18,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro import native
-from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
+from neuro.config.cache_sizing import (
+    ARENA_FILE_NAME,
+    choose_memory_bytes,
+    estimate_slab_table_bytes,
+    read_memory_limit_bytes,
+)
 from neuro.config.sections.https import ACME, AUTO, OFF, certificate_names
 from neuro.engine.storage import ObjectStore
+from neuro.engine.storage.atomic_files import check_free_space
 from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
-from neuro.errors import SlabError, StartError
+from neuro.errors import SlabError, SlabFull, StartError
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
+from neuro.server.supervisor.channel import Channel, Kind
 from neuro.tls.certificate_store import PreparedCertificates, preload_certificates
 from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.util.listener import bind_listener, describe_bind_error
@@ -203,7 +210,9 @@ def prepare_takeover(config: Config) -> PreparedCertificates | None:
 
     Raises:
         ConfigError: A token, certificate or other file that the configuration names is unusable.
+        StartError: The host has too little disk space or memory for the cache.
     """
+    _check_cache_size(config)
     EdgeSettingsBuilder("").make(config, load_tokens(config))
     return preload_certificates(config)
 
@@ -242,13 +251,48 @@ def probe_address(address: Address, option: str) -> None:
         raise describe_bind_error(error, address, option) from error
 
 
-def open_store(config: Config) -> ObjectStore:
+def _check_cache_size(config: Config) -> int:
+    """Return the size of the existing cache file, or 0.
+
+    Raises:
+        StartError: The configured size needs more memory or disk space than the host has.
+    """
+    path, size_bytes = config.node.data_dir / ARENA_FILE_NAME, config.node.cache_size_bytes
+    size, table_bytes = format_size_bytes(size_bytes), estimate_slab_table_bytes(size_bytes)
+    if 2 * table_bytes > read_memory_limit_bytes():
+        raise StartError(
+            f"a {size} cache needs a host with at least {format_size_bytes(2 * table_bytes)} of "
+            "memory",
+            hint="choose a smaller size with `--cache-size SIZE`, or give the node more memory",
+        )
+    try:
+        old_bytes = path.stat().st_size
+    except OSError:  # Errors are reported when the cache is opened.
+        return 0
+    try:
+        if 0 < old_bytes <= size_bytes - native.PAGE_BYTES:
+            check_free_space(path, size_bytes)
+    except OSError as error:
+        raise StartError(
+            f"cannot grow the cache in `{path.parent}` to {size}: {error.strerror}",
+            hint=f"free up disk space, or keep `--cache-size {format_size_bytes(old_bytes)}`",
+        ) from error
+    return old_bytes
+
+
+def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore:
     """Open the cache file in the data directory, or raise `StartError`."""
     node = config.node
     path = node.data_dir / ARENA_FILE_NAME
     memory = choose_memory_bytes(
         node.cache_size_bytes, node.memory_bytes, read_memory_limit_bytes()
     )
+    size, old_bytes = format_size_bytes(node.cache_size_bytes), _check_cache_size(config)
+    if old_bytes and old_bytes // native.PAGE_BYTES != node.cache_size_bytes // native.PAGE_BYTES:
+        sizes = {"old_bytes": old_bytes, "new_bytes": node.cache_size_bytes}
+        _log.info("resizing the cache", extra=sizes)
+        if supervisor is not None:
+            supervisor.send(Kind.RESIZING)
     try:
         return ObjectStore.open(
             node.cache_size_bytes,
@@ -258,8 +302,13 @@ def open_store(config: Config) -> ObjectStore:
             scrub_bytes_per_s=SCRUB_BYTES_PER_S,
             identity=make_arena_identity(config),
         )
+    except SlabFull as error:
+        raise StartError(
+            f"cannot shrink the cache in `{node.data_dir}` to {size}: {error}",
+            hint=f"keep `--cache-size {format_size_bytes(old_bytes)}` and delete some uploads "
+            f"first, or remove `{path}` to discard all of them",
+        ) from error
     except (OSError, MemoryError, SlabError) as error:
-        size = format_size_bytes(node.cache_size_bytes)
         raise StartError(
             f"cannot open the {size} cache in `{node.data_dir}`: {error}",
             hint="choose a smaller size with `--cache-size SIZE`, or another directory with "

@@ -25,7 +25,7 @@ trustedProxies: []
 replicas: 3
 # Number of pods that vote in Raft: 3, 5 or 7. It cannot change after the installation.
 voters: 3
-# Cache size of each pod, in MiB or GiB. Changing it empties the cache.
+# Cache size of each pod, in MiB or GiB.
 cacheSize: 4GiB
 
 persistence:

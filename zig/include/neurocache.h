@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 24u
+#define NC_ABI_VERSION 25u
 
 uint32_t nc_abi_version(void);
 
@@ -97,14 +97,15 @@ nc_status nc_caching_call(const char *name, const nc_value *arguments, uint64_t 
 typedef struct nc_slab nc_slab;
 
 /*
- * Object handle. The low 32 bits are the slot (arena offset / 64), and the high 32 bits are the
+ * Object handle. The low 32 bits identify the slot in this process, and the high 32 bits are the
  * slot's generation. A stale handle fails with NC_NOT_FOUND; it never resolves to another object. 0
  * means no object.
  */
 typedef uint64_t nc_object;
 
 #define NC_PAGE_BYTES (1u << 20)
-#define NC_ARENA_BYTES_MAX (256ull << 30)
+#define NC_ARENA_BYTES_MAX (32ull << 40)
+#define NC_BODY_BYTES_MAX (64ull << 30)
 #define NC_KEY_BYTES_MAX 16384u
 #define NC_PART_BYTES_MAX 65535u /* limit on each of headers, headers_304 and meta */
 #define NC_LENGTH_UNKNOWN UINT64_MAX
@@ -129,8 +130,9 @@ typedef struct nc_slab_options {
 
 /*
  * Open or create an arena. The slab is usable immediately: objects from a previous process appear
- * as a background recovery scan finds them. A file with a different size, schema or layout is
- * emptied.
+ * as a background recovery scan finds them. A file with a different schema or layout is emptied.
+ * A smaller file grows and keeps its objects. A larger one shrinks before this call returns, and
+ * keeps at least its uploads. If they do not fit, it keeps its size, and the result is NC_NO_SPACE.
  */
 nc_status nc_slab_open(const nc_slab_options *options, nc_slab **out, int32_t *out_errno);
 /*
@@ -147,10 +149,9 @@ enum {
     NC_RECOVERY_CRASHED = 3,      /* host crash: each body is verified before it is served */
     NC_RECOVERY_OTHER_SCHEMA = 4, /* this and all later values: the file was emptied */
     NC_RECOVERY_OTHER_LAYOUT = 5,
-    NC_RECOVERY_OTHER_SIZE = 6,
-    NC_RECOVERY_DAMAGED = 7,
-    NC_RECOVERY_CLOCK_BACK = 8,   /* the clock went back, so expired objects would be fresh */
-    NC_RECOVERY_GAVE_UP = 9,      /* five processes in a row died during the recovery scan */
+    NC_RECOVERY_DAMAGED = 6,
+    NC_RECOVERY_CLOCK_BACK = 7,   /* the clock went back, so expired objects would be fresh */
+    NC_RECOVERY_GAVE_UP = 8,      /* five processes in a row died during the recovery scan */
 };
 
 typedef struct nc_recovery {

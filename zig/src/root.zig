@@ -4,7 +4,7 @@ const builtin = @import("builtin");
 const crash_report = @import("crash_report.zig");
 
 pub const panic = crash_report.panic;
-pub const abi_version: u32 = 24;
+pub const abi_version: u32 = 25;
 
 export fn nc_abi_version() u32 {
     return abi_version;

@@ -69,11 +69,12 @@ const head_of_units = blk: {
     break :blk table;
 };
 
-fn smallestHead(bytes: usize) u8 {
+/// Return the smallest head class that holds `bytes`, or `none` above `head_bytes_max`.
+pub fn smallestHead(bytes: usize) u8 {
     return if (bytes > head_bytes_largest) none else head_of_units[(bytes + 63) / 64];
 }
 
-/// The subset of size classes that an arena uses. A small arena skips classes, because each class
+/// The subset of extent classes that an arena uses. A small arena skips classes, because each class
 /// needs its own page, and too few pages would cause constant rebalancing.
 pub const Grain = struct {
     step: u8,
@@ -82,13 +83,6 @@ pub const Grain = struct {
         if (page_count >= 128) return .{ .step = 1 };
         if (page_count >= 48) return .{ .step = 2 };
         return .{ .step = 3 };
-    }
-
-    /// Return the smallest head class that holds `bytes`, or `none` above `head_bytes_max`.
-    pub fn headFor(self: Grain, bytes: usize) u8 {
-        const class = smallestHead(bytes);
-        if (class == none or self.step == 1) return class;
-        return class + (head_count - 1 - class) % self.step;
     }
 
     /// Return the largest extent class that `bytes` fills, or else the smallest class.

@@ -1,4 +1,4 @@
-//! Thread creation and the mutex used throughout the native library.
+//! Thread creation and the synchronization used throughout the native library.
 const std = @import("std");
 const sys = @import("sys.zig");
 const crash_report = @import("crash_report.zig");
@@ -30,5 +30,41 @@ pub const Mutex = struct {
 
     pub fn unlock(self: *Mutex) void {
         _ = sys.os.pthread_mutex_unlock(&self.word);
+    }
+};
+
+/// Lets one thread sleep until any other reports activity. Further reports cost one load each.
+pub const Activity = struct {
+    state: std.atomic.Value(State) align(64) = .init(.active),
+
+    const State = enum(u32) { active, quiet, sleeping };
+
+    pub inline fn notify(self: *Activity) void {
+        if (self.state.load(.monotonic) != .active) self.wake();
+    }
+
+    /// Like `notify`, and the thread sees the caller's earlier writes after its next `take`.
+    pub noinline fn wake(self: *Activity) void {
+        if (self.state.swap(.active, .acq_rel) != .sleeping) return;
+        _ = std.os.linux.futex_3arg(&self.state.raw, .{ .cmd = .WAKE, .private = true }, 1);
+    }
+
+    /// Return whether there was activity since the last call.
+    pub fn take(self: *Activity) bool {
+        return self.state.swap(.quiet, .acq_rel) == .active;
+    }
+
+    /// Sleep until there has been activity since the last `take`, for at most `timeout_us`.
+    pub fn wait(self: *Activity, timeout_us: u64) void {
+        if (self.state.cmpxchgStrong(.quiet, .sleeping, .acq_rel, .monotonic) != null) return;
+        _ = std.os.linux.futex_4arg(
+            &self.state.raw,
+            .{ .cmd = .WAIT, .private = true },
+            @backingInt(State.sleeping),
+            &.{
+                .sec = @intCast(timeout_us / std.time.us_per_s),
+                .nsec = @intCast(timeout_us % std.time.us_per_s * std.time.ns_per_us),
+            },
+        );
     }
 };

@@ -6,6 +6,7 @@ const std = @import("std");
 const slab = @import("neurocache").slab;
 const Atomic = std.atomic.Value;
 const Pages = slab.slot_allocator.Pages;
+const Location = slab.object_layout.Location;
 const size_class = slab.size_class;
 const testing = std.testing;
 
@@ -33,11 +34,11 @@ const Shared = struct {
     }
 };
 
-fn takeOne(shared: *Shared, class: u8) ?u32 {
-    if (shared.pages.tryAllocate(class)) |ref| return ref;
+fn takeOne(shared: *Shared, class: u8) ?Location {
+    if (shared.pages.tryAllocate(class)) |location| return location;
     shared.lock();
     defer shared.unlock();
-    if (shared.pages.allocate(class)) |ref| return ref;
+    if (shared.pages.allocate(class)) |location| return location;
     _ = shared.pages.emptyMagazines();
     _ = shared.pages.retireIdle(shared.epoch);
     shared.epoch += 2;
@@ -49,17 +50,17 @@ fn work(shared: *Shared, seed: u64) void {
     defer _ = shared.running.fetchSub(1, .acq_rel);
     var generator = std.Random.DefaultPrng.init(seed);
     const random = generator.random();
-    var held: [held_max]u32 = undefined;
+    var held: [held_max]Location = undefined;
     var count: usize = 0;
     for (0..steps) |_| {
         if (count < held_max and random.boolean()) {
             // Use a few classes with large slots, so that pages often empty and change class.
             const class = size_class.count - 1 - random.uintLessThan(u8, 12);
-            const ref = takeOne(shared, class) orelse continue;
-            if (shared.owners[ref].swap(@intCast(seed + 1), .acq_rel) != 0) {
+            const location = takeOne(shared, class) orelse continue;
+            if (shared.owners[location.offset() / 64].swap(@intCast(seed + 1), .acq_rel) != 0) {
                 _ = shared.faults.fetchAdd(1, .monotonic);
             }
-            held[count] = ref;
+            held[count] = location;
             count += 1;
             _ = shared.taken.fetchAdd(1, .monotonic);
         } else if (count != 0) {
@@ -69,12 +70,14 @@ fn work(shared: *Shared, seed: u64) void {
             held[at] = held[count];
         }
     }
-    for (held[0..count]) |ref| give(shared, ref, seed);
+    for (held[0..count]) |location| give(shared, location, seed);
 }
 
-fn give(shared: *Shared, ref: u32, seed: u64) void {
-    if (shared.owners[ref].swap(0, .acq_rel) != seed + 1) _ = shared.faults.fetchAdd(1, .monotonic);
-    shared.pages.freeSlot(ref);
+fn give(shared: *Shared, location: Location, seed: u64) void {
+    if (shared.owners[location.offset() / 64].swap(0, .acq_rel) != seed + 1) {
+        _ = shared.faults.fetchAdd(1, .monotonic);
+    }
+    shared.pages.freeSlot(location);
 }
 
 fn drain(shared: *Shared) void {
@@ -113,7 +116,7 @@ test "slots have one owner and no page is lost while pages change their class" {
         .owners = owners,
     };
     defer shared.arena.close();
-    shared.pages = try Pages.init(&shared.arena, &failpoint);
+    shared.pages = try Pages.init(&shared.arena, &failpoint, page_count);
     defer shared.pages.deinit();
     // Shard like a 1 GiB arena.
     shared.pages.shard_mask = 3;

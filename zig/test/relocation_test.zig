@@ -212,9 +212,10 @@ test "a copy keeps its generation, so an earlier purge still applies" {
 test "nothing is copied during a scan of all objects" {
     const slab = try open(null);
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
+    const before = counted(slab).objects_relocated;
     slab.mover.walks = 1;
     moveAll(slab);
-    try testing.expectEqual(0, counted(slab).objects_relocated);
+    try testing.expectEqual(before, counted(slab).objects_relocated);
     try testing.expectEqual(0, counted(slab).objects_live);
     slab.mover.walks = 0;
     try slab.close();

@@ -135,7 +135,6 @@ test "an index that cannot grow evicts entries" {
 
 test "head classes grow by about a quarter and fit their page" {
     const classes = slab.size_class;
-    const fine: Grain = .{ .step = 1 };
     try expect(classes.count <= 48);
     for (1..classes.head_count) |i| {
         const class: u8 = @intCast(i);
@@ -144,15 +143,11 @@ test "head classes grow by about a quarter and fit their page" {
         try expect(bytes > below and bytes <= below + below / 2);
         try expect(bytes % 64 == 0 and bytes * classes.slotCount(class) <= classes.page_bytes);
     }
-    try expectEqual(0, fine.headFor(1));
-    for ([_]u8{ 1, 2, 3 }) |step| {
-        const grain: Grain = .{ .step = step };
-        try expectEqual(classes.none, grain.headFor(classes.head_bytes_max + 1));
-        for (1..classes.head_bytes_max + 1) |bytes| {
-            const class = grain.headFor(bytes);
-            try expect(classes.slotBytes(class) >= bytes);
-            if (class >= step) try expect(classes.slotBytes(class - step) < bytes);
-        }
+    try expectEqual(classes.none, classes.smallestHead(classes.head_bytes_max + 1));
+    for (1..classes.head_bytes_max + 1) |bytes| {
+        const class = classes.smallestHead(bytes);
+        try expect(classes.slotBytes(class) >= bytes);
+        if (class > 0) try expect(classes.slotBytes(class - 1) < bytes);
     }
 }
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from neuro.config.cache_sizing import OBJECT_BYTES_MAX
 from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, SIZE, choice
 
 _MIB = 1 << 20
-_GIB = 1 << 30
 _HOUR_MS = 3_600_000
 _YEAR_MS = 365 * 24 * _HOUR_MS
 
@@ -24,10 +24,10 @@ class CacheConfig:
         "`site.cache.slice_bytes`), and are otherwise proxied without caching. A larger `PUT` to "
         "the object API gets a 413",
         reason="one object must not evict everything else",
-        default_text="25% of `node.cache_size`",
+        default_text="25% of `node.cache_size`, at most `64GiB`",
         minimum=1,
-        maximum=256 * _GIB,
-        derive=lambda values: int(values["node.cache_size"]) // 4,
+        maximum=OBJECT_BYTES_MAX,
+        derive=lambda values: min(int(values["node.cache_size"]) // 4, OBJECT_BYTES_MAX),
     )
     profile: str = option(
         choice("strict", "permissive"),

@@ -119,14 +119,16 @@ class ObjectStore:
         """Open an object store on the arena file at `path`, or in memory if there is none.
 
         Objects of an earlier process are restored in the background; see `restore_status`. On a
-        read-only file system, the store is empty and rejects all fills.
+        read-only file system, the store is empty and rejects all fills. A file of another size is
+        resized, which blocks while uploads are moved.
 
         Args:
             memory_bytes: How much of the file may be resident in memory; 0 for all of it.
             identity: Whose responses these are. A file with another identity is emptied.
 
         Raises:
-            InvalidArgument: The arena has fewer than 8 slab pages or more than 256 GiB.
+            InvalidArgument: The arena has fewer than 8 slab pages or more than 32 TiB.
+            SlabFull: The file cannot shrink, because its uploads would not fit.
             SlabBusy: Another process is using the file.
             OSError: The file cannot be created or does not fit on its disk.
             MemoryError: There is no memory for the arena or its tables.

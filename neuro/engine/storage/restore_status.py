@@ -20,7 +20,6 @@ _REASONS = {
     "other_layout": (
         "the cache file was written by a version with different size classes or object headers"
     ),
-    "other_size": "the configured cache size has changed",
     "damaged": "the superblock of the cache file is corrupt",
     "gave_up": "five consecutive processes exited while scanning the cache file",
     "clock_back": "the system clock moved backward, which would make expired objects fresh again",

@@ -55,6 +55,8 @@ RELEASE_S: Final = 60.0
 """Time limit for the old worker to release the data directory, even if it sends heartbeats."""
 CLOSE_S: Final = 600.0
 """Time limit for a stopping worker to write its cache to disk."""
+RESIZE_S: Final = 600.0
+"""Additional time for a start that changes the size of the cache."""
 STABLE_S: Final = 10.0
 """A worker that has served this long resets the backoff."""
 CRASH_DELAYS_S: Final = (0.0, 0.05, 0.1, 0.2)
@@ -403,6 +405,8 @@ class Supervisor:
                 child.reason = message.get("reason", "")[:REASON_CHARS_MAX]
             case Kind.FORKED | Kind.PREPARED:
                 child.deadline_s = math.inf
+            case Kind.RESIZING:
+                child.deadline_s += RESIZE_S
             case Kind.CLOSING:
                 child.deadline_s = self._children.now_s + CLOSE_S
             case Kind.SERVING | Kind.HEARTBEAT if Kind.CLOSING not in child.received:

@@ -14,6 +14,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
+HUGE = ("9T", "-O", "bigalloc,sparse_super2,^has_journal", "-C", "4M", "-N", "1024")
+"""Arguments of `mounted` for a 9 TiB file system, whose sparse image takes a few megabytes."""
+
+
 def _run(*command: str | Path, check: bool = True) -> str:
     path = f"{os.environ['PATH']}:/usr/sbin:/sbin"
     environment = os.environ | {"PATH": path}
@@ -23,12 +27,12 @@ def _run(*command: str | Path, check: bool = True) -> str:
 
 
 @contextlib.contextmanager
-def mounted(folder: Path, size: str = "600M") -> Iterator[Path]:
+def mounted(folder: Path, size: str = "600M", *options: str) -> Iterator[Path]:
     """Mount a new file system at `folder/data`, the data directory of a node served in `folder`."""
     image, top = folder / "disk.img", folder / "data"
     top.mkdir()
     try:
-        _run("mkfs.ext4", "-q", "-m", "0", image, size)
+        _run("mkfs.ext4", "-q", "-m", "0", *options, image, size)
         _run("mount", "-o", "loop,errors=remount-ro", image, top)
     except (OSError, subprocess.CalledProcessError) as error:
         pytest.skip(f"a file system cannot be mounted here: {error}")

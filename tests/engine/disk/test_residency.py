@@ -193,7 +193,8 @@ def test_a_cache_that_had_more_memory_keeps_what_fits(path: str) -> None:
         put(slab, b"%d" % number, bytes(100_000)).release()
     slab.close()
     slab = open_scarce(path)
-    assert count(slab, "head_bytes") == MEMORY_BYTES // 2
+    wait_until(lambda: count(slab, "head_bytes") <= MEMORY_BYTES // 2, "bodies leave the heads")
+    assert count(slab, "objects_live") > 100
     assert (load(slab, b"small"), load(slab, b"large")) == (b"small", noise("large", 3 * MIB))
     wait_until(lambda: count(slab, "memory_bytes") <= MEMORY_BYTES, "the rest is dropped")
     slab.close()

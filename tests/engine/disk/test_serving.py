@@ -16,7 +16,7 @@ from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.slab.arena_file import change_in_memory
-from tests.engine.slab.slab_driver import MIB
+from tests.engine.slab.slab_driver import MIB, begin
 from tests.support.certificates import make_certificate
 from tests.support.node_process import wait_until
 
@@ -138,6 +138,7 @@ def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: s
         body = driver.put("/clip", noise("clip", 6 * MIB))
         for number in range(9):  # Use as many size classes as may have a slab page.
             driver.put("/" + "x" * (60 << number), b"")
+        begin(driver.slab, b"long", 0, meta=bytes(30_000)).publish().release()
         assert count(driver.slab, "head_bytes") == 6 * MIB
         client, before = driver.client(), count(driver.slab, "disk_read_bytes")
         client.get("/clip")

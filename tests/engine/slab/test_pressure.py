@@ -104,6 +104,17 @@ def test_space_moves_between_small_and_large_objects() -> None:
     slab.close()
 
 
+def test_objects_of_many_sizes_fill_most_of_a_small_cache() -> None:
+    slab, rng, shares = Slab(64 * MIB), random.Random(1), []
+    for number in range(8_000):
+        put(slab, b"%d" % number, bytes(int(rng.lognormvariate(10, 0.7)))).release()
+        if number >= 4_000 and number % 100 == 0:
+            rows = slab.stats()["size_classes"]
+            shares.append(sum(row["bytes_requested"] for row in rows) / (64 * MIB))
+    slab.close()
+    assert sum(shares) / len(shares) >= 0.8
+
+
 def test_fully_pinned_arena_reports_full_and_recovers() -> None:
     slab = Slab(8 * MIB)
     held: list[Object] = []

@@ -101,7 +101,7 @@ def test_a_second_process_is_rejected_while_the_first_lives(path: str) -> None:
     [
         ("other_schema", 8, (99).to_bytes(4, "little")),
         ("other_layout", 12, (99).to_bytes(4, "little")),
-        ("other_size", 16, (32 * MIB).to_bytes(8, "little")),
+        ("damaged", 16, (32 * MIB).to_bytes(8, "little")),
         ("gave_up", 82, (5).to_bytes(2, "little")),
         ("clock_back", 64, IN_2100.to_bytes(8, "little")),
     ],
@@ -117,15 +117,6 @@ def test_a_file_that_means_something_else_is_emptied(
     fill(slab)
     check(slab)
     slab.close()
-
-
-def test_another_size_empties_the_file(path: str) -> None:
-    die_after(path, fill)
-    slab = open_slab(path, mib=24)
-    assert slab.recovery()["previous"] == "other_size"
-    assert slab.stats()["objects_live"] == 0
-    slab.close()
-    assert Path(path).stat().st_size == 24 * MIB
 
 
 @pytest.mark.parametrize("start", [0, PAGE])

@@ -107,7 +107,7 @@ def change_in_memory(directory: Path, needle: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_another_origin_or_size_starts_empty_and_says_why(tmp_path: Path) -> None:
+def test_another_origin_empties_the_cache_and_another_size_keeps_it(tmp_path: Path) -> None:
     with running_origin() as origin, running_origin() as other:
         with running(tmp_path, origin, "first") as node:
             assert fetch(node) == (200, BODY)
@@ -117,8 +117,9 @@ def test_another_origin_or_size_starts_empty_and_says_why(tmp_path: Path) -> Non
             assert fetch(node) == (200, BODY)
             assert len(other.requests) == 1
         with running(tmp_path, other, "third", "--memory", "24MiB") as node:
-            reason = wait_for_line(node, "cache starting empty")["reason"]
-            assert reason == "the configured cache size has changed"
+            wait_for_line(node, "cache restored")
+            assert fetch(node) == (200, BODY)
+            assert len(other.requests) == 1
 
 
 def wait_for_line(node: ServedNode, event: str) -> dict[str, Any]:

@@ -1,9 +1,9 @@
 //! Pin count and eviction state of every head slot, in anonymous memory.
 //!
 //! A cache hit changes only these counters. They are outside the cache file, because a write to
-//! its mapping can block on the file system. The tables have one entry per 256 bytes of arena, the
-//! smallest slot size, and use memory only for head pages. The eviction state is indexed by slot
-//! number, so that a page of large slots touches little of its table.
+//! its mapping can block on the file system. The tables are indexed by head page number
+//! (head_pages.zig), and have one entry per 256 bytes, the smallest slot size. The eviction state
+//! is indexed by slot number, so that a page of large slots touches little of its table.
 const std = @import("std");
 const c = @import("c");
 const Atomic = std.atomic.Value;
@@ -53,13 +53,8 @@ pub const Pins = extern struct {
 pub const AccessCounters = struct {
     pins: anonymous_mappings.Table(Pins),
     usages: anonymous_mappings.Table(Usage),
-    /// Uses memory only once the node has had to force revalidation, so `bytesPerPage` omits it.
+    /// Uses memory only once the node has had to force revalidation.
     revalidated: anonymous_mappings.Table(Atomic(u32)),
-
-    /// Return the memory that the counters of one page of a head class use.
-    pub fn bytesPerPage(class: u8) u64 {
-        return entries_per_page * @sizeOf(Pins) + size_class.slotCount(class) * @sizeOf(Usage);
-    }
 
     pub fn init(
         failpoint: *anonymous_mappings.Failpoint,

@@ -1,8 +1,12 @@
 //! The arena: one anonymous or file-backed mapping, divided into 1 MiB slab pages.
 //!
 //! This file manages the mapping, the cache file and its lock, and page 0, which holds the
-//! superblock, the size class of every page and the removal journal. A file that cannot be reused
-//! is truncated first, so that none of its old contents can reappear.
+//! superblock and the removal journal. The first page of each 256 GiB segment holds the size
+//! classes of that segment's pages, so nothing moves when the file grows. A file that cannot be
+//! reused is truncated first, so that none of its old contents can reappear.
+//!
+//! The superblock's size is the valid one. The file is extended before that size rises, and
+//! truncated after it falls, so an interrupted change leaves only an unused tail.
 
 const std = @import("std");
 const c = @import("c");
@@ -17,9 +21,11 @@ const WriteProbe = @import("../disk/write_probe.zig").WriteProbe;
 
 pub const page_bytes = size_class.page_bytes;
 pub const pages_min = 8;
-pub const bytes_max: u64 = 256 << 30;
+/// A restart maps the arena twice (slab/detach.zig), within an address space of 128 TiB.
+pub const bytes_max: u64 = 32 << 40;
+const segment_pages = 1 << 18;
 const class_map_offset = superblock.area_bytes;
-const journal_offset = class_map_offset + bytes_max / page_bytes;
+const journal_offset = class_map_offset + segment_pages;
 
 pub const Arena = struct {
     bytes: anonymous_mappings.Region,
@@ -27,6 +33,7 @@ pub const Arena = struct {
     block: superblock.Superblock,
     /// State in which the file was found when it was opened.
     previous: superblock.PreviousState,
+    used_end: std.atomic.Value(u32) = .init(1),
     /// Initialized by `manageMemory`.
     residency: Residency = .{},
     checksums: GranuleChecksums = .{},
@@ -37,7 +44,8 @@ pub const Arena = struct {
 
     /// Map the file at `path`, or anonymous memory if it is null. On error.System, `errno` receives
     /// the cause, which is EWOULDBLOCK if another process has locked the file. On a read-only
-    /// file system, the file is not used, and the arena is empty and accepts no fills.
+    /// file system, the file is not used, and the arena is empty and accepts no fills. A
+    /// reusable file grows to `length`, but keeps its size if it is larger; see `shrink`.
     pub fn open(
         failpoint: *anonymous_mappings.Failpoint,
         path: ?[*:0]const u8,
@@ -66,12 +74,14 @@ pub const Arena = struct {
         if (self.file < 0) return fail(errno);
         errdefer _ = std.c.close(self.file);
         if (std.c.flock(self.file, std.c.LOCK.EX | std.c.LOCK.NB) != 0) return fail(errno);
-        self.classify(length);
-        if (!self.previous.isReusable() and std.c.ftruncate(self.file, 0) != 0) return fail(errno);
-        try self.mapFile(length, errno);
+        self.classify();
+        const kept_bytes = if (self.previous.isReusable()) self.block.arena_bytes else 0;
+        try self.findUsedEnd(kept_bytes / page_bytes, errno);
+        try self.mapFile(kept_bytes, @max(length, kept_bytes), errno);
         errdefer anonymous_mappings.unmap(self.bytes);
+        self.block.arena_bytes = self.bytes.len;
         const is_current = self.previous == .clean or self.previous == .killed;
-        self.checksums = .open(name, length, if (is_current) self.block.stamp() else null);
+        self.checksums = .open(name, self.bytes.len, if (is_current) self.block.stamp() else null);
         errdefer self.checksums.close();
         if (self.previous.isReusable()) self.block.takeOver(self.previous);
         // Write both copies, so that a stale clean-shutdown copy cannot be the only survivor.
@@ -82,7 +92,7 @@ pub const Arena = struct {
 
     /// Read the superblock and set `previous`. Uses pread, because touching the mapping of a
     /// truncated file would raise SIGBUS.
-    fn classify(self: *Arena, length: u64) void {
+    fn classify(self: *Arena) void {
         var area: [superblock.area_bytes]u8 = @splat(0);
         const size: u64 = @intCast(@max(0, std.c.lseek(self.file, 0, std.c.SEEK.END)));
         if (size == 0) return;
@@ -96,26 +106,61 @@ pub const Arena = struct {
         }
         var shift: superblock.Shift = .{};
         const found = superblock.Superblock.read(&area, &shift) orelse return;
-        self.previous = found.classify(length, shift);
-        if (self.previous.isReusable() and size != length) self.previous = .damaged;
+        self.previous = found.classify(shift);
+        const is_complete = found.arena_bytes <= @min(size, bytes_max) and
+            found.arena_bytes >= page_bytes and found.arena_bytes % page_bytes == 0;
+        if (self.previous.isReusable() and !is_complete) self.previous = .damaged;
         if (self.previous.isReusable()) self.block = found;
     }
 
-    fn mapFile(self: *Arena, length: u64, errno: *i32) OpenError!void {
-        if (std.c.ftruncate(self.file, @intCast(length)) != 0) return fail(errno);
-        // Preallocate, so that a full disk is an error here and not SIGBUS during a write.
-        const reserved = c.posix_fallocate(self.file, 0, @intCast(length));
-        if (reserved != 0) {
-            // Release the partial allocation, which would keep the disk full for everyone.
-            if (!self.previous.isReusable()) _ = std.c.ftruncate(self.file, 0);
-            errno.* = reserved;
-            return error.System;
+    /// Find the last of the file's pages that has a class. Reads 1 byte per unused page.
+    fn findUsedEnd(self: *Arena, page_count: u64, errno: *i32) error{System}!void {
+        var buffer: [segment_pages / 8]u8 = undefined;
+        var end = page_count;
+        while (end > 0) {
+            const first = std.mem.alignBackward(u64, end - 1, buffer.len);
+            const classes = buffer[0 .. end - first];
+            const offset: i64 = @intCast(classOffset(@intCast(first)));
+            if (std.c.pread(self.file, classes.ptr, classes.len, offset) != classes.len) {
+                return fail(errno);
+            }
+            if (std.mem.max(u8, classes) != 0) {
+                const used = std.mem.trimEnd(u8, classes, &.{0}).len;
+                return self.used_end.store(@intCast(first + used), .release);
+            }
+            end = first;
         }
+    }
+
+    /// Keep the first `kept_bytes` of the file, extend it with zeros to `length`, and map it.
+    fn mapFile(self: *Arena, kept_bytes: u64, length: u64, errno: *i32) OpenError!void {
+        if (std.c.ftruncate(self.file, @intCast(kept_bytes)) != 0) return fail(errno);
+        // Release a partial allocation, which would keep the disk full for everyone.
+        errdefer _ = std.c.ftruncate(self.file, @intCast(kept_bytes));
+        // Preallocate, so that a full disk is an error here and not SIGBUS during a write.
+        errno.* = c.posix_fallocate(self.file, 0, @intCast(length));
+        if (errno.* != 0) return error.System;
+        const has_grown = kept_bytes != 0 and kept_bytes < length;
+        if (has_grown and std.c.fdatasync(self.file) != 0) return fail(errno);
         const protection: std.c.PROT = .{ .READ = true, .WRITE = true };
         const address = std.c.mmap(null, length, protection, .{ .TYPE = .SHARED }, self.file, 0);
         if (address == std.c.MAP_FAILED) return fail(errno);
         const mapping: [*]u8 = @ptrCast(address);
         self.bytes = @alignCast(mapping[0..length]);
+    }
+
+    /// Give up the pages from `page_end` on, which must hold no indexed object. The arena must be
+    /// closed next. The file is truncated when it is opened again.
+    pub fn shrink(self: *Arena, page_end: u32, errno: *i32) error{System}!void {
+        // The copies must be durable before the originals become unreachable.
+        self.sync() catch return fail(errno);
+        const map_end = std.mem.alignForward(u32, page_end, segment_pages);
+        if (map_end != page_end) {
+            @memset(self.bytes[classOffset(page_end)..][0 .. map_end - page_end], 0);
+        }
+        self.sync() catch return fail(errno);
+        self.block.arena_bytes = page_end * page_bytes;
+        for (0..2) |_| try self.commit(errno);
     }
 
     fn fail(errno: *i32) error{System} {
@@ -137,11 +182,13 @@ pub const Arena = struct {
         try self.residency.init(
             failpoint,
             path,
-            .{ .descriptor = descriptor, .bytes = self.bytes },
+            .{ .descriptor = descriptor, .mapped_descriptor = self.file, .bytes = self.bytes },
             &self.checksums,
             memory_bytes,
         );
         if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
+        var first: u32 = segment_pages;
+        while (first < self.usedEnd()) : (first += segment_pages) self.holdClassMap(first);
         self.residency.io_threads.start(&self.residency) catch return error.NoMemory;
         if (self.checksums.descriptor >= 0) {
             self.probe.start(self.checksums.descriptor) catch return error.NoMemory;
@@ -212,6 +259,47 @@ pub const Arena = struct {
         return @intCast(self.bytes.len / page_bytes);
     }
 
+    /// Return the first page from which on all pages are unused.
+    pub fn usedEnd(self: *const Arena) u32 {
+        return self.used_end.load(.acquire);
+    }
+
+    /// Whether a page can hold objects.
+    pub fn isDataPage(page: u32) bool {
+        return page % segment_pages != 0;
+    }
+
+    /// Count the data pages from `first`, which is at least 1, up to but not including `end`.
+    pub fn countDataPages(first: u32, end: u32) u32 {
+        return end - first - ((end - 1) / segment_pages - (first - 1) / segment_pages);
+    }
+
+    /// Return the next data page at `usedEnd`, which must exist. Requires the slab lock.
+    pub fn takeUnusedPage(self: *Arena) u32 {
+        const page = self.used_end.fetchAdd(1, .release);
+        if (isDataPage(page)) return page;
+        self.holdClassMap(page);
+        return self.takeUnusedPage();
+    }
+
+    fn holdClassMap(self: *Arena, first: u32) void {
+        if (!self.residency.hasFile()) return;
+        self.residency.markHeld(self.bytes[classOffset(first)..][0..segment_pages]);
+    }
+
+    fn classOffset(page: u32) u64 {
+        const within = page % segment_pages;
+        return (page - within) * page_bytes + class_map_offset + within;
+    }
+
+    pub fn countRecordedHeads(self: *const Arena) u32 {
+        var count: u32 = 0;
+        for (1..self.usedEnd()) |page| {
+            count += @intFromBool(size_class.isHead(self.recordedClass(@intCast(page))));
+        }
+        return count;
+    }
+
     pub fn pageBytes(self: *const Arena, page: u32) []u8 {
         return self.bytes[@as(usize, page) * page_bytes ..][0..page_bytes];
     }
@@ -227,7 +315,7 @@ pub const Arena = struct {
 
     /// Mark every resident part of the arena dirty. The rest has nothing to write back.
     pub fn markResidentDirty(self: *Arena) void {
-        for (0..self.pageCount()) |page| {
+        for (0..self.usedEnd()) |page| {
             var present: Span = .{
                 .page = @intCast(page),
                 .mask = self.residency.file.present(@intCast(page)),
@@ -238,14 +326,14 @@ pub const Arena = struct {
 
     /// Persist a page's size class, so that the recovery scan can find its object headers.
     pub fn recordClass(self: *Arena, page: u32, class: u8) void {
-        self.bytes[class_map_offset + page] = class +% 1;
+        self.bytes[classOffset(page)] = class +% 1;
         if (class == size_class.none) self.residency.releaseHold(self.pageBytes(page));
     }
 
     /// Return a page's persisted size class, or `size_class.none` if the value is invalid.
     pub fn recordedClass(self: *const Arena, page: u32) u8 {
-        const class = self.bytes[class_map_offset + page] -% 1;
-        return if (class < size_class.count) class else size_class.none;
+        const class = self.bytes[classOffset(page)] -% 1;
+        return if (class < size_class.count and isDataPage(page)) class else size_class.none;
     }
 
     comptime {

@@ -6,13 +6,14 @@
 //! the arena and empties all magazines before any eviction.
 
 const Atomic = @import("std").atomic.Value;
+const Location = @import("object_layout.zig").Location;
 
-pub const refs_max = 60;
+pub const slots_max = 60;
 
 pub const Magazine = struct {
     busy: Atomic(bool) align(64) = .init(false),
     count: Atomic(u32) = .init(0),
-    refs: [refs_max]u32 = undefined,
+    locations: [slots_max]Location = undefined,
 
     fn tryEnter(self: *Magazine) bool {
         return !self.busy.swap(true, .acquire);
@@ -22,25 +23,25 @@ pub const Magazine = struct {
         self.busy.store(false, .release);
     }
 
-    pub inline fn pop(self: *Magazine) ?u32 {
-        // `push` keeps the count at or below refs_max.
+    pub inline fn pop(self: *Magazine) ?Location {
+        // `push` keeps the count at or below slots_max.
         @setRuntimeSafety(false);
         if (self.count.load(.monotonic) == 0 or !self.tryEnter()) return null;
         defer self.leave();
         const count = self.count.load(.monotonic);
         if (count == 0) return null;
         self.count.store(count - 1, .monotonic);
-        return self.refs[count - 1];
+        return self.locations[count - 1];
     }
 
     /// Add a slot. Returns false if the magazine is busy or already holds `capacity` slots.
-    pub inline fn push(self: *Magazine, ref: u32, capacity: u32) bool {
+    pub inline fn push(self: *Magazine, location: Location, capacity: u32) bool {
         @setRuntimeSafety(false);
         if (self.count.load(.monotonic) >= capacity or !self.tryEnter()) return false;
         defer self.leave();
         const count = self.count.load(.monotonic);
         if (count >= capacity) return false;
-        self.refs[count] = ref;
+        self.locations[count] = location;
         self.count.store(count + 1, .monotonic);
         return true;
     }

@@ -14,6 +14,7 @@
 
 const std = @import("std");
 const wall_clock_offset = @import("../wall_clock_offset.zig");
+const size_class = @import("../size_class.zig");
 const Atomic = std.atomic.Value;
 const Node = @import("../eviction/list.zig").Node;
 const Traits = @import("../eviction/miss_cost.zig").Traits;
@@ -29,11 +30,43 @@ pub const Hash = extern struct {
 pub const State = enum(u8) { free = 0, filling = 1, live = 2, dead = 3 };
 
 pub const unit_bytes = 64;
+pub const page_units: u32 = size_class.page_bytes / unit_bytes;
 pub const header_bytes = @sizeOf(Object);
 pub const length_unknown = std.math.maxInt(u64);
 pub const key_bytes_max = 16384;
 /// Size limit for each of fields, fields_304 and meta, whose lengths are 16-bit.
 pub const part_bytes_max = 65535;
+
+/// The extent table of a body must fit in one page. Mirrors NC_BODY_BYTES_MAX.
+pub const body_bytes_max = 64 << 30;
+/// Prefix of the keys of the object API: OBJECT_PREFIX in neuro/engine/cache/key.py.
+const upload_prefix = "cache:";
+
+/// The position of a slot in the arena. Extents are stored as granule numbers, and heads are
+/// usually named by a reference (head_pages.zig). Both have 32 bits.
+pub const Location = packed struct(u64) {
+    /// Offset within the page, in 64-byte units.
+    unit: u14,
+    page: u32,
+    unused: u18 = 0,
+
+    pub inline fn ofOffset(bytes: u64) Location {
+        return @bitCast(bytes / unit_bytes);
+    }
+    pub inline fn ofGranule(number: u32) Location {
+        return ofOffset(@as(u64, number) * size_class.granule_bytes);
+    }
+    pub inline fn offset(self: Location) u64 {
+        return @as(u64, @bitCast(self)) *% unit_bytes;
+    }
+    pub fn granule(self: Location) u32 {
+        return @intCast(self.offset() / size_class.granule_bytes);
+    }
+    /// Return the low bits, which tell an object from its copies in the removal journal.
+    pub fn tag(self: Location) u32 {
+        return @truncate(@as(u64, @bitCast(self)));
+    }
+};
 
 pub const flag_no_direct_hit: u16 = 1 << 0;
 pub const flag_authorized_ok: u16 = 1 << 1;
@@ -240,6 +273,10 @@ pub const Object = extern struct {
     pub fn setPrefetched(self: *Object) void {
         _ = self.code_word.fetchOr(flag_prefetched, .monotonic);
     }
+    /// Whether the object was stored through the object API, so that no origin has it.
+    pub fn isUpload(self: *const Object) bool {
+        return std.mem.startsWith(u8, self.key(), upload_prefix);
+    }
     pub fn isRetained(self: *const Object) bool {
         return self.marks.load(.monotonic) & mark_retained != 0;
     }
@@ -299,7 +336,7 @@ pub const Object = extern struct {
 
 /// Header of the extent table. It follows the object's strings, 8-byte aligned.
 pub const ExtentHeader = extern struct {
-    /// Slot of the newest external table, or 0 if the table follows this header.
+    /// Granule of the newest external table, or 0 if the table follows this header.
     table: Atomic(u32),
     count: Atomic(u32),
     capacity: u32,
@@ -310,7 +347,19 @@ pub const ExtentHeader = extern struct {
 };
 
 /// One contiguous part of a body. `end` is its end offset in the body, in 64-byte units.
-pub const Extent = extern struct { ref: u32, end: u32 };
+pub const Extent = extern struct {
+    granule: u32,
+    end: u32,
+
+    pub inline fn location(self: Extent) Location {
+        return .ofGranule(self.granule);
+    }
+};
+
+/// Return the space that an extent header, its alignment and its entries take in a head slot.
+pub fn tableBytes(entry_count: u64) u64 {
+    return 8 + @sizeOf(ExtentHeader) + entry_count * @sizeOf(Extent);
+}
 
 /// Header of an external extent table. The `previous` table is kept until the object is freed,
 /// because readers may still be using it.

@@ -5,17 +5,23 @@
 
 const size_class = @import("../size_class.zig");
 const slot_allocator = @import("slot_allocator.zig");
+const Arena = @import("arena.zig").Arena;
+const Location = @import("object_layout.zig").Location;
 const Pages = slot_allocator.Pages;
 const Placement = slot_allocator.Placement;
 const geometry = slot_allocator.geometry;
 const fullWord = slot_allocator.fullWord;
-const refOf = slot_allocator.refOf;
+const locate = slot_allocator.locate;
 const none = slot_allocator.none;
+
+/// How deep a bin is searched for a page that has become empty. Without a limit, emptying a large
+/// cache would take quadratic time. A deeper page stays in its class until rebalancing needs it.
+const search_depth_max = 4096;
 
 /// Allocate a slot from a page of the class, or else from a new pool page, which must be resident
 /// for a head class. Returns null if neither is available.
-pub fn allocate(self: *Pages, class: u8) ?u32 {
-    if (self.tryAllocate(class)) |ref| return ref;
+pub fn allocate(self: *Pages, class: u8) ?Location {
+    if (self.tryAllocate(class)) |location| return location;
     const index = takeFromPool(self, class) orelse return null;
     if (size_class.isHead(class) and !self.arena.residency.tryHold(self.arena.pageBytes(index))) {
         returnToPool(self, index);
@@ -25,7 +31,7 @@ pub fn allocate(self: *Pages, class: u8) ?u32 {
     const bin = &self.bins[slot_allocator.threadNumber() & self.shard_mask][class];
     const previous = bin.current.swap(index, .seq_cst);
     if (previous != none) self.unplace(previous, class);
-    return refOf(index, class, 0);
+    return locate(index, class, 0);
 }
 
 /// Pop a free page for the class. Returns null if the pool is empty or the class is at its limit.
@@ -33,23 +39,44 @@ pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
     const count = self.pool_count.load(.monotonic);
     if (count == 0 or isAtBound(self, class)) return null;
     self.pool_count.store(count - 1, .monotonic);
-    return self.pool.items[count - 1];
+    if (self.stacked_count == 0) return self.arena.takeUnusedPage();
+    self.stacked_count -= 1;
+    return self.pool.items[self.stacked_count];
 }
 
 /// Push a page onto the free pool.
 pub fn returnToPool(self: *Pages, index: u32) void {
-    const count = self.pool_count.load(.monotonic);
-    self.pool.items[count] = index;
-    self.pool_count.store(count + 1, .monotonic);
+    if (self.heads.remove(index)) |number| self.counters.release(number);
+    self.pool.items[self.stacked_count] = index;
+    self.stacked_count += 1;
+    self.pool_count.store(self.pool_count.load(.monotonic) + 1, .monotonic);
+}
+
+/// Stop allocating from the pages from `first` on, permanently. No other thread may use the
+/// allocator, the magazines must be empty, and no page may be draining or retired.
+pub fn excludeFrom(self: *Pages, first: u32) void {
+    const used_end = self.arena.usedEnd();
+    const stacked = self.pool.items[0..self.stacked_count];
+    self.stacked_count = 0;
+    self.pool_count.store(Arena.countDataPages(@min(used_end, first), first), .monotonic);
+    for (stacked) |index| {
+        if (index < first) returnToPool(self, index);
+    }
+    for (self.table.items[@min(used_end, first)..used_end]) |*page| {
+        if (page.class.load(.monotonic) != size_class.none) page.draining.store(true, .seq_cst);
+    }
 }
 
 /// Whether this is a head class and heads have used up their memory budget. A class may exceed it
 /// for its first page: one pin keeps a page in its class, so a few clients could otherwise hold all
 /// pages.
 pub fn isAtBound(self: *const Pages, class: u8) bool {
-    if (!self.arena.residency.is_memory_limited or !size_class.isHead(class)) return false;
+    if (!size_class.isHead(class)) return false;
+    if (self.heads.isFull()) return true;
+    if (!self.arena.residency.is_memory_limited or self.head_budget == .lifted) return false;
     const bound = self.arena.headPagesMax();
     const is_first_page = self.page_counts[class].load(.monotonic) == 0;
+    if (is_first_page and self.head_budget == .exceeded) return false;
     return headPageCount(self) >= if (is_first_page) bound + bound / 2 else bound;
 }
 
@@ -63,11 +90,12 @@ pub fn headPageCount(self: *const Pages) u32 {
 fn assign(self: *Pages, index: u32, class: u8) void {
     const page = &self.table.items[index];
     if (size_class.isHead(class)) {
+        self.heads.add(index);
         // A stale handle may point here, so every slot must start with a valid header.
         for (0..geometry[class].slots) |slot| {
-            const ref = refOf(index, class, @intCast(slot));
-            self.counters.pinsAt(ref).reset(false);
-            self.object(ref).close();
+            const location = locate(index, class, @intCast(slot));
+            self.counters.pinsAt(self.heads.refOf(location)).reset(false);
+            self.objectAt(location).close();
         }
     }
     self.arena.recordClass(index, class);
@@ -113,7 +141,7 @@ fn endDrain(self: *Pages, index: u32) void {
 
 /// Retire an empty page, which joins the pool once readers have left. Returns false if a slot is in
 /// use or another thread is about to put the page in a bin.
-fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
+fn tryRetire(self: *Pages, index: u32, epoch: u64, depth_max: u32) bool {
     const page = &self.table.items[index];
     const class = page.class.load(.monotonic);
     var free: u32 = 0;
@@ -121,7 +149,7 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
         self.saved[at] = self.wordOf(index, at).swap(0, .seq_cst);
         free += @popCount(self.saved[at]);
     }
-    if (free != geometry[class].slots or !withdraw(self, index, class)) {
+    if (free != geometry[class].slots or !withdraw(self, index, class, depth_max)) {
         for (0..geometry[class].words) |at| {
             _ = self.wordOf(index, at).fetchOr(self.saved[at], .seq_cst);
         }
@@ -148,7 +176,7 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
 }
 
 /// Remove a page from its bin. Returns true if it is now in no bin.
-fn withdraw(self: *Pages, index: u32, class: u8) bool {
+fn withdraw(self: *Pages, index: u32, class: u8, depth_max: u32) bool {
     const page = &self.table.items[index];
     // The caller holds all free bits, so only a thread that already decided to can place it.
     if (!page.placed().is_placed) {
@@ -168,7 +196,7 @@ fn withdraw(self: *Pages, index: u32, class: u8) bool {
         }
     }
     for (self.bins[0 .. self.shard_mask + 1]) |*row| {
-        if (row[class].offered.withdraw(self.table.items, index)) return true;
+        if (row[class].offered.withdraw(self.table.items, index, depth_max)) return true;
     }
     return false;
 }
@@ -187,9 +215,10 @@ fn retireIfEmpty(self: *Pages, index: u32, epoch: u64) bool {
     if (class == size_class.none or page.draining.load(.monotonic)) return false;
     if (self.freeCount(index, class) != geometry[class].slots) return false;
     page.draining.store(true, .seq_cst);
-    if (tryRetire(self, index, epoch)) return true;
+    if (tryRetire(self, index, epoch, search_depth_max)) return true;
     endDrain(self, index);
-    self.markEmpty(index); // Retry at the next reclaim.
+    // Retry at the next reclaim, unless the page may be too deep in its bin.
+    if (self.page_counts[class].load(.monotonic) <= search_depth_max) self.markEmpty(index);
     return false;
 }
 
@@ -223,12 +252,11 @@ pub fn reclaim(self: *Pages, epoch: u64) void {
     while (link.* != none) {
         const page = &self.table.items[link.*];
         const next = page.next_idle;
-        if (tryRetire(self, link.*, epoch)) link.* = next else link = &page.next_idle;
+        if (tryRetire(self, link.*, epoch, none)) link.* = next else link = &page.next_idle;
     }
     while (self.retired_first != none) {
         const page = &self.table.items[self.retired_first];
         if (page.retired_at + 2 > epoch) return;
-        self.counters.release(self.retired_first);
         returnToPool(self, self.retired_first);
         self.retired_first = page.next_idle;
         if (page.next_idle == none) self.retired_last = none;

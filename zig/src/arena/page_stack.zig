@@ -54,16 +54,16 @@ pub const Stack = struct {
         }
     }
 
-    /// Remove one page from a stack linked by `next`, in linear time, and return whether it was
-    /// there. Other threads briefly see the remaining pages as absent.
-    pub fn withdraw(self: *Stack, pages: []Page, wanted: u32) bool {
-        var found = false;
-        var index = self.takeAll();
-        while (index != none) {
-            const following = pages[index].next.load(.acquire);
-            if (index == wanted) found = true else self.push(pages, .next, index);
-            index = following;
+    /// Remove one page from the top `depth_max` of a stack linked by `next`, and return whether it
+    /// was there. Other threads briefly see the pages above it as absent.
+    pub fn withdraw(self: *Stack, pages: []Page, wanted: u32, depth_max: u32) bool {
+        var above: Stack = .{};
+        defer while (above.pop(pages, .next)) |index| self.push(pages, .next, index);
+        for (0..depth_max) |_| {
+            const index = self.pop(pages, .next) orelse break;
+            if (index == wanted) return true;
+            above.push(pages, .next, index);
         }
-        return found;
+        return false;
     }
 };

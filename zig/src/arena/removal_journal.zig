@@ -42,7 +42,8 @@ const Mark = packed struct(u32) {
 
 pub const Record = extern struct {
     hash: u64,
-    ref: u32,
+    /// `Location.tag` of the object that is kept.
+    tag: u32,
     generation: u32,
     mark: Mark,
     crc32c: u32,
@@ -82,7 +83,7 @@ const Head = extern struct {
 pub const Decision = union(enum) {
     nothing,
     remove,
-    keep: struct { ref: u32, generation: u32, is_stale: bool },
+    keep: struct { tag: u32, generation: u32, is_stale: bool },
 };
 
 /// Bloom filter of hashes removed from the index since the last arena sync, whose headers may still
@@ -271,7 +272,7 @@ pub const Journal = struct {
         return switch (found.mark.kind) {
             .none, .remove => .remove,
             .keep, .stale => |kind| .{ .keep = .{
-                .ref = found.ref,
+                .tag = found.tag,
                 .generation = found.generation,
                 .is_stale = kind == .stale,
             } },
@@ -279,12 +280,12 @@ pub const Journal = struct {
     }
 
     /// Append a record, unless it repeats the newest one for `hash`. Requires the slab lock.
-    pub fn append(self: *Journal, kind: Kind, hash: u64, ref: u32, generation: u32) void {
+    pub fn append(self: *Journal, kind: Kind, hash: u64, tag: u32, generation: u32) void {
         if (self.area.len == 0) return;
         const known = self.slotFor(hash).*;
         if (known != 0) {
             const last = self.record(known - 1);
-            const is_same = last.ref == ref and last.generation == generation;
+            const is_same = last.tag == tag and last.generation == generation;
             if (last.mark.kind == kind and is_same) return;
         }
         if (self.count == capacity and !self.switchHalf()) return self.overflow();
@@ -293,7 +294,7 @@ pub const Journal = struct {
         const entry = self.record(number);
         entry.* = .{
             .hash = hash,
-            .ref = ref,
+            .tag = tag,
             .generation = generation,
             .mark = .{ .kind = kind, .epoch = @truncate(self.epoch) },
             .crc32c = 0,

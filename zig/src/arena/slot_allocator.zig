@@ -19,6 +19,8 @@ const arena_magazine = @import("magazine.zig");
 const page_lifecycle = @import("page_lifecycle.zig");
 const AccessCounters = @import("access_counters.zig").AccessCounters;
 const Arena = @import("arena.zig").Arena;
+const head_pages = @import("head_pages.zig");
+const Location = @import("object_layout.zig").Location;
 const Object = @import("object_layout.zig").Object;
 const Usage = @import("../eviction/usage.zig").Usage;
 const Stack = page_stack.Stack;
@@ -26,7 +28,7 @@ const Magazine = arena_magazine.Magazine;
 
 pub const none: u32 = std.math.maxInt(u32);
 const unit_bytes = @import("object_layout.zig").unit_bytes;
-const page_units: u32 = size_class.page_bytes / unit_bytes;
+const page_units = @import("object_layout.zig").page_units;
 const word_count_max = 64;
 /// Bitmap words stored inline in `Page`. Only slots under 2 KiB need the rest, stored apart.
 const near_word_count = 8;
@@ -40,9 +42,22 @@ const magazine_share = 4096;
 
 pub const Placement = packed struct(u32) { is_placed: bool, retired_count: u31 };
 
+/// The size class of a page. Zeroed memory has no class, so unused pages need no memory.
+const PageClass = struct {
+    word: Atomic(u8),
+
+    pub inline fn load(self: *const PageClass, comptime order: std.builtin.AtomicOrder) u8 {
+        return self.word.load(order) -% 1;
+    }
+
+    pub fn store(self: *PageClass, class: u8, comptime order: std.builtin.AtomicOrder) void {
+        self.word.store(class +% 1, order);
+    }
+};
+
 pub const Page = struct {
     near: [near_word_count]Atomic(u64) align(64),
-    class: Atomic(u8),
+    class: PageClass,
     /// Bitmap word in which the last free slot was found.
     hint: Atomic(u8),
     /// The page is being emptied for the pool, so its free slots are not allocated.
@@ -55,6 +70,8 @@ pub const Page = struct {
     /// Link in the list of draining pages or of retired pages.
     next_idle: u32,
     retired_at: u64,
+    /// The owners of the extents at multiples of 128 KiB; see `reclaim.ownerOf`.
+    owners: [8]Atomic(u32),
 
     pub fn placed(self: *const Page) Placement {
         return @bitCast(self.placement.load(.seq_cst));
@@ -96,17 +113,13 @@ pub fn threadNumber() u32 {
     return thread_number;
 }
 
-pub fn pageOf(ref: u32) u32 {
-    return ref / page_units;
+pub fn locate(page: u32, class: u8, slot: u32) Location {
+    return .{ .page = page, .unit = @intCast(slot * geometry[class].units) };
 }
 
-pub fn refOf(page: u32, class: u8, slot: u32) u32 {
-    return page * page_units + slot * geometry[class].units;
-}
-
-/// Return the slot index of a reference, or null if it is not the start of a slot of this class.
-pub fn slotOf(ref: u32, class: u8) ?u32 {
-    const offset = ref % page_units;
+/// Return the slot index of a location, or null if it is not the start of a slot of this class.
+pub fn slotOf(location: Location, class: u8) ?u32 {
+    const offset: u32 = location.unit;
     const slot: u32 = @intCast(offset * geometry[class].reciprocal >> 32);
     if (slot * geometry[class].units == offset and slot < geometry[class].slots) return slot;
     return null;
@@ -123,8 +136,14 @@ pub const Pages = struct {
     table: anonymous_mappings.Table(Page),
     counters: AccessCounters,
     far: anonymous_mappings.Table([far_word_count]Atomic(u64)),
-    /// Stack of free pages.
+    heads: head_pages.HeadPages,
+    /// After a start with more heads than their budget (slab/maintenance/resize.zig), the budget is
+    /// `lifted` while they are copied, and then `exceeded` until enough of them are evicted.
+    head_budget: enum { kept, lifted, exceeded } = .kept,
+    /// Stack of the free pages below `Arena.usedEnd`.
     pool: anonymous_mappings.Table(u32),
+    stacked_count: u32 = 0,
+    /// All free pages, including those that have never been used.
     pool_count: Atomic(u32) = .init(0),
     page_counts: [size_class.count]Atomic(u32) = @splat(.init(0)),
     /// Free slots in pages and magazines. A count lags behind the allocation that changes it.
@@ -144,23 +163,26 @@ pub const Pages = struct {
     pub fn init(
         arena: *Arena,
         failpoint: *anonymous_mappings.Failpoint,
+        memory_pages: u32,
     ) anonymous_mappings.Error!Pages {
         const count = arena.pageCount();
-        var table = try anonymous_mappings.Table(Page).init(failpoint, count);
+        var table = try anonymous_mappings.Table(Page).initSparse(failpoint, count);
         errdefer table.deinit();
         const FarTable = anonymous_mappings.Table([far_word_count]Atomic(u64));
         var far = try FarTable.initSparse(failpoint, count);
         errdefer far.deinit();
-        var counters = try AccessCounters.init(failpoint, count);
+        // Recovered heads may exceed the memory budget, and are then copied.
+        const wanted = @min(count, memory_pages + 2 * arena.countRecordedHeads());
+        const head_capacity = @min(wanted + 1, head_pages.capacity_max);
+        var counters = try AccessCounters.init(failpoint, head_capacity);
         errdefer counters.deinit();
-        var pool = try anonymous_mappings.Table(u32).init(failpoint, count);
-        for (table.items) |*page| page.class = .init(size_class.none);
-        // Page 0 holds the superblock. Low pages are allocated first.
-        for (1..count) |index| pool.items[count - 1 - index] = @intCast(index);
+        var heads = try head_pages.HeadPages.init(failpoint, count, head_capacity);
+        errdefer heads.deinit();
+        const pool = try anonymous_mappings.Table(u32).initSparse(failpoint, count);
         var capacity: [size_class.count]u32 = undefined;
-        for (&capacity, 0..) |*refs, class| {
+        for (&capacity, 0..) |*slots, class| {
             const share = arena.bytes.len / magazine_share / size_class.slotBytes(@intCast(class));
-            refs.* = @intCast(@min(share, arena_magazine.refs_max));
+            slots.* = @intCast(@min(share, arena_magazine.slots_max));
         }
         const shards = std.math.clamp(count / pages_per_shard, 1, shard_count_max);
         return .{
@@ -169,7 +191,8 @@ pub const Pages = struct {
             .far = far,
             .counters = counters,
             .pool = pool,
-            .pool_count = .init(count - 1),
+            .heads = heads,
+            .pool_count = .init(Arena.countDataPages(arena.usedEnd(), count)),
             .magazine_capacity = capacity,
             .shard_mask = std.math.floorPowerOfTwo(u32, shards) - 1,
         };
@@ -180,23 +203,13 @@ pub const Pages = struct {
         self.far.deinit();
         self.counters.deinit();
         self.pool.deinit();
-    }
-
-    /// Return the bytes of bookkeeping memory in use outside the arena.
-    pub fn byteCount(self: *const Pages) u64 {
-        var bytes: u64 = self.table.items.len * (@sizeOf(Page) + @sizeOf(u32));
-        for (self.page_counts[0..size_class.head_count], 0..) |*pages, class| {
-            var page_bytes = AccessCounters.bytesPerPage(@intCast(class));
-            if (geometry[class].words > near_word_count) page_bytes += far_word_count * 8;
-            bytes += pages.load(.monotonic) * page_bytes;
-        }
-        return bytes;
+        self.heads.deinit();
     }
 
     /// Return the eviction state of a head slot of `class`.
     pub inline fn usageAt(self: *const Pages, ref: u32, class: u8) *Usage {
         const slot = ref % page_units * geometry[class].reciprocal >> 32;
-        return self.counters.usageAt(pageOf(ref), slot);
+        return self.counters.usageAt(ref / page_units, slot);
     }
 
     /// Estimate the slots of a class that can be allocated. Requires the slab lock.
@@ -204,7 +217,7 @@ pub const Pages = struct {
         var count = self.free_counts[class].load(.monotonic);
         var draining = self.draining_first;
         while (draining != none) : (draining = self.table.items[draining].next_idle) {
-            if (self.classOf(draining * page_units) == class) count -= geometry[class].slots;
+            if (self.classAt(draining) == class) count -= geometry[class].slots;
         }
         return @max(count, 0);
     }
@@ -213,12 +226,20 @@ pub const Pages = struct {
         _ = self.free_counts[class].fetchAdd(count, .monotonic);
     }
 
-    pub fn object(self: *const Pages, ref: u32) *Object {
-        return @ptrCast(@alignCast(self.arena.bytes[@as(usize, ref) * unit_bytes ..].ptr));
+    pub inline fn object(self: *const Pages, ref: u32) *Object {
+        return self.objectAt(self.heads.locationOf(ref));
     }
 
-    pub fn classOf(self: *const Pages, ref: u32) u8 {
-        return self.table.items[pageOf(ref)].class.load(.acquire);
+    pub inline fn objectAt(self: *const Pages, location: Location) *Object {
+        return @ptrCast(@alignCast(self.arena.bytes[location.offset()..].ptr));
+    }
+
+    pub fn classOf(self: *const Pages, location: Location) u8 {
+        return self.classAt(location.page);
+    }
+
+    pub fn classAt(self: *const Pages, page: u32) u8 {
+        return self.table.items[page].class.load(.acquire);
     }
 
     pub inline fn wordOf(self: *Pages, index: u32, at: usize) *Atomic(u64) {
@@ -244,27 +265,27 @@ pub const Pages = struct {
     }
 
     /// Allocate a slot lock-free: from the thread's magazine, then its own bin, then other bins.
-    pub fn tryAllocate(self: *Pages, class: u8) ?u32 {
-        const ref = self.takeSlot(class) orelse return null;
+    pub fn tryAllocate(self: *Pages, class: u8) ?Location {
+        const location = self.takeSlot(class) orelse return null;
         self.addFree(class, -1);
-        return ref;
+        return location;
     }
 
-    fn takeSlot(self: *Pages, class: u8) ?u32 {
+    fn takeSlot(self: *Pages, class: u8) ?Location {
         const own = threadNumber();
-        if (self.magazines[own % magazine_count][class].pop()) |ref| return ref;
+        if (self.magazines[own % magazine_count][class].pop()) |location| return location;
         for (0..self.shard_mask + 1) |step| {
             const bin = &self.bins[(own +% step) & self.shard_mask][class];
-            if (self.takeFromBin(bin, class)) |ref| return ref;
+            if (self.takeFromBin(bin, class)) |location| return location;
         }
         return null;
     }
 
-    fn takeFromBin(self: *Pages, bin: *Bin, class: u8) ?u32 {
+    fn takeFromBin(self: *Pages, bin: *Bin, class: u8) ?Location {
         var index = bin.current.load(.acquire);
         while (true) {
             if (index != none) {
-                if (self.takeFrom(index, class)) |ref| return ref;
+                if (self.takeFrom(index, class)) |location| return location;
                 if (bin.current.cmpxchgStrong(index, none, .seq_cst, .monotonic) == null) {
                     self.unplace(index, class);
                 }
@@ -278,7 +299,7 @@ pub const Pages = struct {
         }
     }
 
-    fn takeFrom(self: *Pages, index: u32, class: u8) ?u32 {
+    fn takeFrom(self: *Pages, index: u32, class: u8) ?Location {
         // The page comes from a bin and the class from size_class, so both are in bounds.
         @setRuntimeSafety(false);
         const page = &self.table.items[index];
@@ -303,8 +324,7 @@ pub const Pages = struct {
                     return null;
                 }
                 if (page.hint.load(.monotonic) != at) page.hint.store(@intCast(at), .monotonic);
-                return index * page_units +
-                    (@as(u32, @intCast(at)) * 64 + @ctz(mask)) * geometry[class].units;
+                return locate(index, class, @as(u32, @intCast(at)) * 64 + @ctz(mask));
             }
             at = if (at + 1 == words) 0 else at + 1;
         }
@@ -343,15 +363,14 @@ pub const Pages = struct {
     }
 
     /// Free a slot. Lock-free.
-    pub fn freeSlot(self: *Pages, ref: u32) void {
-        const page = &self.table.items[pageOf(ref)];
+    pub fn freeSlot(self: *Pages, location: Location) void {
+        const page = &self.table.items[location.page];
         const class = page.class.load(.monotonic);
         self.addFree(class, 1);
         const magazine = &self.magazines[threadNumber() % magazine_count][class];
-        if (!page.draining.load(.monotonic) and magazine.push(ref, self.magazine_capacity[class])) {
-            return;
-        }
-        self.freeToPage(ref);
+        const capacity = self.magazine_capacity[class];
+        if (!page.draining.load(.monotonic) and magazine.push(location, capacity)) return;
+        self.freeToPage(location);
     }
 
     /// Return all magazine slots to their pages, and report whether there were any. Lock-free.
@@ -359,22 +378,22 @@ pub const Pages = struct {
         var found = false;
         for (&self.magazines) |*row| {
             for (row) |*magazine| {
-                while (magazine.pop()) |ref| {
+                while (magazine.pop()) |location| {
                     found = true;
-                    self.freeToPage(ref);
+                    self.freeToPage(location);
                 }
             }
         }
         return found;
     }
 
-    fn freeToPage(self: *Pages, ref: u32) void {
-        const index = pageOf(ref);
+    fn freeToPage(self: *Pages, location: Location) void {
+        const index = location.page;
         const page = &self.table.items[index];
         // The slot is still held, so class and retired_count are stable until the bit is set.
         const class = page.class.load(.monotonic);
         const seen = page.placed();
-        const slot = slotOf(ref, class).?;
+        const slot = slotOf(location, class).?;
         const mask = @as(u64, 1) << @intCast(slot % 64);
         const before = self.wordOf(index, slot / 64).fetchOr(mask, .seq_cst);
         if (before & mask != 0) @panic("double free of a slot");

@@ -11,7 +11,7 @@ const Object = @import("object_layout.zig").Object;
 const wall_clock_offset = @import("../wall_clock_offset.zig");
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
-const schema: u32 = 5;
+const schema: u32 = 6;
 pub const spacing = 4096;
 pub const area_bytes = 2 * spacing;
 /// If the clock went back further than this, expired objects would be fresh, so all are dropped.
@@ -41,10 +41,9 @@ pub const PreviousState = enum(u32) {
     crashed = 3,
     other_schema = 4,
     other_layout = 5,
-    other_size = 6,
-    damaged = 7,
-    clock_back = 8,
-    gave_up = 9,
+    damaged = 6,
+    clock_back = 7,
+    gave_up = 8,
 
     pub fn isReusable(self: PreviousState) bool {
         return self == .clean or self == .killed or self == .crashed;
@@ -117,11 +116,10 @@ pub const Superblock = extern struct {
         return best;
     }
 
-    /// Classify the file for a process that starts now with an arena of `arena_bytes`.
-    pub fn classify(self: *const Superblock, arena_bytes: u64, shift: Shift) PreviousState {
+    /// Classify the file for a process that starts now.
+    pub fn classify(self: *const Superblock, shift: Shift) PreviousState {
         if (self.schema != schema) return .other_schema;
         if (self.layout != layoutChecksum()) return .other_layout;
-        if (self.arena_bytes != arena_bytes) return .other_size;
         if (self.written_s > wallSeconds() + clock_tolerance_s or
             !wall_clock_offset.adopt(shift.read()))
         {

@@ -42,7 +42,9 @@ pub const GranuleChecksums = struct {
             found == expected;
         if (!is_current and std.c.ftruncate(file, 0) != 0) return self;
         const count = arena_bytes / granule_bytes;
-        if (c.posix_fallocate(file, 0, @intCast(count * 8)) != 0) {
+        if (std.c.ftruncate(file, @intCast(count * 8)) != 0 or
+            c.posix_fallocate(file, 0, @intCast(count * 8)) != 0)
+        {
             _ = std.c.ftruncate(file, 0);
             return self;
         }

@@ -14,6 +14,8 @@ pub const File = struct {
     /// A dedicated descriptor. The kernel reports a write error once per open file, and the arena's
     /// own descriptor must see it too.
     descriptor: std.c.fd_t = -1,
+    /// The descriptor of the mapping, which the arena owns.
+    mapped_descriptor: std.c.fd_t = -1,
     bytes: []u8 = &.{},
 
     /// Read a range into memory and map it. Returns false on a disk error.
@@ -88,6 +90,27 @@ pub const File = struct {
     /// Drop a range from the page cache (step 3).
     pub fn discard(self: *const File, offset: u64, length: u64) void {
         self.advise(offset, length, c.POSIX_FADV_DONTNEED);
+    }
+
+    /// Return the start and end of the range that shares a kernel page table with `offset`.
+    pub fn findPageTable(self: *const File, offset: u64) [2]u64 {
+        const unit: u64 = @intCast(c.getpagesize());
+        const covered = unit * (unit / @sizeOf(u64));
+        const base = @intFromPtr(self.bytes.ptr);
+        const start = std.mem.alignBackward(u64, base + offset, covered);
+        return .{ start -| base, @min(start + covered - base, self.bytes.len) };
+    }
+
+    /// Map a range again, which frees its page tables. Other threads may access it meanwhile.
+    pub fn remap(self: *const File, offset: u64, length: u64) void {
+        _ = std.c.mmap(
+            @ptrCast(@alignCast(self.bytes.ptr + offset)),
+            length,
+            .{ .READ = true, .WRITE = true },
+            .{ .TYPE = .SHARED, .FIXED = true },
+            self.mapped_descriptor,
+            @intCast(offset),
+        );
     }
 
     /// Return the mask of a slab page's granules that are in the page cache.

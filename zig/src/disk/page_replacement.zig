@@ -49,11 +49,12 @@ pub const Replacement = struct {
     }
 
     /// Return the next granules to drop, given a budget of `count_max`, or null if none can be.
-    pub fn choose(self: *Replacement, pages: []Page, count_max: u64) ?Victim {
+    /// Nothing is resident from `page_end` on.
+    pub fn choose(self: *Replacement, pages: []Page, page_end: u32, count_max: u64) ?Victim {
         self.mutex.lock();
         defer self.mutex.unlock();
         return self.chooseYoung(pages, @max(count_max / young_share, young_count_min)) orelse
-            self.chooseOld(pages) orelse self.chooseYoung(pages, young_count_min);
+            self.chooseOld(pages[0..page_end]) orelse self.chooseYoung(pages, young_count_min);
     }
 
     fn chooseYoung(self: *Replacement, pages: []Page, kept_count: u64) ?Victim {

@@ -33,6 +33,11 @@ const lock_count = 1024;
 /// Resident pages checked per audit: normally, and at most while evicted pages keep turning up.
 const audited_min = 64;
 const audited_max = 8192;
+/// Pages that one audit examines to find the resident ones.
+const audit_steps_max = 1 << 16;
+/// The kernel keeps the page tables of dropped data, which take 1/512 of its size. They are freed
+/// if the file is more than this many times as large as its memory.
+const kept_page_tables_ratio = 32;
 /// 1/spare_share of the budget is reserved for the first bytes of fills, so that small responses
 /// are stored immediately while large downloads wait for a slow disk.
 const spare_share = 16;
@@ -70,6 +75,8 @@ pub const Residency = struct {
     direct_buffers: direct_io.DirectBufferPool = .{},
     io_threads: IoThreads = .{},
     audited: u32 = 0,
+    /// No page from this one on has been resident or held, so scans stop here.
+    page_end: Atomic(u32) = .init(1),
     locks: [lock_count]threads.Mutex = @splat(.{}),
 
     /// Take ownership of the file's descriptor, even on failure. A `memory_bytes` of 0 means no
@@ -91,9 +98,9 @@ pub const Residency = struct {
         self.count_max =
             (self.bytes_max - buffer_count * direct_io.buffer_bytes) / residency_bitmap.bytes;
         const page_count = file.bytes.len / size_class.page_bytes;
-        self.pages = try .init(failpoint, page_count);
-        self.replacement.queue.ring = try .init(failpoint, page_count);
-        self.io_threads.queue.ring = try .init(failpoint, page_count + buffer_count);
+        self.pages = try .initSparse(failpoint, page_count);
+        self.replacement.queue.ring = try .initSparse(failpoint, page_count);
+        self.io_threads.queue.ring = try .initSparse(failpoint, page_count + buffer_count);
     }
 
     pub fn deinit(self: *Residency) void {
@@ -282,6 +289,7 @@ pub const Residency = struct {
     /// Keep `bytes` in memory once they are loaded, which the next audit does.
     pub fn markHeld(self: *Residency, bytes: []const u8) void {
         const span = self.spanOf(bytes);
+        self.extendTo(span.page);
         _ = self.pages.items[span.page].held.fetchOr(span.mask, .seq_cst);
     }
 
@@ -406,7 +414,9 @@ pub const Residency = struct {
 
     fn trimTo(self: *Residency, count: u64) void {
         while (self.count.load(.monotonic) > count and !self.has_failed.load(.acquire)) {
-            const victim = self.replacement.choose(self.pages.items, self.count_max) orelse return;
+            const page_end = self.page_end.load(.monotonic);
+            const victim =
+                self.replacement.choose(self.pages.items, page_end, self.count_max) orelse return;
             self.drop(victim.span, victim.is_young);
         }
     }
@@ -431,6 +441,27 @@ pub const Residency = struct {
             if (!self.isOnDisk(run)) return self.set(leaving.only(run.mask | absent.mask));
             self.file.discard(run.offset, run.length);
         }
+        if (leaving.mask != 0 and self.file.bytes.len / kept_page_tables_ratio > self.bytes_max) {
+            const first = self.file.findPageTable(span.page * size_class.page_bytes);
+            self.freePageTable(first);
+            if (first[1] < (span.page + 1) * size_class.page_bytes) {
+                self.freePageTable(self.file.findPageTable(first[1]));
+            }
+        }
+    }
+
+    /// Free the kernel's page table for a range of the file, unless part of it is resident.
+    fn freePageTable(self: *Residency, range: [2]u64) void {
+        const last = (range[1] - 1) / size_class.page_bytes;
+        for (self.pages.items[range[0] / size_class.page_bytes .. last + 1]) |*page| {
+            if (page.resident.load(.monotonic) != 0) return;
+        }
+        self.file.remap(range[0], range[1] - range[0]);
+    }
+
+    fn extendTo(self: *Residency, page: u32) void {
+        if (page < self.page_end.load(.monotonic)) return;
+        _ = self.page_end.fetchMax(page + 1, .monotonic);
     }
 
     /// Wait for write-back and return whether it succeeded. Serialized, because the error that one
@@ -444,6 +475,8 @@ pub const Residency = struct {
     }
 
     fn set(self: *Residency, span: Span) void {
+        if (span.mask == 0) return;
+        self.extendTo(span.page);
         const before = self.pages.items[span.page].resident.fetchOr(span.mask, .seq_cst);
         add(&self.count, @popCount(span.mask & ~before));
     }
@@ -468,9 +501,10 @@ pub const Residency = struct {
     pub fn audit(self: *Residency) void {
         var left: u32 = audited_min;
         var looked: u32 = 0;
-        for (self.pages.items) |_| {
+        const page_end = self.page_end.load(.monotonic);
+        for (0..@min(page_end, audit_steps_max)) |_| {
             if (left == 0 or looked == audited_max) break;
-            self.audited = @intCast((self.audited + 1) % self.pages.items.len);
+            self.audited = (self.audited + 1) % page_end;
             const page = &self.pages.items[self.audited];
             const held = page.held.load(.monotonic) & ~page.unreadable.load(.monotonic);
             if (page.resident.load(.monotonic) | held == 0) continue;

@@ -75,7 +75,8 @@ pub const Queue = struct {
 
     pub fn pop(self: *Queue) ?u32 {
         if (self.count == 0) return null;
-        defer self.first = (self.first + 1) % self.ring.items.len;
+        // Starting over keeps the rest of a large ring out of memory.
+        defer self.first = if (self.count == 0) 0 else (self.first + 1) % self.ring.items.len;
         self.count -= 1;
         return self.ring.items[self.first];
     }

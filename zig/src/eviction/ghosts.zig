@@ -2,7 +2,7 @@
 //!
 //! The table is set-associative, with one cache line per set. A new entry replaces the one in its
 //! set that was requested longest ago. Keys with the same set and tag are treated as one, which can
-//! only cause a poor eviction decision.
+//! only cause a poor eviction decision. The table doubles in place while it is over 1/4 full.
 
 const std = @import("std");
 const anonymous_mappings = @import("../anonymous_mappings.zig");
@@ -13,6 +13,7 @@ const memory_bytes_per_entry = 1024;
 const entries_min = 1 << 14;
 const entries_max = 1 << 22;
 const ways = 4;
+const sets_min = entries_min / ways;
 
 pub const Ghost = struct {
     history: History = .{},
@@ -33,6 +34,9 @@ const Entry = packed struct(u128) {
 
 pub const Ghosts = struct {
     sets: anonymous_mappings.Table([ways]Entry),
+    /// The table uses this many blocks of `sets_min` sets. The low bits of a tag select the block.
+    block_count: u32 = 1,
+    entry_count: u32 = 0,
 
     pub fn init(
         failpoint: *anonymous_mappings.Failpoint,
@@ -40,7 +44,8 @@ pub const Ghosts = struct {
     ) anonymous_mappings.Error!Ghosts {
         const count =
             std.math.clamp(memory_bytes / memory_bytes_per_entry, entries_min, entries_max);
-        return .{ .sets = try .initSparse(failpoint, count / ways) };
+        const set_count = std.math.ceilPowerOfTwoAssert(u64, count / ways);
+        return .{ .sets = try .initSparse(failpoint, set_count) };
     }
 
     pub fn deinit(self: *Ghosts) void {
@@ -49,7 +54,19 @@ pub const Ghosts = struct {
 
     fn setOf(self: *const Ghosts, hash: u64) *[ways]Entry {
         const mixed = hash *% 0x9e37_79b9_7f4a_7c15;
-        return &self.sets.items[(mixed >> 32) * self.sets.items.len >> 32];
+        const block = tagOf(hash) & (self.block_count - 1);
+        return &self.sets.items[block * sets_min + ((mixed >> 32) * sets_min >> 32)];
+    }
+
+    fn growIfCrowded(self: *Ghosts) void {
+        const count = self.block_count * sets_min;
+        if (self.entry_count <= count or count == self.sets.items.len) return;
+        for (self.sets.items[0..count], self.sets.items[count..][0..count]) |*old, *new| {
+            for (old, new) |*from, *to| {
+                if (from.tag & self.block_count != 0) std.mem.swap(Entry, from, to);
+            }
+        }
+        self.block_count *= 2;
     }
 
     fn find(self: *const Ghosts, hash: u64) ?*Entry {
@@ -63,6 +80,7 @@ pub const Ghosts = struct {
     pub fn take(self: *Ghosts, hash: u64) ?Ghost {
         const entry = self.find(hash) orelse return null;
         defer entry.frequency = 0;
+        self.entry_count -= 1;
         const gap: f32 = @bitCast(@as(u32, entry.gap) << 16);
         return .{ .is_counted = entry.is_counted, .history = .{
             .frequency = entry.frequency,
@@ -73,7 +91,9 @@ pub const Ghosts = struct {
     }
 
     pub fn put(self: *Ghosts, hash: u64, ghost: Ghost, now_tick: u32) void {
+        self.growIfCrowded();
         const entry = self.find(hash) orelse findOldest(self.setOf(hash), now_tick);
+        self.entry_count += @intFromBool(entry.frequency == 0);
         const gap: f32 = @floatFromInt(ghost.history.gap_ticks);
         entry.* = .{
             .tag = tagOf(hash),

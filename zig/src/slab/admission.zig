@@ -3,10 +3,12 @@
 //! An object is always stored if it fits into space that is free or released. Otherwise the
 //! eviction policy must grant it a lease.
 
+const std = @import("std");
 const size_class = @import("../size_class.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const miss_cost = @import("../eviction/miss_cost.zig");
 const fill = @import("fill.zig");
+const head_classes = @import("head_classes.zig");
 const page_rebalance = @import("maintenance/page_rebalance.zig");
 const Lifetimes = @import("maintenance/eviction.zig").Lifetimes;
 const Request = @import("../eviction/policy.zig").Request;
@@ -83,12 +85,16 @@ fn fitsSpareSpace(slab: *Slab, bytes: u64) bool {
     const pages =
         slab.pages.pool_count.load(.monotonic) + slab.pages.countFree(size_class.page_class);
     if (fill.isInline(slab, 0, bytes)) {
-        return pages > 0 or page_rebalance.countSpare(slab, slab.head_grain.headFor(bytes)) > 0;
+        return pages > 0 or page_rebalance.countSpare(slab, head_classes.choose(slab, bytes)) > 0;
     }
-    const plan = fill.Plan.make(slab.grain, bytes);
+    const plan = fill.Plan.make(slab, bytes);
     var needed = plan.pages;
-    for (plan.tail[0..plan.tail_count]) |class| {
-        needed += @intFromBool(class == size_class.page_class or slab.pages.countFree(class) == 0);
+    const tail = plan.tail[0..plan.tail_count];
+    for (tail, 0..) |class, at| {
+        // The first extent that finds no free slot takes a page, which also holds the later ones.
+        const is_first_missing =
+            slab.pages.countFree(class) == std.mem.countScalar(u8, tail[0..at], class);
+        needed += @intFromBool(class == size_class.page_class or is_first_missing);
     }
     return needed <= pages;
 }

@@ -16,6 +16,7 @@ const size_class = @import("../size_class.zig");
 const Entry = @import("../disk/granule_checksums.zig").Entry;
 const Slab = @import("slab.zig").Slab;
 const Object = object_layout.Object;
+const Location = object_layout.Location;
 const Extent = object_layout.Extent;
 const ExtentHeader = object_layout.ExtentHeader;
 const TableHeader = object_layout.TableHeader;
@@ -42,7 +43,8 @@ const checksummed_end = @offsetOf(Object, "last_modified_word") + 4;
 fn checksum(slab: *Slab, object: *const Object) u32 {
     const bytes: [*]const u8 = @ptrCast(object);
     const place = [_]u32{
-        slab.refOf(object),
+        slab.locationOf(object).page,
+        slab.locationOf(object).unit,
         object.size_class,
         object.generation.load(.monotonic),
     };
@@ -85,8 +87,8 @@ fn areExtentsInside(slab: *Slab, object: *const Object, slot_bytes: usize) bool 
     for (0..tables_max + 1) |depth| {
         if (table == 0) break;
         if (depth == tables_max) return false;
-        const class = extentClass(slab, table) orelse return false;
-        const external: *const TableHeader = @ptrCast(slab.pages.object(table));
+        const class = extentClass(slab, .ofGranule(table)) orelse return false;
+        const external = slab.tableAt(table);
         const bytes = @sizeOf(TableHeader) + @as(u64, external.capacity) * @sizeOf(Extent);
         if (bytes > size_class.slotBytes(class)) return false;
         if (depth == 0) bound = external.capacity;
@@ -95,7 +97,7 @@ fn areExtentsInside(slab: *Slab, object: *const Object, slot_bytes: usize) bool 
     if (header.count.load(.monotonic) > bound) return false;
     var end: u32 = 0;
     for (slab.extents(object)) |extent| {
-        const class = extentClass(slab, extent.ref) orelse return false;
+        const class = extentClass(slab, extent.location()) orelse return false;
         const units: u32 = @intCast(size_class.slotBytes(class) / unit_bytes);
         if (extent.end -% end != units) return false;
         end = extent.end;
@@ -103,13 +105,12 @@ fn areExtentsInside(slab: *Slab, object: *const Object, slot_bytes: usize) bool 
     return @as(u64, end) * unit_bytes >= object.bodyLength();
 }
 
-/// Return the class of an extent slot, or null if `ref` is not one.
-fn extentClass(slab: *Slab, ref: u32) ?u8 {
-    const page = slot_allocator.pageOf(ref);
-    if (page == 0 or page >= slab.arena.pageCount()) return null;
-    const class = slab.pages.classOf(ref);
+/// Return the class of an extent slot, or null if `location` is not one.
+fn extentClass(slab: *Slab, location: Location) ?u8 {
+    if (location.page >= slab.arena.pageCount()) return null;
+    const class = slab.pages.classOf(location);
     if (class >= size_class.count or size_class.isHead(class)) return null;
-    return if (slot_allocator.slotOf(ref, class) == null) null else class;
+    return if (slot_allocator.slotOf(location, class) == null) null else class;
 }
 
 /// Whether the body matches its checksum. Reads the entire body and may block on the disk. The

@@ -48,6 +48,7 @@ pub fn detach(slab: *Slab, bytes_max: u64) error{ WrongState, NoMemory }!Report 
     errdefer anonymous_mappings.unmap(copier.target);
     // With huge pages, each copied header would take 2 MiB.
     _ = std.c.madvise(copier.target.ptr, copier.target.len, std.c.MADV.NOHUGEPAGE);
+    _ = std.c.madvise(copier.target.ptr, copier.target.len, std.c.MADV.DONTDUMP);
     maintenance_thread.stop(slab);
     slab.maintenance.scrub_bytes_per_s = 0;
     slab.arena.residency.io_threads.finish(&slab.arena.residency);
@@ -73,13 +74,14 @@ const Copier = struct {
 
     fn copyPinned(self: *Copier) void {
         const pages = &self.slab.pages;
-        for (pages.table.items, 0..) |*page, index| {
-            const class = page.class.load(.monotonic);
+        for (1..pages.heads.end()) |number| {
+            const index = pages.heads.pageAt(number);
+            const class = pages.classAt(index);
             if (class >= size_class.head_count) continue;
             for (0..size_class.slotCount(class)) |slot| {
-                if (!pages.isTaken(@intCast(index), @intCast(slot))) continue;
+                if (!pages.isTaken(index, @intCast(slot))) continue;
                 const object =
-                    pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
+                    pages.objectAt(slot_allocator.locate(index, class, @intCast(slot)));
                 if (self.slab.pinsOf(object).count() != 0 and object.state() != .free) {
                     self.copyObject(object);
                 }
@@ -92,7 +94,7 @@ const Copier = struct {
         const is_header_intact = !object.isQuarantined() or object.isDamaged();
         const is_readable = is_header_intact and (!object.hasExtents() or self.copyExtents(object));
         const copy: *Object = @ptrCast(@alignCast(self.copyBytes(
-            reclaim.bytesOf(self.slab, self.slab.refOf(object)),
+            reclaim.bytesOf(self.slab, self.slab.locationOf(object)),
         )));
         _ = copy.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);
         if (is_readable) {
@@ -108,7 +110,7 @@ const Copier = struct {
     fn copyExtents(self: *Copier, object: *Object) bool {
         const slab = self.slab;
         const table = slab.extentHeader(object).table.load(.monotonic);
-        if (table != 0) _ = self.copyBytes(reclaim.bytesOf(slab, table));
+        if (table != 0) _ = self.copyBytes(reclaim.bytesOf(slab, .ofGranule(table)));
         // A fill goes on to use the space that it has reserved.
         const extents = slab.extents(object);
         const reserved = if (extents.len == 0)

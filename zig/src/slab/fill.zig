@@ -12,6 +12,7 @@ const object_layout = @import("../arena/object_layout.zig");
 const reclaim = @import("maintenance/reclaim.zig");
 const body_disk_reads = @import("body_disk_reads.zig");
 const object_registration = @import("object_registration.zig");
+const head_classes = @import("head_classes.zig");
 const crc32c = @import("../crc32c.zig");
 const checksum = @import("checksum.zig");
 const deferred_removals = @import("deferred_removals.zig");
@@ -40,6 +41,11 @@ const inline_bytes_crowded = 2048;
 /// neuro/engine/storage/async_slab_io.py.
 const early_bytes = 256 << 10;
 
+/// A tail has at most two extents. A cache in memory with fewer pages than this uses only 64 KiB
+/// extents instead, because every further class would leave a page partly empty.
+const uniform_tail_pages = 256;
+const uniform_tail_class = size_class.head_count + 2;
+
 pub const Spec = struct {
     key: []const u8,
     headers: []const u8 = &.{},
@@ -62,13 +68,14 @@ pub const Spec = struct {
 pub const BeginError = error{ Invalid, TooLarge } || reclaim.Error;
 pub const BufferError = error{ WrongState, TooLarge } || reclaim.Error;
 
-/// Extent layout for a body of known length: full pages, then at most two smaller extents.
+/// Extent layout for a body of known length: full pages, then a tail of smaller extents.
 pub const Plan = struct {
     pages: u64,
-    tail: [2]u8,
+    tail: [size_class.slotCount(uniform_tail_class) - 1]u8,
     tail_count: u32,
 
-    pub fn make(grain: size_class.Grain, body_length: u64) Plan {
+    pub fn make(slab: *const Slab, body_length: u64) Plan {
+        const grain = slab.grain;
         var plan: Plan = .{
             .pages = body_length / size_class.page_bytes,
             .tail = undefined,
@@ -76,6 +83,15 @@ pub const Plan = struct {
         };
         const rest = body_length % size_class.page_bytes;
         if (rest == 0) return plan;
+        if (slab.memory_pages < uniform_tail_pages and !slab.arena.residency.is_memory_limited) {
+            const wanted = (rest - 1) / size_class.slotBytes(uniform_tail_class) + 1;
+            if (wanted > plan.tail.len) {
+                plan.pages += 1;
+            } else {
+                for (0..wanted) |_| plan.add(uniform_tail_class);
+            }
+            return plan;
+        }
         const one = grain.extentAtLeast(rest);
         const first = grain.extentFor(rest);
         const reached = size_class.slotBytes(first);
@@ -136,8 +152,11 @@ pub fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
         return false;
     }
     if (!slab.arena.residency.is_memory_limited or body_length <= inline_bytes_crowded) return true;
-    return body_length <= inline_bytes_limited and
-        slab.pages.headPageCount() < slab.arena.headPagesMax() * 3 / 4;
+    return body_length <= inline_bytes_limited and !areHeadsCrowded(slab);
+}
+
+pub fn areHeadsCrowded(slab: *const Slab) bool {
+    return slab.pages.headPageCount() >= slab.arena.headPagesMax() * 3 / 4;
 }
 
 fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
@@ -149,16 +168,15 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
         if (!slab.arena.residency.isWritable()) return error.NoSpace;
         entries = entries_unknown;
         if (spec.body_length != length_unknown) {
-            entries = Plan.make(slab.grain, spec.body_length).count();
+            entries = Plan.make(slab, spec.body_length).count();
         }
         if (entries > entries_inline_max) entries = 0;
     }
-    const table_bytes = 8 + @sizeOf(ExtentHeader) + entries * @sizeOf(Extent);
-    const bytes = head + if (is_inline) spec.body_length else table_bytes;
-    const class = slab.head_grain.headFor(@intCast(bytes));
+    const bytes = head + if (is_inline) spec.body_length else object_layout.tableBytes(entries);
+    const class = head_classes.choose(slab, @intCast(bytes));
     if (class == size_class.none) return error.TooLarge;
-    const ref = try reclaim.allocate(slab, class, blocking);
-    const object = slab.pages.object(ref);
+    const location = try reclaim.allocate(slab, class, blocking);
+    const object = slab.pages.objectAt(location);
     writeHead(slab, object, spec, class, is_inline);
     if (!is_inline) {
         slab.extentHeader(object).* = .{
@@ -219,7 +237,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
 }
 
 fn reserve(slab: *Slab, object: *Object, body_length: u64, blocking: Blocking) reclaim.Error!void {
-    const plan = Plan.make(slab.grain, body_length);
+    const plan = Plan.make(slab, body_length);
     for (0..plan.pages) |_| try append(slab, object, size_class.page_class, blocking);
     for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class, blocking);
 }
@@ -229,12 +247,12 @@ fn append(slab: *Slab, object: *Object, class: u8, blocking: Blocking) reclaim.E
     const header = slab.extentHeader(object);
     const count = header.count.load(.monotonic);
     if (count == header.capacity) try growTable(slab, object, header, blocking);
-    const ref = try reclaim.allocate(slab, class, blocking);
-    reclaim.ownerOf(slab, ref).store(slab.refOf(object), .release);
+    const location = try reclaim.allocate(slab, class, blocking);
+    reclaim.ownerOf(slab, location).store(slab.refOf(object), .release);
     const table = slab.extentTable(header);
     const start = if (count == 0) 0 else table[count - 1].end;
     table[count] = .{
-        .ref = ref,
+        .granule = location.granule(),
         .end = start + @as(u32, @intCast(size_class.slotBytes(class) / unit_bytes)),
     };
     header.count.store(count + 1, .release);
@@ -252,21 +270,21 @@ fn growTable(
     const class = slab.grain.extentAtLeast(wanted);
     const capacity = (size_class.slotBytes(class) - @sizeOf(TableHeader)) / @sizeOf(Extent);
     if (capacity <= header.capacity) return error.NoSpace;
-    const ref = try reclaim.allocate(slab, class, blocking);
+    const location = try reclaim.allocate(slab, class, blocking);
     const residency = &slab.arena.residency;
-    const bytes = reclaim.bytesOf(slab, ref);
+    const bytes = reclaim.bytesOf(slab, location);
     if (!residency.tryHold(bytes) and (blocking == .none or !residency.hold(bytes))) {
-        slab.pages.freeSlot(ref);
+        slab.pages.freeSlot(location);
         return if (blocking == .none) error.WouldWait else error.NoSpace;
     }
-    reclaim.ownerOf(slab, ref).store(slab.refOf(object), .release);
-    const table: *TableHeader = @ptrCast(slab.pages.object(ref));
+    reclaim.ownerOf(slab, location).store(slab.refOf(object), .release);
+    const table: *TableHeader = @ptrCast(slab.pages.objectAt(location));
     table.* = .{ .previous = header.table.load(.monotonic), .capacity = @intCast(capacity) };
     const entries: [*]Extent = @ptrFromInt(@intFromPtr(table) + @sizeOf(TableHeader));
     const old = slab.extents(object);
     @memcpy(entries[0..old.len], old);
     header.capacity = @intCast(capacity);
-    header.table.store(ref, .release);
+    header.table.store(location.granule(), .release);
 }
 
 /// Free an object that was never exposed to readers.
@@ -459,7 +477,8 @@ pub fn markDead(slab: *Slab, fill: *Object) void {
     close(slab);
 }
 
-fn close(slab: *Slab) void {
+/// Count a fill as ended.
+pub fn close(slab: *Slab) void {
     slab.counters.objects_filling.sub(1);
     _ = slab.fills_open.fetchSub(1, .acq_rel);
 }
@@ -482,7 +501,7 @@ fn trim(slab: *Slab, fill: *Object) void {
     const start = if (entries.len == 1) 0 else @as(u64, entries[entries.len - 2].end) * unit_bytes;
     if (fill.filled() > start) return;
     slab.extentHeader(fill).count.store(@intCast(entries.len - 1), .release);
-    reclaim.freeExtent(slab, entries[entries.len - 1].ref);
+    reclaim.freeExtent(slab, entries[entries.len - 1].location());
 }
 
 fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
@@ -492,7 +511,7 @@ fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
     if (length == 0) return false;
     const reserved = length - 1 + slab.extentAt(fill, length - 1).len;
     // Skip the copy if it would not save space, as with the smallest extent.
-    return reserved - length > length / 8 and Plan.make(slab.grain, length).bytes() < reserved;
+    return reserved - length > length / 8 and Plan.make(slab, length).bytes() < reserved;
 }
 
 /// Copy a finished body of unknown length into better-fitting slots. Returns a second fill, to be
@@ -512,17 +531,20 @@ pub fn compact(
     if (blocking == .none and (is_written_aside or !body_disk_reads.isInMemory(slab, fill))) {
         return error.WouldWait;
     }
-    const copy = make(slab, &specOf(fill), blocking) catch |reason| {
-        return if (reason == error.WouldWait) error.WouldWait else null;
-    };
-    copyBody(slab, fill, copy, blocking) catch |reason| {
-        end(slab, copy);
+    return beginCopy(slab, fill, blocking) catch |reason| {
         if (reason == error.Corrupt) slab.counters.objects_corrupt.add(1);
         return switch (reason) {
             error.WouldWait, error.Corrupt => |known| known,
             else => null,
         };
     };
+}
+
+/// Return a new fill with the head and the verified body of a pinned object.
+pub fn beginCopy(slab: *Slab, object: *Object, blocking: Blocking) !*Object {
+    const copy = try make(slab, &specOf(object), blocking);
+    errdefer end(slab, copy);
+    try copyBody(slab, object, copy, blocking);
     return copy;
 }
 
@@ -533,9 +555,10 @@ pub fn copyBody(
     copy: *Object,
     blocking: Blocking,
 ) (BufferError || error{Corrupt})!void {
-    if (!body_disk_reads.load(slab, fill, 0, fill.filled())) return error.Corrupt;
     while (copy.filled() < fill.filled()) {
-        var chunk = slab.chunkAt(fill, copy.filled());
+        const at = copy.filled();
+        var chunk = slab.chunkAt(fill, at);
+        if (!body_disk_reads.load(slab, fill, at, at + chunk.len)) return error.Corrupt;
         try write(slab, copy, &chunk, blocking);
     }
     if (copy.body_crc32c != fill.body_crc32c) return error.Corrupt;

@@ -23,11 +23,14 @@ const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 
 pub const entries_per_bucket = 8;
-/// The initial table is sized for an arena full of 16 KiB objects.
+/// The initial table is sized for an arena full of 16 KiB objects, up to 512 KiB.
+const bucket_count_first_max = 8192;
 const arena_bytes_per_entry_first = 16 * 1024;
 /// The largest table is three quarters full if the arena holds only 256-byte slots.
 const arena_bytes_per_entry_last = 192;
 const bucket_count_min = 64;
+/// References cannot address more heads than this (arena/head_pages.zig).
+const head_bytes_max: u64 = 256 << 30;
 /// Maximum load factor, in sixteenths. At 14, about one insertion in 30,000 forces an eviction, and
 /// a third of the keys are in their second bucket.
 const full_sixteenths = 13;
@@ -78,16 +81,14 @@ pub const Index = struct {
         failpoint: *anonymous_mappings.Failpoint,
         arena_bytes: u64,
     ) anonymous_mappings.Error!Index {
-        const last = arena_bytes / arena_bytes_per_entry_last / entries_per_bucket;
+        const head_bytes: u64 = @min(arena_bytes, head_bytes_max);
+        const last = head_bytes / arena_bytes_per_entry_last / entries_per_bucket;
         var self: Index = .{
             .bucket_count_last = std.math.ceilPowerOfTwoAssert(u64, @max(last, bucket_count_min)),
         };
         const wanted = arena_bytes / arena_bytes_per_entry_first / entries_per_bucket;
-        try self.open(
-            failpoint,
-            0,
-            std.math.ceilPowerOfTwoAssert(u64, @max(wanted, bucket_count_min)),
-        );
+        const first = std.math.clamp(wanted, bucket_count_min, bucket_count_first_max);
+        try self.open(failpoint, 0, std.math.ceilPowerOfTwoAssert(u64, first));
         return self;
     }
 
@@ -235,13 +236,20 @@ pub const Index = struct {
         hash: u64,
         ref: u32,
     ) ?u32 {
+        const is_full = self.used.load(.monotonic) >= self.capacity() / 16 * full_sixteenths;
         if (self.now().is_growing) {
             if (self.move(epoch)) |victim| return victim;
-        } else if (self.used.load(.monotonic) >= self.capacity() / 16 * full_sixteenths) {
+        } else if (is_full) {
             self.grow(failpoint);
         }
         const value = @as(u64, tagOf(hash)) << 32 | ref;
-        if (self.place(value)) {
+        var is_placed = self.place(value);
+        // Rarely, no entry can move although the table is not full.
+        if (!is_placed and !is_full and !self.now().is_growing) {
+            self.grow(failpoint);
+            is_placed = self.place(value);
+        }
+        if (is_placed) {
             _ = self.used.fetchAdd(1, .monotonic);
             return null;
         }

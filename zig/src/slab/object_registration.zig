@@ -32,7 +32,8 @@ pub fn insert(slab: *Slab, object: *Object) void {
 /// Journal this object as the only one of its hash to recover after a host crash. Requires the slab
 /// lock.
 pub fn keep(slab: *Slab, object: *Object) void {
-    slab.journal.append(.keep, object.hash, slab.refOf(object), object.generation.load(.monotonic));
+    const tag = slab.locationOf(object).tag();
+    slab.journal.append(.keep, object.hash, tag, object.generation.load(.monotonic));
 }
 
 /// Add an object to the index and the eviction queue, and return whether it replaced another.
@@ -160,29 +161,31 @@ fn findPinned(slab: *Slab, hash: Hash, key: []const u8, effect: *purge.Effect) ?
 /// Pin and return the next indexed object at or after `cursor`, and advance the cursor. An object
 /// relocated during the iteration may be returned twice or not at all.
 pub fn scan(slab: *Slab, cursor: *u64) ?*Object {
-    const page_units = size_class.page_bytes / object_layout.unit_bytes;
-    while (cursor.* / page_units < slab.arena.pageCount()) {
+    const page_units = object_layout.page_units;
+    while (cursor.* / page_units < slab.pages.heads.end()) {
         const ticket = slab.epochs.enterGuest();
         defer slab.epochs.leaveGuest(ticket);
-        const page: u32 = @intCast(cursor.* / page_units);
-        const class = slab.pages.table.items[page].class.load(.acquire);
+        const number = cursor.* / page_units;
+        const page = slab.pages.heads.pageAt(number);
+        const class = slab.pages.classAt(page);
         if (class < size_class.head_count) {
             const units = size_class.slotBytes(class) / object_layout.unit_bytes;
             var slot: u32 = @intCast((cursor.* % page_units + units - 1) / units);
             while (slot < size_class.slotCount(class)) : (slot += 1) {
-                const ref = slot_allocator.refOf(page, class, slot);
-                if (tryPinIndexed(slab, slab.pages.object(ref))) |object| {
-                    cursor.* = @as(u64, ref) + units;
+                const location = slot_allocator.locate(page, class, slot);
+                if (tryPinIndexed(slab, slab.pages.objectAt(location))) |object| {
+                    cursor.* = number * page_units + location.unit + units;
                     return object;
                 }
             }
         }
-        cursor.* = (@as(u64, page) + 1) * page_units;
+        cursor.* = (number + 1) * page_units;
     }
     return null;
 }
 
-fn tryPinIndexed(slab: *Slab, object: *Object) ?*Object {
+/// Pin the object in a head slot if it is indexed. Call inside an epoch.
+pub fn tryPinIndexed(slab: *Slab, object: *Object) ?*Object {
     if (object.generation.load(.acquire) == 0) return null;
     if (object.state() != .live or !object.isIndexed()) return null;
     return slab.pinHandle(slab.handleOf(object));
@@ -232,7 +235,7 @@ fn setTimes(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, s
     slab.journal.append(
         .stale,
         object.hash,
-        slab.refOf(object),
+        slab.locationOf(object).tag(),
         object.generation.load(.monotonic),
     );
 }

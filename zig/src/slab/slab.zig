@@ -6,7 +6,7 @@
 //! maintenance/reclaim.zig) hold the single slab lock for short steps. The slab does not parse
 //! HTTP.
 //!
-//! A reference (`ref`) is a slot's offset in 64-byte units. A handle is a reference plus a
+//! A reference (`ref`) names a head slot (arena/head_pages.zig). A handle is a reference plus a
 //! generation.
 //!
 //! Invariants:
@@ -40,6 +40,7 @@ const eviction = @import("maintenance/eviction.zig");
 const purge = @import("purge/purge.zig");
 const relocation = @import("maintenance/relocation.zig");
 const deferred_removals = @import("deferred_removals.zig");
+const resize = @import("maintenance/resize.zig");
 const stats = @import("stats.zig");
 const reclaim = @import("maintenance/reclaim.zig");
 
@@ -49,6 +50,7 @@ pub const State = object_layout.State;
 const revalidation_rounds = @import("revalidation_rounds.zig");
 const Pins = @import("../arena/access_counters.zig").Pins;
 const Usage = @import("../eviction/usage.zig").Usage;
+const Location = object_layout.Location;
 const Extent = object_layout.Extent;
 const ExtentHeader = object_layout.ExtentHeader;
 const unit_bytes = object_layout.unit_bytes;
@@ -72,7 +74,8 @@ pub const Options = struct {
     skip_residency_audit: bool = false,
 };
 
-pub const OpenError = error{ NoMemory, System, Invalid };
+/// NoSpace means that the file cannot shrink, because its uploads would not fit.
+pub const OpenError = error{ NoMemory, System, Invalid, NoSpace };
 
 pub const Slab = struct {
     arena: arena_module.Arena,
@@ -80,7 +83,7 @@ pub const Slab = struct {
     index: slab_index.Index,
     epochs: epoch.Epochs,
     readers: anonymous_mappings.Table(epoch.Reader),
-    /// Per granule, the object that owns the extent starting there, or 0.
+    /// Per granule, the object that owns the extent starting there; see `reclaim.ownerOf`.
     owners: anonymous_mappings.Table(Atomic(u32)),
     eviction: eviction.Eviction,
     counters: stats.Counters = .{},
@@ -88,8 +91,9 @@ pub const Slab = struct {
     deferred: deferred_removals.Queue = .{},
     rebalancing: page_rebalance.State = .{},
     mover: relocation.Mover = .{},
-    /// Size classes for heads, chosen by the memory budget because heads stay in memory.
-    head_grain: size_class.Grain,
+    memory_pages: u32,
+    /// False while the file is shrinking, when an allocation must not displace an upload.
+    may_evict: bool = true,
     grain: size_class.Grain,
     failpoint: anonymous_mappings.Failpoint,
     mutex: Mutex = .{},
@@ -111,28 +115,49 @@ pub const Slab = struct {
 
     /// Create a slab or reopen its cache file. On error.System, `errno` receives the cause.
     pub fn open(options: Options, errno: *i32) OpenError!*Slab {
-        const length, const memory_bytes, const reader_count = try resolveSizes(options);
+        const self = try create(options, errno);
+        const page_end: u32 = @intCast(options.arena_bytes / size_class.page_bytes);
+        if (page_end < self.arena.pageCount()) {
+            try self.shrinkAndClose(page_end, errno);
+            return open(options, errno);
+        }
+        errdefer self.destroy();
+        maintenance_thread.start(self) catch return error.NoMemory;
+        return self;
+    }
 
+    /// The superblock keeps the record of a host crash, so that the purges are still replayed.
+    fn shrinkAndClose(self: *Slab, page_end: u32, errno: *i32) OpenError!void {
+        defer self.destroy();
+        defer self.leaveFile();
+        recovery_scan.run(self);
+        // Interruptions from here on must not count as failed scans, which discard the file.
+        self.arena.block.attempts = 0;
+        self.arena.heartbeat(self.generation.load(.monotonic));
+        errno.* = @backingInt(std.c.E.IO);
+        try resize.vacate(self, page_end);
+        if (self.journal.has_failed.load(.acquire)) return error.System;
+        try self.arena.shrink(page_end, errno);
+    }
+
+    /// Set up a slab without its maintenance thread. An existing file may be larger than requested.
+    fn create(options: Options, errno: *i32) OpenError!*Slab {
+        const length, const memory_bytes, const reader_count = try resolveSizes(options);
+        const memory_pages: u32 = @intCast(memory_bytes / size_class.page_bytes);
         var failpoint: anonymous_mappings.Failpoint = .{ .fail_at = options.fail_allocation };
         const region = try anonymous_mappings.map(&failpoint, @sizeOf(Slab));
         errdefer anonymous_mappings.unmap(region);
         const self: *Slab = @ptrCast(@alignCast(region.ptr));
         var readers = try anonymous_mappings.Table(epoch.Reader).init(&failpoint, reader_count);
         errdefer readers.deinit();
-        const granule_count = length / size_class.granule_bytes;
-        var owners = try anonymous_mappings.Table(Atomic(u32)).init(&failpoint, granule_count);
-        errdefer owners.deinit();
-        var index = try slab_index.Index.init(&failpoint, length);
-        errdefer index.deinit();
-        self.arena = try arena_module.Arena.open(
-            &failpoint,
-            options.path,
-            length,
-            options.hash_key,
-            errno,
-        );
+        self.arena = try .open(&failpoint, options.path, length, options.hash_key, errno);
         errdefer self.arena.close();
-        var pages = try slot_allocator.Pages.init(&self.arena, &failpoint);
+        const granules = self.arena.bytes.len / size_class.granule_bytes;
+        var owners = try anonymous_mappings.Table(Atomic(u32)).initSparse(&failpoint, granules);
+        errdefer owners.deinit();
+        var index = try slab_index.Index.init(&failpoint, self.arena.bytes.len);
+        errdefer index.deinit();
+        var pages = try slot_allocator.Pages.init(&self.arena, &failpoint, memory_pages);
         errdefer pages.deinit();
         const arena = self.arena;
         var removals: removal_journal.Journal = .{};
@@ -151,8 +176,8 @@ pub const Slab = struct {
             .readers = readers,
             .owners = owners,
             .eviction = queues,
-            .head_grain = size_class.Grain.of(@intCast(memory_bytes / size_class.page_bytes)),
-            .grain = size_class.Grain.of(arena.pageCount()),
+            .memory_pages = memory_pages,
+            .grain = size_class.Grain.of(@intCast(length / size_class.page_bytes)),
             .failpoint = failpoint,
             .hash_key = hash_key,
             .checksum_seed = crc32c.of(&hash_key),
@@ -161,15 +186,15 @@ pub const Slab = struct {
                 .scrub_bytes_per_s = options.scrub_bytes_per_s,
                 .skip_residency_audit = options.skip_residency_audit,
             },
-            .object_bytes_max = if (options.object_bytes_max == 0)
-                length / 4
-            else
-                options.object_bytes_max,
+            .object_bytes_max = @min(
+                if (options.object_bytes_max == 0) length / 4 else options.object_bytes_max,
+                object_layout.body_bytes_max,
+            ),
             .generation = .init(arena.block.generation),
             .region = region,
         };
         errdefer self.recovery.deinit();
-        try self.begin(options, errno);
+        try self.begin(options, length, errno);
         return self;
     }
 
@@ -193,12 +218,12 @@ pub const Slab = struct {
         return .{ length, memory_bytes, reader_count };
     }
 
-    fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
+    fn begin(self: *Slab, options: Options, length: u64, errno: *i32) OpenError!void {
         if (self.arena.isFile()) {
             try self.arena.manageMemory(
                 &self.failpoint,
                 options.path.?,
-                options.memory_bytes,
+                if (options.memory_bytes < length) options.memory_bytes else 0,
                 errno,
             );
         }
@@ -206,7 +231,6 @@ pub const Slab = struct {
             self.journal.removed.recordAll();
         }
         if (self.arena.previous.isReusable()) try recovery_scan.prepare(self, &self.failpoint);
-        maintenance_thread.start(self) catch return error.NoMemory;
     }
 
     /// Close and free the slab. Fails with error.Busy while an object is pinned, a fill is open or
@@ -228,6 +252,10 @@ pub const Slab = struct {
             return error.Busy;
         }
         if (self.arena.isFile()) self.leaveFile();
+        self.destroy();
+    }
+
+    fn destroy(self: *Slab) void {
         self.recovery.deinit();
         self.purge.deinit();
         self.changes.deinit();
@@ -239,12 +267,6 @@ pub const Slab = struct {
         self.readers.deinit();
         self.arena.close();
         anonymous_mappings.unmap(self.region);
-    }
-
-    /// Return the bytes of bookkeeping outside the arena: index, pages, extent owners and readers.
-    pub fn sideBytes(self: *const Slab) u64 {
-        return self.index.byteCount() + self.pages.byteCount() + @sizeOf(Slab) +
-            self.owners.items.len * @sizeOf(u32) + self.readers.items.len * @sizeOf(epoch.Reader);
     }
 
     /// Sync the file and mark it cleanly closed. A failure here is detected at the next start.
@@ -287,6 +309,7 @@ pub const Slab = struct {
 
     pub fn unlock(self: *Slab) void {
         self.mutex.unlock();
+        if (maintenance_thread.hasWrites(self)) self.maintenance.activity.notify();
     }
 
     pub fn registerReader(self: *Slab) error{TooManyReaders}!u32 {
@@ -320,6 +343,7 @@ pub const Slab = struct {
         return if (self.purge.match(object) == .none) object else null;
     }
 
+    pub const checkpoint = maintenance_thread.checkpoint;
     pub const rate = admission.rate;
     pub const findMany = batched_lookup.findMany;
     pub const needsRevalidation = revalidation_rounds.isDue;
@@ -336,6 +360,7 @@ pub const Slab = struct {
     /// Record a hit for the eviction policy. The cache file is not written.
     pub inline fn touch(self: *Slab, object: *Object) void {
         self.eviction.touch(self, object);
+        self.maintenance.activity.notify();
     }
 
     /// Clear NC_OBJECT_PREFETCHED. Returns true only for the caller that cleared it.
@@ -357,8 +382,12 @@ pub const Slab = struct {
         return self.pages.counters.pinsAt(self.refOf(object));
     }
 
-    pub fn refOf(self: *const Slab, object: *const Object) u32 {
-        return @intCast((@intFromPtr(object) - @intFromPtr(self.arena.bytes.ptr)) / unit_bytes);
+    pub inline fn locationOf(self: *const Slab, object: *const Object) Location {
+        return .ofOffset(@intFromPtr(object) - @intFromPtr(self.arena.bytes.ptr));
+    }
+
+    pub inline fn refOf(self: *const Slab, object: *const Object) u32 {
+        return self.pages.heads.refOf(self.locationOf(object));
     }
 
     pub fn handleOf(self: *Slab, object: *Object) u64 {
@@ -370,11 +399,13 @@ pub const Slab = struct {
     pub fn objectOf(self: *Slab, handle: u64) ?*Object {
         const ref: u32 = @truncate(handle);
         const generation: u32 = @truncate(handle >> 32);
-        if (generation == 0 or slot_allocator.pageOf(ref) >= self.arena.pageCount()) return null;
-        const class = self.pages.classOf(ref);
+        const number = ref / object_layout.page_units;
+        if (generation == 0 or number >= self.pages.heads.end()) return null;
+        const location = self.pages.heads.locationOf(ref);
+        const class = self.pages.classOf(location);
         if (class >= size_class.head_count) return null;
-        if (slot_allocator.slotOf(ref, class) == null) return null;
-        const object = self.pages.object(ref);
+        if (slot_allocator.slotOf(location, class) == null) return null;
+        const object = self.pages.objectAt(location);
         return if (object.generation.load(.acquire) == generation) object else null;
     }
 
@@ -431,10 +462,14 @@ pub const Slab = struct {
         return self.extentTable(header)[0..count];
     }
 
+    pub fn tableAt(self: *Slab, granule: u32) *object_layout.TableHeader {
+        return @ptrCast(self.pages.objectAt(.ofGranule(granule)));
+    }
+
     pub fn extentTable(self: *Slab, header: *ExtentHeader) [*]Extent {
         const table = header.table.load(.acquire);
         if (table == 0) return @ptrFromInt(@intFromPtr(header) + @sizeOf(ExtentHeader));
-        const table_address = @intFromPtr(self.pages.object(table));
+        const table_address = @intFromPtr(self.tableAt(table));
         return @ptrFromInt(table_address + @sizeOf(object_layout.TableHeader));
     }
 
@@ -451,7 +486,7 @@ pub const Slab = struct {
         }
         const start = if (low == 0) 0 else @as(u64, entries[low - 1].end) * unit_bytes;
         const end = @as(u64, entries[low].end) * unit_bytes;
-        const base: [*]u8 = @ptrCast(self.pages.object(entries[low].ref));
+        const base: [*]u8 = @ptrCast(self.pages.objectAt(entries[low].location()));
         return base[offset - start .. end - start];
     }
 };

@@ -6,7 +6,8 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const size_class = @import("../size_class.zig");
 const Slab = @import("slab.zig").Slab;
-const Object = @import("../arena/object_layout.zig").Object;
+const object_layout = @import("../arena/object_layout.zig");
+const Object = object_layout.Object;
 
 pub const Counter = struct {
     value: Atomic(u64) = .init(0),
@@ -24,6 +25,8 @@ pub const Counter = struct {
 
 pub const ClassCounters = struct {
     live: Counter = .{},
+    /// Live heads for which this is the smallest possible class.
+    fitting: Counter = .{},
     requested: Counter = .{},
     evictions: Counter = .{},
 };
@@ -63,6 +66,12 @@ pub fn account(slab: *Slab, object: *Object, direction: Direction) void {
     apply(&counters.body_bytes_live, body, direction);
     const head = &counters.classes[object.size_class];
     apply(&head.live, 1, direction);
+    const rest = if (slab.extentHeaderIfAny(object)) |header|
+        object_layout.tableBytes(header.inline_capacity)
+    else
+        body;
+    const tightest = @min(size_class.smallestHead(object.headLength() + rest), object.size_class);
+    apply(&counters.classes[tightest].fitting, 1, direction);
     if (!object.hasExtents()) {
         apply(&head.requested, object.headLength() + body, direction);
         return;
@@ -71,7 +80,7 @@ pub fn account(slab: *Slab, object: *Object, direction: Direction) void {
     var start: u64 = 0;
     for (slab.extents(object)) |extent| {
         const end = @as(u64, extent.end) * 64;
-        const class = &counters.classes[slab.pages.classOf(extent.ref)];
+        const class = &counters.classes[slab.pages.classOf(extent.location())];
         apply(&class.live, 1, direction);
         apply(&class.requested, @min(end, @max(body, start)) - start, direction);
         start = end;

@@ -93,7 +93,7 @@ fn markVerified(slab: *Slab, object: *Object) void {
 
 /// Verify the header and body of a pinned object. Used by the scrubber.
 pub fn verifyObject(slab: *Slab, object: *Object) bool {
-    const class = slab.pages.classOf(slab.refOf(object));
+    const class = slab.pages.classOf(slab.locationOf(object));
     slab.lock();
     const is_intact = checksum.isHeaderIntact(slab, object, class);
     if (!is_intact) removeCorruptHeader(slab, object);

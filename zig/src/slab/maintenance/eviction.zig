@@ -37,11 +37,14 @@ const listed = Usage.released - 1;
 const Store = struct {
     slab: *Slab,
 
+    inline fn classOf(self: Store, ref: u32) u8 {
+        return self.slab.pages.classOf(self.slab.pages.heads.locationOf(ref));
+    }
     pub inline fn node(self: Store, ref: u32) *eviction_list.Node {
         return self.slab.pages.object(ref).evictionNode();
     }
     pub inline fn usage(self: Store, ref: u32) *Usage {
-        return self.slab.pages.usageAt(ref, self.slab.pages.classOf(ref));
+        return self.slab.pages.usageAt(ref, self.classOf(ref));
     }
     pub inline fn hash(self: Store, ref: u32) u64 {
         return self.slab.pages.object(ref).hash;
@@ -78,10 +81,10 @@ pub const Eviction = struct {
     /// Whether space has ever been needed.
     has_been_full: bool = false,
     rejection_count: u64 = 0,
-    expiry_page: u32 = 0,
+    expiry_number: u32 = 0,
     expiry_slot: u32 = 0,
     /// Where `findIdle` continues in each head class.
-    hands: [size_class.head_count]struct { page: u32 = 0, slot: u32 = 0 } = @splat(.{}),
+    hands: [size_class.head_count]struct { number: u32 = 0, slot: u32 = 0 } = @splat(.{}),
 
     pub fn init(
         failpoint: *anonymous_mappings.Failpoint,
@@ -140,7 +143,7 @@ pub const Eviction = struct {
         const store: Store = .{ .slab = slab };
         const old, const new = .{ slab.refOf(from), slab.refOf(to) };
         if (store.usage(old).queue != listed) return self.policy.ranks.replace(store, old, new);
-        self.released[slab.pages.classOf(old)].replace(store, old, new);
+        self.released[store.classOf(old)].replace(store, old, new);
     }
 
     /// Release the next object of any class. The caller must evict it if it has extents. Returns
@@ -176,12 +179,12 @@ pub const Eviction = struct {
     }
 
     fn list(self: *Eviction, store: Store, ref: u32) void {
-        self.released[store.slab.pages.classOf(ref)].pushNewest(store, ref);
+        self.released[store.classOf(ref)].pushNewest(store, ref);
         store.usage(ref).queue = listed;
     }
 
     fn unlist(self: *Eviction, store: Store, ref: u32) void {
-        self.released[store.slab.pages.classOf(ref)].remove(store, ref);
+        self.released[store.classOf(ref)].remove(store, ref);
         store.usage(ref).queue = Usage.released;
     }
 
@@ -200,15 +203,16 @@ pub const Eviction = struct {
         var found: ?Idle = null;
         var compared: u32 = 0;
         var turned: u32 = 0;
-        while (compared < compared_count and turned <= slab.arena.pageCount()) {
-            if (slab.pages.table.items[hand.page].class.load(.monotonic) != class or
+        while (compared < compared_count and turned <= slab.pages.heads.end()) {
+            const page = slab.pages.heads.pageAt(hand.number);
+            if (slab.pages.classAt(page) != class or
                 hand.slot == size_class.slotCount(class))
             {
-                hand.* = .{ .page = (hand.page + 1) % slab.arena.pageCount() };
+                hand.* = .{ .number = (hand.number + 1) % slab.pages.heads.end() };
                 turned += 1;
                 continue;
             }
-            const object = slab.pages.object(slot_allocator.refOf(hand.page, class, hand.slot));
+            const object = slab.pages.objectAt(slot_allocator.locate(page, class, hand.slot));
             hand.slot += 1;
             if (object.generation.load(.acquire) == 0 or
                 !object.isIndexed() or
@@ -230,14 +234,15 @@ pub const Eviction = struct {
         const now = self.policy.clock.wall_s.load(.monotonic);
         if (now == 0) return null;
         for (0..expiry_steps) |_| {
-            const class = slab.pages.table.items[self.expiry_page].class.load(.monotonic);
+            const page = slab.pages.heads.pageAt(self.expiry_number);
+            const class = slab.pages.classAt(page);
             if (class >= size_class.head_count or self.expiry_slot >= size_class.slotCount(class)) {
                 self.expiry_slot = 0;
-                self.expiry_page = (self.expiry_page + 1) % slab.arena.pageCount();
+                self.expiry_number = (self.expiry_number + 1) % slab.pages.heads.end();
                 continue;
             }
             const object =
-                slab.pages.object(slot_allocator.refOf(self.expiry_page, class, self.expiry_slot));
+                slab.pages.objectAt(slot_allocator.locate(page, class, self.expiry_slot));
             self.expiry_slot += 1;
             if (object.generation.load(.acquire) == 0 or !object.isIndexed()) continue;
             if (object.state() == .live and

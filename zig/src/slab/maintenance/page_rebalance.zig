@@ -30,6 +30,7 @@ pub const State = struct {
     evictions: [size_class.head_count]u32 = @splat(0),
     compared_class: u8 = 0,
     page_cursor: u32 = 0,
+    head_cursor: u32 = 0,
 };
 
 /// Return the slots of a class that are free or hold a released object.
@@ -49,7 +50,9 @@ pub const Search = struct {
     pub fn recordRemoval(self: *Search, slab: *Slab, object: *Object) bool {
         self.freed[object.size_class] += 1;
         if (object.hasExtents()) {
-            for (slab.extents(object)) |extent| self.freed[slab.pages.classOf(extent.ref)] += 1;
+            for (slab.extents(object)) |extent| {
+                self.freed[slab.pages.classOf(extent.location())] += 1;
+            }
         }
         return self.freed[self.recipient] > 0 or
             (self.freed[size_class.page_class] > 0 and !slab.pages.isAtBound(self.recipient));
@@ -93,9 +96,9 @@ pub fn moveIdlePage(slab: *Slab, recipient: u8, own_idleness: u32) bool {
 
 /// Start moving any page of another class, as the last resort. Returns whether one was found.
 pub fn moveAnyPage(slab: *Slab, recipient: u8) bool {
-    for (0..@min(pages_scanned_max, slab.arena.pageCount())) |_| {
-        const page = advanceCursor(slab);
-        const class = slab.pages.table.items[page].class.load(.monotonic);
+    var pages: PageScan = .init(slab, slab.pages.isAtBound(recipient));
+    while (pages.next(slab)) |page| {
+        const class = slab.pages.classAt(page);
         if (class == size_class.none or !mayDonate(slab, class, recipient)) continue;
         if (move(slab, page)) return true;
     }
@@ -106,18 +109,17 @@ pub fn moveAnyPage(slab: *Slab, recipient: u8) bool {
 /// limited and worth far more than disk-backed ones.
 fn mayDonate(slab: *const Slab, donor: u8, recipient: u8) bool {
     if (donor == recipient) return false;
-    if (!slab.arena.residency.is_memory_limited) return true;
-    if (size_class.isHead(donor)) return size_class.isHead(recipient);
-    return !slab.pages.isAtBound(recipient);
+    if (!size_class.isHead(donor)) return !slab.pages.isAtBound(recipient);
+    return size_class.isHead(recipient) or !slab.arena.residency.is_memory_limited;
 }
 
 /// Start moving one of the pages of `donor` that have the most free slots.
 fn moveEmptiestPage(slab: *Slab, donor: u8) bool {
     const Candidate = struct { page: u32 = slot_allocator.none, free_count: i64 = -1 };
     var candidates: [candidates_max]Candidate = @splat(.{});
-    for (0..@min(pages_scanned_max, slab.arena.pageCount())) |_| {
-        const page = advanceCursor(slab);
-        if (slab.pages.table.items[page].class.load(.monotonic) != donor) continue;
+    var pages: PageScan = .init(slab, size_class.isHead(donor));
+    while (pages.next(slab)) |page| {
+        if (slab.pages.classAt(page) != donor) continue;
         var next: Candidate = .{ .page = page, .free_count = slab.pages.freeCount(page, donor) };
         for (&candidates) |*candidate| {
             if (next.free_count > candidate.free_count) std.mem.swap(Candidate, candidate, &next);
@@ -129,10 +131,26 @@ fn moveEmptiestPage(slab: *Slab, donor: u8) bool {
     return false;
 }
 
-fn advanceCursor(slab: *Slab) u32 {
-    slab.rebalancing.page_cursor = (slab.rebalancing.page_cursor + 1) % slab.arena.pageCount();
-    return slab.rebalancing.page_cursor;
-}
+/// Iterator over the next few pages. Head pages have their own, since a large file has few of them.
+const PageScan = struct {
+    is_for_heads: bool,
+    end: u32,
+    left: u32,
+
+    fn init(slab: *const Slab, is_for_heads: bool) PageScan {
+        const end = if (is_for_heads) slab.pages.heads.end() else slab.arena.usedEnd();
+        return .{ .is_for_heads = is_for_heads, .end = end, .left = @min(pages_scanned_max, end) };
+    }
+
+    fn next(self: *PageScan, slab: *Slab) ?u32 {
+        if (self.left == 0) return null;
+        self.left -= 1;
+        const state = &slab.rebalancing;
+        const cursor = if (self.is_for_heads) &state.head_cursor else &state.page_cursor;
+        cursor.* = (cursor.* + 1) % self.end;
+        return if (self.is_for_heads) slab.pages.heads.pageAt(cursor.*) else cursor.*;
+    }
+};
 
 /// Start emptying a page, which becomes free through `reclaim`.
 fn move(slab: *Slab, page: u32) bool {

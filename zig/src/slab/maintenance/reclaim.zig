@@ -17,7 +17,7 @@ const page_rebalance = @import("page_rebalance.zig");
 const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object_layout.zig").Object;
-const TableHeader = @import("../../arena/object_layout.zig").TableHeader;
+const Location = @import("../../arena/object_layout.zig").Location;
 
 /// Backoff while waiting for readers: yields, then sleeps, about 20 ms in total.
 const waits_max = 200;
@@ -127,44 +127,50 @@ pub fn freeSlots(slab: *Slab, object: *Object) void {
     if (object.isQuarantined()) return object.close();
     const own = slab.refOf(object);
     if (object.hasExtents()) {
-        for (slab.extents(object)) |extent| freeExtentOf(slab, own, extent.ref);
+        for (slab.extents(object)) |extent| freeExtentOf(slab, own, extent.location());
         var table = slab.extentHeader(object).table.load(.monotonic);
         while (table != 0) {
-            const header: *TableHeader = @ptrCast(slab.pages.object(table));
-            const previous = header.previous;
-            freeExtentOf(slab, own, table);
+            const previous = slab.tableAt(table).previous;
+            freeExtentOf(slab, own, .ofGranule(table));
             table = previous;
         }
     }
-    if (sys.is_simulated) sys.poison(bytesOf(slab, own)[@sizeOf(Object)..]);
+    if (sys.is_simulated) sys.poison(bytesOf(slab, slab.locationOf(object))[@sizeOf(Object)..]);
     object.close();
-    slab.pages.freeSlot(own);
+    slab.pages.freeSlot(slab.locationOf(object));
 }
 
-fn freeExtentOf(slab: *Slab, owner: u32, ref: u32) void {
-    if (ownerOf(slab, ref).load(.monotonic) == owner) freeExtent(slab, ref);
+fn freeExtentOf(slab: *Slab, owner: u32, location: Location) void {
+    if (ownerOf(slab, location).load(.monotonic) == owner) freeExtent(slab, location);
 }
 
-pub fn freeExtent(slab: *Slab, ref: u32) void {
-    slab.arena.residency.releaseHold(bytesOf(slab, ref));
-    if (sys.is_simulated) sys.poison(bytesOf(slab, ref));
-    ownerOf(slab, ref).store(0, .release);
-    slab.pages.freeSlot(ref);
+pub fn freeExtent(slab: *Slab, location: Location) void {
+    slab.arena.residency.releaseHold(bytesOf(slab, location));
+    if (sys.is_simulated) sys.poison(bytesOf(slab, location));
+    ownerOf(slab, location).store(0, .release);
+    slab.pages.freeSlot(location);
 }
 
-pub fn bytesOf(slab: *Slab, ref: u32) []u8 {
-    const start: [*]u8 = @ptrCast(slab.pages.object(ref));
-    return start[0..size_class.slotBytes(slab.pages.classOf(ref))];
+pub fn bytesOf(slab: *Slab, location: Location) []u8 {
+    const start: [*]u8 = @ptrCast(slab.pages.objectAt(location));
+    return start[0..size_class.slotBytes(slab.pages.classOf(location))];
 }
 
-pub fn ownerOf(slab: *Slab, ref: u32) *std.atomic.Value(u32) {
-    return &slab.owners.items[@as(u64, ref) * 64 / size_class.granule_bytes];
+/// Return the reference of the object that owns an extent, which is 0 if there is none. Pages of
+/// large extents do not touch `Slab.owners`, which would more than double their bookkeeping.
+pub fn ownerOf(slab: *Slab, location: Location) *std.atomic.Value(u32) {
+    const near = &slab.pages.table.items[location.page].owners;
+    const stride = size_class.granules_per_page / near.len;
+    const granule = location.granule();
+    if (granule % stride == 0) return &near[granule / stride % near.len];
+    return &slab.owners.items[granule];
 }
 
 /// Allocate a slot of `class`, evicting if necessary. Call without the lock and outside any epoch.
-pub fn allocate(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
+pub fn allocate(slab: *Slab, class: u8, blocking: Blocking) Error!Location {
     if (slab.is_detached) return error.NoSpace;
     if (blocking == .none) _ = slab.maintenance.taken[class].fetchAdd(1, .monotonic);
+    slab.maintenance.activity.notify();
     const found = if (slab.failpoint.passes()) take(slab, class, blocking) else error.NoSpace;
     if (found == error.NoSpace) slab.counters.allocation_failures.add(1);
     return found;
@@ -173,7 +179,7 @@ pub fn allocate(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
 /// Free three times as many slots as serving threads requested since the last call, plus a reserve
 /// for bursts, by allocating and releasing them. Runs on the maintenance thread.
 pub fn freeSpaceAhead(slab: *Slab) void {
-    var refs: [ahead_max]u32 = undefined;
+    var locations: [ahead_max]Location = undefined;
     for (&slab.maintenance.taken, 0..) |*taken, at| {
         const class: u8 = @intCast(at);
         if (taken.load(.monotonic) == 0) continue;
@@ -187,13 +193,13 @@ pub fn freeSpaceAhead(slab: *Slab) void {
                 slab.pages.pool_count.load(.monotonic) > pool_kept and
                 !slab.pages.isAtBound(class);
             if (count >= share and !is_spare) break;
-            refs[count] = take(slab, class, .none) catch |err| ref: {
+            locations[count] = take(slab, class, .none) catch |err| location: {
                 if (err == error.NoSpace) break;
                 if (evictAhead(slab, class, @min(wanted, share) -| count)) break;
-                break :ref take(slab, class, .waits) catch break;
+                break :location take(slab, class, .waits) catch break;
             };
         }
-        for (refs[0..count]) |ref| slab.pages.freeSlot(ref);
+        for (locations[0..count]) |location| slab.pages.freeSlot(location);
     }
 }
 
@@ -223,17 +229,17 @@ fn evictAhead(slab: *Slab, class: u8, count: u64) bool {
     return true;
 }
 
-fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
-    if (slab.pages.tryAllocate(class)) |ref| return ref;
+fn take(slab: *Slab, class: u8, blocking: Blocking) Error!Location {
+    if (slab.pages.tryAllocate(class)) |location| return location;
     // Eviction writes to the cache file, and must not block on it while it holds the lock.
     if (slab.arena.probe.check() == .frozen) return error.NoSpace;
     slab.lock();
     defer slab.unlock();
     var waits: u32 = 0;
     while (true) {
-        if (try takeFree(slab, class, blocking)) |ref| return ref;
+        if (try takeFree(slab, class, blocking)) |location| return location;
         _ = reclaim(slab, slab.retired.pinned.count);
-        if (try takeFree(slab, class, blocking)) |ref| return ref;
+        if (try takeFree(slab, class, blocking)) |location| return location;
         // While objects are waiting for readers, more evictions would only shrink the cache.
         const pending = slab.retired.waiting.count != 0 or
             slab.pages.hasRetired() or
@@ -243,7 +249,7 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
                 if (blocking == .none) freeSpace(slab, class) else finishSteps(slab, class);
             if (step == .failed and !pending) return error.NoSpace;
             for (0..reclaims_per_move) |_| _ = reclaim(slab, 0);
-            if (try takeFree(slab, class, blocking)) |ref| return ref;
+            if (try takeFree(slab, class, blocking)) |location| return location;
         }
         if (blocking == .none) return error.WouldWait;
         if (waits == waits_max) return error.NoSpace;
@@ -257,8 +263,8 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
 
 /// Allocate a slot without evicting. Requires the slab lock, but releases it while a pool page is
 /// read from disk for a head class.
-fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
-    if (slab.pages.allocate(class)) |ref| return ref;
+fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?Location {
+    if (slab.pages.allocate(class)) |location| return location;
     const page = slab.pages.takeFromPool(class) orelse return null;
     if (blocking == .none) {
         slab.pages.returnToPool(page);
@@ -272,11 +278,11 @@ fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
     // An unreadable page stays out of the pool until the next restart.
     if (!is_held) return error.NoSpace;
     slab.pages.returnToPool(page);
-    const ref = slab.pages.allocate(class);
-    if (ref == null or slot_allocator.pageOf(ref.?) != page) {
+    const location = slab.pages.allocate(class);
+    if (location == null or location.?.page != page) {
         slab.arena.residency.releaseHold(bytes);
     }
-    return ref;
+    return location;
 }
 
 fn pause(waits: u32) void {
@@ -310,6 +316,7 @@ fn freeSpace(slab: *Slab, class: u8) Step {
         return .freed;
     }
     if (slab.pages.emptyMagazines() or slab.pages.retireIdle(slab.epochs.now())) return .freed;
+    if (!slab.may_evict) return .failed;
     var search: page_rebalance.Search = .{ .recipient = class };
     while (slab.eviction.nextExpired(slab)) |object| {
         const is_enough = search.recordRemoval(slab, object);
@@ -371,27 +378,28 @@ pub fn evict(slab: *Slab, object: *Object) void {
 fn findLargestClass(slab: *Slab, object: *Object) u8 {
     const extents = if (object.hasExtents()) slab.extents(object) else return object.size_class;
     if (extents.len == 0) return object.size_class;
-    const first = slab.pages.classOf(extents[0].ref);
-    return @max(first, slab.pages.classOf(extents[extents.len - 1].ref));
+    const first = slab.pages.classOf(extents[0].location());
+    return @max(first, slab.pages.classOf(extents[extents.len - 1].location()));
 }
 
 /// Return the object that owns an allocated slot, or null if it has no owner yet.
 pub fn occupant(slab: *Slab, page: u32, class: u8, slot: u32) ?*Object {
-    const ref = slot_allocator.refOf(page, class, slot);
-    if (size_class.isHead(class)) return slab.pages.object(ref);
-    const owner = ownerOf(slab, ref).load(.acquire);
+    const location = slot_allocator.locate(page, class, slot);
+    if (size_class.isHead(class)) return slab.pages.objectAt(location);
+    const owner = ownerOf(slab, location).load(.acquire);
     return if (owner == 0) null else slab.pages.object(owner);
 }
 
 /// Whether any object outside quarantine is pinned. Requires the slab lock.
 pub fn anyPinned(slab: *Slab) bool {
-    for (slab.pages.table.items, 0..) |*page, index| {
-        const class = page.class.load(.monotonic);
+    for (1..slab.pages.heads.end()) |number| {
+        const index = slab.pages.heads.pageAt(number);
+        const class = slab.pages.classAt(index);
         if (class >= size_class.head_count) continue;
         for (0..size_class.slotCount(class)) |slot| {
-            if (!slab.pages.isTaken(@intCast(index), @intCast(slot))) continue;
+            if (!slab.pages.isTaken(index, @intCast(slot))) continue;
             const object =
-                slab.pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
+                slab.pages.objectAt(slot_allocator.locate(index, class, @intCast(slot)));
             if (object.isQuarantined()) continue;
             if (object.state() != .free and slab.pinsOf(object).count() != 0) return true;
         }

@@ -22,10 +22,9 @@ const deferred_removals = @import("../deferred_removals.zig");
 const reclaim = @import("reclaim.zig");
 const sys = @import("../../sys.zig");
 const threads = @import("../../threads.zig");
-const Arena = @import("../../arena/arena.zig").Arena;
 const Slab = @import("../slab.zig").Slab;
 const Object = object_layout.Object;
-const TableHeader = object_layout.TableHeader;
+const Location = object_layout.Location;
 
 const helpers_max = 3;
 const slots_max = size_class.page_bytes / 256;
@@ -35,13 +34,20 @@ const heads_ahead = 3;
 const lines_ahead = 8;
 /// Prefetch distance for index buckets, in slots.
 const entries_ahead = 8;
+/// Extent pages whose unclaimed slots are freed per acquisition of the lock.
+const pages_per_lock = 4096;
+
+/// A surplus page does not fit in memory, and only its uploads are recovered.
+const HeadPage = struct { index: u32, is_surplus: bool };
 
 pub const RecoveryScan = struct {
     /// Per extent page, the bitmap of slots claimed by recovered objects (at most 64 per page).
     claimed: anonymous_mappings.Table(u64) = .{},
     /// The class of every page at open, so that pages assigned by new fills are not scanned.
     classes: anonymous_mappings.Table(u8) = .{},
-    next_page: Atomic(u32) = .init(1),
+    /// The head pages that are to be scanned.
+    heads: anonymous_mappings.Table(HeadPage) = .{},
+    next_head: Atomic(u32) = .init(0),
     /// Number of threads still scanning.
     readers: Atomic(u32) = .init(0),
     stop: Atomic(bool) = .init(false),
@@ -62,6 +68,7 @@ pub const RecoveryScan = struct {
     pub fn deinit(self: *RecoveryScan) void {
         self.claimed.deinit();
         self.classes.deinit();
+        self.heads.deinit();
     }
 };
 
@@ -71,9 +78,10 @@ pub fn prepare(
     failpoint: *anonymous_mappings.Failpoint,
 ) anonymous_mappings.Error!void {
     const self = &slab.recovery;
-    self.claimed = try anonymous_mappings.Table(u64).init(failpoint, slab.arena.pageCount());
-    self.classes = try anonymous_mappings.Table(u8).init(failpoint, slab.arena.pageCount());
-    forgetSurplusHeads(&slab.arena);
+    self.claimed = try .initSparse(failpoint, slab.arena.usedEnd());
+    self.classes = try .init(failpoint, slab.arena.usedEnd());
+    page_recovery.prepare(&slab.pages);
+    self.heads = try .init(failpoint, slab.pages.heads.end() - 1);
     for (self.classes.items, 0..) |*class, index| {
         class.* = slab.arena.recordedClass(@intCast(index));
     }
@@ -81,25 +89,30 @@ pub fn prepare(
     self.is_scanning = true;
     self.is_done.store(false, .release);
     self.started_us = sys.monotonicMicroseconds();
-    page_recovery.prepare(&slab.pages);
-    var slots: u64 = 0;
-    for (self.classes.items[1..]) |class| {
-        if (class < size_class.head_count) slots += size_class.slotCount(class);
-    }
-    try slab.index.reserve(failpoint, slots);
+    if (self.heads.items.len > slab.arena.headPagesMax()) slab.pages.head_budget = .lifted;
+    // The objects that are dropped from surplus pages stay valid on disk for a while.
+    if (self.heads.items.len > slab.memory_pages) slab.journal.removed.recordAll();
+    try slab.index.reserve(failpoint, listHeads(slab));
 }
 
-/// Discard head pages that exceed the memory budget, which may have shrunk since the last run.
-/// Classes with the largest slots go first, because they hold the fewest objects.
-fn forgetSurplusHeads(arena: *Arena) void {
-    if (!arena.residency.is_memory_limited) return;
-    var left = arena.headPagesMax();
+/// List the head pages, and return the slots of those that fit in memory, which may have shrunk
+/// since the last run. Classes with small slots come first, because they hold the most objects.
+fn listHeads(slab: *Slab) u64 {
+    const self = &slab.recovery;
+    var count: u32 = 0;
+    var slots: u64 = 0;
     for (0..size_class.head_count) |class| {
-        for (1..arena.pageCount()) |page| {
-            if (arena.recordedClass(@intCast(page)) != class) continue;
-            if (left == 0) arena.recordClass(@intCast(page), size_class.none) else left -= 1;
+        for (1..slab.pages.heads.end()) |number| {
+            const index = slab.pages.heads.pageAt(number);
+            if (self.classes.items[index] != class) continue;
+            const is_surplus =
+                slab.arena.residency.is_memory_limited and count >= slab.memory_pages;
+            self.heads.items[number - 1] = .{ .index = index, .is_surplus = is_surplus };
+            count += 1;
+            if (!is_surplus) slots += size_class.slotCount(@intCast(class));
         }
     }
+    return slots;
 }
 
 /// Scan all pages, with helper threads if CPUs are available. Returns early if the slab is closed.
@@ -107,15 +120,10 @@ pub fn run(slab: *Slab) void {
     const self = &slab.recovery;
     slab.arena.block.attempts +|= 1;
     slab.arena.heartbeat(slab.generation.load(.monotonic));
-    for (self.classes.items, 0..) |class, page| {
-        if (class != size_class.none and !self.stop.load(.acquire)) {
-            slab.arena.residency.adopt(@intCast(page));
-        }
-    }
     var helpers: [helpers_max]?std.Thread = @splat(null);
     const cpu_count = std.Thread.getCpuCount() catch 1;
-    const pages = slab.arena.pageCount();
-    const wanted = @min(helpers_max, @min(cpu_count -| 1, pages / 64));
+    const pages = self.classes.items.len;
+    const wanted = @min(helpers_max, @min(cpu_count -| 1, self.heads.items.len / 32));
     for (helpers[0..wanted]) |*helper| {
         helper.* = threads.spawn(readPages, .{slab}) catch null;
     }
@@ -123,9 +131,18 @@ pub fn run(slab: *Slab) void {
     for (helpers) |helper| {
         if (helper) |thread| thread.join();
     }
-    if (self.stop.load(.acquire)) return;
+    // This takes a system call per page, so the objects do not wait for it.
+    for (self.classes.items, 0..) |class, page| {
+        if (self.stop.load(.acquire)) return;
+        if (class != size_class.none) slab.arena.residency.adopt(@intCast(page));
+    }
     slab.lock();
     for (1..pages) |index| {
+        if (index % pages_per_lock == 0) {
+            slab.unlock();
+            slab.arena.probe.awaitThaw();
+            slab.lock();
+        }
         page_recovery.offerUnclaimed(
             &slab.pages,
             @intCast(index),
@@ -143,38 +160,37 @@ pub fn run(slab: *Slab) void {
 
 fn readPages(slab: *Slab) void {
     const self = &slab.recovery;
-    const count = slab.arena.pageCount();
     while (!self.stop.load(.acquire)) {
-        const index = self.next_page.fetchAdd(1, .monotonic);
-        if (index >= count) return;
-        const class = self.classes.items[index];
+        const at = self.next_head.fetchAdd(1, .monotonic);
+        if (at >= self.heads.items.len) return;
+        const page = self.heads.items[at];
+        slab.arena.residency.adopt(page.index);
         // An unreadable page gets no class and stays out of the pool.
-        if (class < size_class.head_count and
-            slab.arena.residency.hold(slab.arena.pageBytes(index)))
-        {
-            readPage(slab, index, class);
+        if (slab.arena.residency.hold(slab.arena.pageBytes(page.index))) {
+            readPage(slab, page.index, self.classes.items[page.index], page.is_surplus);
         }
     }
 }
 
-fn readPage(slab: *Slab, index: u32, class: u8) void {
+fn readPage(slab: *Slab, index: u32, class: u8, is_surplus: bool) void {
     var intact: Bits = @splat(0);
     const slots = size_class.slotCount(class);
     var count: u32 = 0;
     for (0..slots) |slot| {
         if (slot + heads_ahead < slots) {
-            prefetchHead(slab, slot_allocator.refOf(index, class, @intCast(slot + heads_ahead)));
+            prefetchHead(slab, slot_allocator.locate(index, class, @intCast(slot + heads_ahead)));
         }
-        const object = slab.pages.object(slot_allocator.refOf(index, class, @intCast(slot)));
+        const object = slab.pages.objectAt(slot_allocator.locate(index, class, @intCast(slot)));
         if (object.state_word.load(.monotonic) == @backingInt(object_layout.State.live) and
             object.isIndexed())
         {
-            if (checksum.isHeaderIntact(slab, object, class)) {
+            if (!checksum.isHeaderIntact(slab, object, class)) {
+                _ = slab.recovery.torn.fetchAdd(1, .monotonic);
+            } else if (!is_surplus or object.isUpload()) {
                 intact[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
                 count += 1;
                 continue;
             }
-            _ = slab.recovery.torn.fetchAdd(1, .monotonic);
         }
         if (!object.isClosed()) object.close();
     }
@@ -184,30 +200,31 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
     defer slab.unlock();
     if (count == 0) return page_recovery.adoptEmpty(&slab.pages, index);
     for (0..slots) |slot| {
-        slab.pages.counters.pinsAt(slot_allocator.refOf(index, class, @intCast(slot))).reset(false);
+        const location = slot_allocator.locate(index, class, @intCast(slot));
+        slab.pinsOf(slab.pages.objectAt(location)).reset(false);
     }
     page_recovery.adopt(&slab.pages, index, class, &intact);
     for (0..slots) |slot| {
         if (slot + entries_ahead < slots) {
-            const later = slab.pages.object(
-                slot_allocator.refOf(index, class, @intCast(slot + entries_ahead)),
+            const later = slab.pages.objectAt(
+                slot_allocator.locate(index, class, @intCast(slot + entries_ahead)),
             );
             slab.index.prefetch(later.hash);
         }
         if (intact[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
-        const ref = slot_allocator.refOf(index, class, @intCast(slot));
-        const object = slab.pages.object(ref);
+        const location = slot_allocator.locate(index, class, @intCast(slot));
+        const object = slab.pages.objectAt(location);
         if (restore(slab, object)) continue;
         object.close();
-        slab.pages.freeSlot(ref);
+        slab.pages.freeSlot(location);
     }
     // This also unmaps an old index table, which lets the index grow again.
     _ = reclaim.reclaim(slab, 0);
 }
 
 /// Prefetch a head while earlier ones are being checked.
-fn prefetchHead(slab: *Slab, ref: u32) void {
-    const bytes: [*]const u8 = @ptrCast(slab.pages.object(ref));
+fn prefetchHead(slab: *Slab, location: Location) void {
+    const bytes: [*]const u8 = @ptrCast(slab.pages.objectAt(location));
     for (0..lines_ahead) |line| @prefetch(bytes + line * object_layout.unit_bytes, .{});
 }
 
@@ -221,7 +238,7 @@ fn restore(slab: *Slab, object: *Object) bool {
         .nothing => {},
         .remove => return supersede(self),
         .keep => |kept| {
-            if (kept.ref != slab.refOf(object) or kept.generation != generation) {
+            if (kept.tag != slab.locationOf(object).tag() or kept.generation != generation) {
                 return supersede(self);
             }
             is_stale = kept.is_stale;
@@ -264,51 +281,53 @@ fn claimAll(slab: *Slab, object: *Object) bool {
     const owner = slab.refOf(object);
     const extents = slab.extents(object);
     for (extents, 0..) |extent, taken| {
-        if (claim(slab, extent.ref, owner)) continue;
-        for (extents[0..taken]) |other| unclaim(slab, other.ref);
+        if (claim(slab, extent.location(), owner)) continue;
+        for (extents[0..taken]) |other| unclaim(slab, other.location());
         return false;
     }
     const first = slab.extentHeader(object).table.load(.monotonic);
     var table = first;
-    while (table != 0) : (table = previousOf(slab, table)) {
-        if (claim(slab, table, owner)) continue;
+    while (table != 0) : (table = slab.tableAt(table).previous) {
+        if (claim(slab, .ofGranule(table), owner)) continue;
         var other = first;
-        while (other != table) : (other = previousOf(slab, other)) unclaim(slab, other);
-        for (extents) |extent| unclaim(slab, extent.ref);
+        while (other != table) : (other = slab.tableAt(other).previous) {
+            unclaim(slab, .ofGranule(other));
+        }
+        for (extents) |extent| unclaim(slab, extent.location());
         return false;
     }
     table = first;
-    while (table != 0) : (table = previousOf(slab, table)) {
-        slab.arena.residency.markHeld(reclaim.bytesOf(slab, table));
+    while (table != 0) : (table = slab.tableAt(table).previous) {
+        slab.arena.residency.markHeld(reclaim.bytesOf(slab, .ofGranule(table)));
     }
     return true;
-}
-
-fn previousOf(slab: *Slab, table: u32) u32 {
-    const header: *const TableHeader = @ptrCast(slab.pages.object(table));
-    return header.previous;
 }
 
 const Place = struct { word: *u64, mask: u64 };
 
-fn placeOf(slab: *Slab, ref: u32) Place {
-    const slot = slot_allocator.slotOf(ref, slab.pages.classOf(ref)).?;
-    const word = &slab.recovery.claimed.items[slot_allocator.pageOf(ref)];
+fn placeOf(slab: *Slab, location: Location) Place {
+    const slot = slot_allocator.slotOf(location, slab.pages.classOf(location)).?;
+    const word = &slab.recovery.claimed.items[location.page];
     return .{ .word = word, .mask = @as(u64, 1) << @intCast(slot) };
 }
 
-fn claim(slab: *Slab, ref: u32, owner: u32) bool {
-    const place = placeOf(slab, ref);
+fn claim(slab: *Slab, location: Location, owner: u32) bool {
+    // The page may have been free at the start, and belong to a new fill.
+    const classes = slab.recovery.classes.items;
+    if (location.page >= classes.len or classes[location.page] != slab.pages.classOf(location)) {
+        return false;
+    }
+    const place = placeOf(slab, location);
     if (place.word.* & place.mask != 0) return false;
     place.word.* |= place.mask;
-    reclaim.ownerOf(slab, ref).store(owner, .release);
+    reclaim.ownerOf(slab, location).store(owner, .release);
     return true;
 }
 
-fn unclaim(slab: *Slab, ref: u32) void {
-    const place = placeOf(slab, ref);
+fn unclaim(slab: *Slab, location: Location) void {
+    const place = placeOf(slab, location);
     place.word.* &= ~place.mask;
-    reclaim.ownerOf(slab, ref).store(0, .release);
+    reclaim.ownerOf(slab, location).store(0, .release);
 }
 
 comptime {

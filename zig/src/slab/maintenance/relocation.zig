@@ -27,7 +27,7 @@ const Index = @import("../index.zig").Index;
 const revalidation_rounds = @import("../revalidation_rounds.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = object_layout.Object;
-const TableHeader = object_layout.TableHeader;
+const Location = object_layout.Location;
 const none = slot_allocator.none;
 
 /// Maximum extents of one object on one page, since the smallest extent is a granule.
@@ -150,10 +150,10 @@ fn spareSlots(slab: *Slab, class: u8) u64 {
 }
 
 fn slotsOnPage(slab: *Slab, object: *Object, page: u32) u64 {
-    var count: u64 = @intFromBool(slot_allocator.pageOf(slab.refOf(object)) == page);
+    var count: u64 = @intFromBool(slab.locationOf(object).page == page);
     if (!object.hasExtents()) return count;
     for (slab.extents(object)) |extent| {
-        count += @intFromBool(slot_allocator.pageOf(extent.ref) == page);
+        count += @intFromBool(extent.location().page == page);
     }
     return count;
 }
@@ -162,7 +162,7 @@ fn slotsOfClass(slab: *Slab, object: *Object, class: u8) u64 {
     var count: u64 = @intFromBool(object.size_class == class);
     if (!object.hasExtents()) return count;
     for (slab.extents(object)) |extent| {
-        count += @intFromBool(slab.pages.classOf(extent.ref) == class);
+        count += @intFromBool(slab.pages.classOf(extent.location()) == class);
     }
     return count;
 }
@@ -200,25 +200,24 @@ const Outcome = enum { done, no_space, pinned, impossible };
 
 /// The slots for a copy, all allocated before anything is written.
 const Slots = struct {
-    head: u32 = 0,
-    table: u32 = 0,
-    extents: [replaced_max]u32 = undefined,
+    head: Location,
+    table: ?Location = null,
+    extents: [replaced_max]Location = undefined,
     extent_count: u32 = 0,
 
     fn take(slab: *Slab, object: *Object) ?Slots {
-        var self: Slots = .{};
-        self.head = takeElsewhere(slab, object.size_class) orelse return null;
+        var self: Slots = .{ .head = takeElsewhere(slab, object.size_class) orelse return null };
         if (!object.hasExtents()) return self;
         const table = slab.extentHeader(object).table.load(.monotonic);
         if (table != 0) {
-            self.table = takeElsewhere(slab, slab.pages.classOf(table)) orelse {
+            self.table = takeElsewhere(slab, slab.pages.classOf(.ofGranule(table))) orelse {
                 return self.release(slab);
             };
         }
         for (slab.extents(object)) |extent| {
-            if (slot_allocator.pageOf(extent.ref) != slab.mover.page) continue;
-            const ref = takeElsewhere(slab, slab.mover.class) orelse return self.release(slab);
-            self.extents[self.extent_count] = ref;
+            if (extent.location().page != slab.mover.page) continue;
+            self.extents[self.extent_count] =
+                takeElsewhere(slab, slab.mover.class) orelse return self.release(slab);
             self.extent_count += 1;
         }
         return self;
@@ -226,10 +225,10 @@ const Slots = struct {
 
     /// Allocate a slot on another page. A magazine may still hold slots of the draining page;
     /// freeing them returns them to that page.
-    fn takeElsewhere(slab: *Slab, class: u8) ?u32 {
-        while (slab.pages.tryAllocate(class)) |ref| {
-            if (slot_allocator.pageOf(ref) != slab.mover.page) return ref;
-            slab.pages.freeSlot(ref);
+    fn takeElsewhere(slab: *Slab, class: u8) ?Location {
+        while (slab.pages.tryAllocate(class)) |location| {
+            if (location.page != slab.mover.page) return location;
+            slab.pages.freeSlot(location);
         }
         return null;
     }
@@ -237,17 +236,17 @@ const Slots = struct {
     /// Whether the copy can be made without disk I/O. If so, its table is now held in memory.
     fn areInMemory(self: *const Slots, slab: *Slab, object: *Object) bool {
         const residency = &slab.arena.residency;
-        for (self.extents[0..self.extent_count]) |ref| {
-            if (!residency.isResident(reclaim.bytesOf(slab, ref))) return false;
+        for (self.extents[0..self.extent_count]) |location| {
+            if (!residency.isResident(reclaim.bytesOf(slab, location))) return false;
         }
         if (self.extent_count != 0 and !body_disk_reads.isInMemory(slab, object)) return false;
-        return self.table == 0 or residency.tryHold(reclaim.bytesOf(slab, self.table));
+        return residency.tryHold(reclaim.bytesOf(slab, self.table orelse return true));
     }
 
     fn release(self: *const Slots, slab: *Slab) ?Slots {
         slab.pages.freeSlot(self.head);
-        if (self.table != 0) slab.pages.freeSlot(self.table);
-        for (self.extents[0..self.extent_count]) |ref| slab.pages.freeSlot(ref);
+        if (self.table) |table| slab.pages.freeSlot(table);
+        for (self.extents[0..self.extent_count]) |location| slab.pages.freeSlot(location);
         return null;
     }
 };
@@ -257,7 +256,7 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     // The verification pass after startup could miss an object that moves.
     if (object.isUnverified()) return .impossible;
     // Verify first, so that the new checksum cannot hide existing corruption.
-    if (!checksum.isHeaderIntact(slab, object, slab.pages.classOf(slab.refOf(object)))) {
+    if (!checksum.isHeaderIntact(slab, object, slab.pages.classOf(slab.locationOf(object)))) {
         corruption_check.removeCorruptHeader(slab, object);
         return .done;
     }
@@ -270,6 +269,14 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     const copy = copyHead(slab, object, slots.head);
     if (object.hasExtents()) copyExtents(slab, object, copy, &slots);
     slab.pinsOf(copy).openPinned();
+    commitCopy(slab, object, copy);
+    Index.replace(word, object.hash, slab.refOf(copy));
+    retireOriginal(slab, object, copy);
+    return .done;
+}
+
+/// Make a complete copy valid in the file (steps 1 and 2). Requires the slab lock.
+pub fn commitCopy(slab: *Slab, object: *const Object, copy: *Object) void {
     copy.state_word.store(@backingInt(object_layout.State.live), .release);
     copy.generation.store(object.generation.load(.monotonic), .release);
     checksum.update(slab, copy);
@@ -278,9 +285,6 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     slab.mover.notifyWatcher(slab);
     journalCopy(slab, copy);
     slab.mover.notifyWatcher(slab);
-    Index.replace(word, object.hash, slots.head);
-    retireOriginal(slab, object, copy);
-    return .done;
 }
 
 /// If the journal has a record for the object, append one that refers to the copy.
@@ -291,7 +295,8 @@ fn journalCopy(slab: *Slab, copy: *Object) void {
         .keep => |kept| kept.is_stale,
     };
     const generation = copy.generation.load(.monotonic);
-    slab.journal.append(if (is_stale) .stale else .keep, copy.hash, slab.refOf(copy), generation);
+    const tag = slab.locationOf(copy).tag();
+    slab.journal.append(if (is_stale) .stale else .keep, copy.hash, tag, generation);
 }
 
 /// Retire the old head, and give its position in the eviction queue to the copy.
@@ -324,8 +329,8 @@ pub fn unpinCopy(slab: *Slab, object: *Object) void {
 
 /// Copy a head, except for the state and generation, which would expose the copy. Fields are
 /// copied individually because concurrent hits modify some of them.
-fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
-    const to = slab.pages.object(ref);
+fn copyHead(slab: *Slab, from: *Object, location: Location) *Object {
+    const to = slab.pages.objectAt(location);
     revalidation_rounds.copyMark(slab, from, to);
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
@@ -347,11 +352,7 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     to.setPrev(from.prev());
     to.last_modified_word = from.last_modified_word;
     to.inline_filled.store(from.inline_filled.load(.monotonic), .monotonic);
-    to.born_word.store(from.born_word.load(.monotonic), .monotonic);
-    to.expires_word.store(from.expires_word.load(.monotonic), .monotonic);
-    to.stale_while_revalidate_word.store(from.staleWhileRevalidate(), .monotonic);
-    to.stale_if_error_word.store(from.staleIfError(), .monotonic);
-    to.code_word.store(from.code_word.load(.monotonic), .monotonic);
+    copyFreshness(from, to);
     const head = from.headLength();
     const bytes = head + if (from.hasExtents()) 0 else @as(usize, @intCast(from.filled()));
     const source: [*]const u8 = @ptrCast(from);
@@ -360,48 +361,53 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     return to;
 }
 
+/// Copy what a revalidation or a soft purge can change. Requires the slab lock.
+pub fn copyFreshness(from: *const Object, to: *Object) void {
+    to.born_word.store(from.born_word.load(.monotonic), .monotonic);
+    to.expires_word.store(from.expires_word.load(.monotonic), .monotonic);
+    to.stale_while_revalidate_word.store(from.staleWhileRevalidate(), .monotonic);
+    to.stale_if_error_word.store(from.staleIfError(), .monotonic);
+    to.code_word.store(from.code_word.load(.monotonic), .monotonic);
+}
+
 /// Build the copy's extent table, which shares all extents except those on the page.
 fn copyExtents(slab: *Slab, from: *Object, to: *Object, slots: *const Slots) void {
     const owner = slab.refOf(to);
     const old = slab.extentHeader(from);
     const new = slab.extentHeader(to);
-    new.table.store(slots.table, .monotonic);
+    new.table.store(if (slots.table) |table| table.granule() else 0, .monotonic);
     new.count.store(old.count.load(.monotonic), .monotonic);
     new.capacity = old.capacity;
     new.inline_capacity = old.inline_capacity;
     new.filled.store(old.filled.load(.monotonic), .monotonic);
-    if (slots.table != 0) {
+    if (slots.table) |table| {
         // The copy has no readers yet, so it needs no chain of older tables.
-        const before: *const TableHeader = @ptrCast(slab.pages.object(old.table.load(.monotonic)));
-        const table: *TableHeader = @ptrCast(slab.pages.object(slots.table));
-        table.* = .{ .previous = 0, .capacity = before.capacity };
-        reclaim.ownerOf(slab, slots.table).store(owner, .release);
+        const capacity = slab.tableAt(old.table.load(.monotonic)).capacity;
+        slab.tableAt(table.granule()).* = .{ .previous = 0, .capacity = capacity };
+        reclaim.ownerOf(slab, table).store(owner, .release);
     }
     const entries = slab.extentTable(new);
     var used: u32 = 0;
     for (slab.extents(from), 0..) |extent, at| {
         entries[at] = extent;
-        if (slot_allocator.pageOf(extent.ref) == slab.mover.page) {
-            entries[at].ref = slots.extents[used];
+        if (extent.location().page == slab.mover.page) {
+            entries[at].granule = slots.extents[used].granule();
             used += 1;
-            copyExtent(slab, extent.ref, entries[at].ref);
+            copyExtent(slab, extent.location(), entries[at].location());
         }
-        reclaim.ownerOf(slab, entries[at].ref).store(owner, .release);
+        reclaim.ownerOf(slab, entries[at].location()).store(owner, .release);
     }
 }
 
-fn copyExtent(slab: *Slab, from: u32, to: u32) void {
+fn copyExtent(slab: *Slab, from: Location, to: Location) void {
     const bytes = size_class.slotBytes(slab.mover.class);
-    const source: [*]const u8 = @ptrCast(slab.pages.object(from));
-    const target: [*]u8 = @ptrCast(slab.pages.object(to));
+    const source: [*]const u8 = @ptrCast(slab.pages.objectAt(from));
+    const target: [*]u8 = @ptrCast(slab.pages.objectAt(to));
     @memcpy(target[0..bytes], source[0..bytes]);
     const checksums = &slab.arena.checksums;
     var at: u64 = 0;
     while (at < bytes) : (at += size_class.granule_bytes) {
-        checksums.set(
-            @as(u64, to) * object_layout.unit_bytes + at,
-            checksums.get(@as(u64, from) * object_layout.unit_bytes + at),
-        );
+        checksums.set(to.offset() + at, checksums.get(from.offset() + at));
     }
     slab.arena.residency.markVerified(target[0..bytes]);
 }

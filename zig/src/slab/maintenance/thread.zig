@@ -3,6 +3,9 @@
 //! It runs the recovery scan, and then loops: audit residency, flush the journal, checkpoint when a
 //! journal half is full, write the heartbeat, free slots in advance, and scrub. An anonymous arena
 //! has this thread only if scrubbing is enabled.
+//!
+//! While the cache is in use, the work is batched in ticks. Otherwise the thread sleeps until the
+//! next hit, fill or removal, or until the checks that no event announces are due.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -12,12 +15,15 @@ const deferred_removals = @import("../deferred_removals.zig");
 const corruption_check = @import("corruption_check.zig");
 const size_class = @import("../../size_class.zig");
 const reclaim = @import("reclaim.zig");
+const resize = @import("resize.zig");
 const threads = @import("../../threads.zig");
 const wall_clock_offset = @import("../../wall_clock_offset.zig");
 const sys = @import("../../sys.zig");
 const Slab = @import("../slab.zig").Slab;
 
 const tick_ns = 25 * std.time.ns_per_ms;
+/// In an idle cache, the interval of the audit, the write probe and the scrub doubles up to this.
+const idle_interval_us_max = 5_000_000;
 /// Removals that no caller flushes, such as replacements by a fill, become durable within this
 /// time.
 const flush_interval_us = 200_000;
@@ -42,6 +48,8 @@ const step_bytes_max = 1 << 20;
 pub const Maintenance = struct {
     thread: ?std.Thread = null,
     stop: Atomic(bool) = .init(false),
+    activity: threads.Activity = .{},
+    head_reduction: resize.HeadReduction = .{},
     scrub_bytes_per_s: u64 = 0,
     skip_residency_audit: bool = false,
     /// Position of the scrubber, which visits objects in slot order.
@@ -87,6 +95,7 @@ pub fn resumeWork(slab: *Slab) void {
 pub fn stop(slab: *Slab) void {
     slab.recovery.stop.store(true, .release);
     slab.maintenance.stop.store(true, .release);
+    slab.maintenance.activity.wake();
     if (slab.maintenance.thread) |thread| thread.join();
     slab.maintenance.thread = null;
 }
@@ -98,8 +107,12 @@ fn run(slab: *Slab) void {
     if (self.stop.load(.acquire)) return;
     if (slab.arena.isFile()) finishRecovery(slab);
     self.last_us = sys.monotonicMicroseconds();
-    while (!self.stop.load(.acquire)) {
+    var active_us = self.last_us;
+    while (true) {
+        const was_active = self.activity.take();
+        if (self.stop.load(.acquire)) return;
         const now_us = sys.monotonicMicroseconds();
+        if (was_active) active_us = now_us;
         if (slab.arena.isFile()) maintainFile(slab, now_us);
         if (isFreeingDue(self, now_us)) {
             reclaim.freeSpaceAhead(slab);
@@ -109,9 +122,20 @@ fn run(slab: *Slab) void {
             scrub(slab, now_us, now_us - self.last_us);
             self.last_us = now_us;
         }
-        const nap: std.c.timespec = .{ .sec = 0, .nsec = tick_ns };
-        _ = sys.os.nanosleep(&nap, null);
+        if (self.head_reduction.step(slab)) continue;
+        if (was_active or self.is_sweeping or hasWrites(slab)) {
+            _ = sys.os.nanosleep(&.{ .sec = 0, .nsec = tick_ns }, null);
+        } else {
+            const idle_us = now_us - active_us;
+            self.activity.wait(std.math.clamp(idle_us, freeing_interval_us, idle_interval_us_max));
+        }
     }
+}
+
+/// Whether removals or a checkpoint are waiting for this thread.
+pub fn hasWrites(slab: *const Slab) bool {
+    return slab.journal.hasUnsynced() or !slab.deferred.isEmpty() or
+        slab.journal.is_checkpoint_due.load(.acquire);
 }
 
 fn isFreeingDue(self: *const Maintenance, now_us: u64) bool {
@@ -181,7 +205,8 @@ fn recover(slab: *Slab) void {
     slab.journal.clearFailure(appended);
 }
 
-fn checkpoint(slab: *Slab) void {
+/// Sync the arena, and free the older half of the journal.
+pub fn checkpoint(slab: *Slab) void {
     slab.lock();
     const appended = slab.journal.appended.load(.monotonic);
     slab.journal.removed.beginCheckpoint();
@@ -208,12 +233,17 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
         self.scrub_bytes_per_s;
     if (rate == 0 or now_us < self.rest_until_us or !slab.arena.probe.isWritable()) return;
     const burst: i64 = @intCast(rate / 4 + step_bytes_max);
+    const refill_us_max: u64 = if (self.is_sweeping) scrub_interval_us else idle_interval_us_max;
     const refill: i64 = @intCast(@min(
-        rate * @min(elapsed_us, 1_000_000) / 1_000_000,
+        rate * @min(elapsed_us, refill_us_max) / 1_000_000,
         @as(u64, 1) << 40,
     ));
-    self.allowance = @min(self.allowance + refill, burst);
+    self.allowance = @min(self.allowance + refill, @max(burst, refill));
     while (self.allowance > 0 and !self.stop.load(.acquire)) {
+        // The long step after a sleep gives way to fills and removals.
+        if (self.allowance > burst and (hasWrites(slab) or isFreeingDue(self, now_us))) {
+            self.allowance = burst;
+        }
         const object = object_registration.scan(slab, &self.cursor) orelse {
             self.cursor = 0;
             self.is_sweeping = false;

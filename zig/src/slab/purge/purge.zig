@@ -295,9 +295,10 @@ fn isMarker(object: *const Object) bool {
 pub fn sweep(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report) void {
     beginWalk(slab);
     defer endWalk(slab);
-    for (1..slab.arena.pageCount()) |index| {
+    for (1..slab.pages.heads.end()) |number| {
+        const page = slab.pages.heads.pageAt(number);
         var slot: u32 = 0;
-        while (sweepPage(slab, rules, is_dry_run, report, @intCast(index), &slot)) {}
+        while (sweepPage(slab, rules, is_dry_run, report, page, &slot)) {}
     }
 }
 
@@ -366,20 +367,20 @@ fn gather(
     // Inside the epoch, an object seen LIVE and indexed cannot be freed.
     const ticket = slab.epochs.enterGuest();
     defer slab.epochs.leaveGuest(ticket);
-    const class = slab.pages.table.items[page].class.load(.acquire);
+    const class = slab.pages.classAt(page);
     if (class >= size_class.head_count) return false;
     const slots = size_class.slotCount(class);
     while (next.* < slots) {
         const slot = next.*;
         next.* += 1;
         if (slot + slots_ahead < slots) {
-            const ahead: [*]const u8 = @ptrCast(slab.pages.object(
-                slot_allocator.refOf(page, class, slot + slots_ahead),
+            const ahead: [*]const u8 = @ptrCast(slab.pages.objectAt(
+                slot_allocator.locate(page, class, slot + slots_ahead),
             ));
             @prefetch(ahead, .{});
             @prefetch(ahead + object_layout.unit_bytes, .{});
         }
-        const object = slab.pages.object(slot_allocator.refOf(page, class, slot));
+        const object = slab.pages.objectAt(slot_allocator.locate(page, class, slot));
         if (object.generation.load(.acquire) == 0 or
             object.state() != .live or
             !object.isIndexed())
