@@ -48,7 +48,7 @@ def measure_small(traces: Path) -> None:
                 if at % 200 == 0 and at > len(requests) // 3:
                     shares.append(slab.stats()["body_bytes_live"] / MIB / mib)
             slab.close()
-            share, missed = map(statistics.fmean, (shares, misses[len(misses) // 3 :]))
+            share, missed = statistics.fmean(shares), statistics.fmean(misses[len(misses) // 3 :])
             print(f"{name}, {mib} MiB: bodies fill {share:.1%}, misses {missed:.1%}")
 
 
