@@ -27,6 +27,7 @@ AREAS = {
     "requirements.lock": "distribution",
     "neuro": "operations/server",
     "neuro/admin": "operations/admin operations/web",
+    "neuro/advice": "operations/advice",
     "neuro/cli": "operations/cli operations/testbed",
     "neuro/cluster": "cluster",
     "neuro/config": "operations/config operations/cli",

@@ -12,6 +12,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from neuro.admin import (
     access_log_routes,
+    advice_routes,
     cache_inspection_routes,
     config_revision_routes,
     dashboard_event_stream,
@@ -60,6 +61,7 @@ _MODULES = (
     dashboard_event_stream,
     access_log_routes,
     request_history_routes,
+    advice_routes,
     explain_routes,
     cache_inspection_routes,
     purge_routes,

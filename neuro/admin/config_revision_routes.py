@@ -187,11 +187,16 @@ async def get_site(
     ] = DEFAULT_TITLE,
 ) -> Json[SiteTable]:
     """Get one site of the active revision, as it is written."""
+    return Json(await read_site_table(services, name))
+
+
+async def read_site_table(services: NodeServices, name: str) -> SiteTable:
+    """Return a site of the active revision, or raise `ApiError`."""
     with _use_revisions(services) as revisions:
         active = await revisions.show(0)
         table = await asyncio.to_thread(site_edits.read_site, active["text"], name)
     table = table or _make_implied_table(services.reloader.loaded, name)
-    return Json({"revision": active["number"], "site": table})
+    return {"revision": active["number"], "site": table}
 
 
 @router.route(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from urllib.parse import urlencode
 
 if TYPE_CHECKING:
+    from neuro.telemetry.schemas.advice import AdviceList
     from neuro.telemetry.schemas.cache import ObjectList, PurgeReport, WarmResult
     from neuro.telemetry.schemas.explain import ExplainResponse
     from neuro.telemetry.schemas.members import NodeList
@@ -51,6 +52,7 @@ DRAIN: Endpoint[Readiness] = Endpoint("/api/v1/drain")
 OVERLOAD: Endpoint[Overload] = Endpoint("/api/v1/overload")
 LOG: Endpoint[LogLine] = Endpoint("/api/v1/log")
 ANALYTICS: Endpoint[Analytics] = Endpoint("/api/v1/analytics")
+ADVICE: Endpoint[AdviceList] = Endpoint("/api/v1/advice")
 SITE: Endpoint[Site] = Endpoint("/api/v1/site")
 OBJECTS: Endpoint[ObjectList] = Endpoint("/api/v1/objects")
 EXPLAIN: Endpoint[ExplainResponse] = Endpoint("/api/v1/explain")

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.advice.collector import AdviceCollector
 from neuro.config.directories import find_directory_errors
 from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
 from neuro.endpoints.object_api import ObjectApi
@@ -487,6 +488,8 @@ class EdgeService:
 
     def _connect_learning(self) -> None:
         queries, prediction = self._engine_fetches.queries, self.prediction
+        slab = self._store.slab
+        self.advice = AdviceCollector(queries, lambda: self.sites, self.access, slab, self._clock)
         self.stale_budget.register(queries)
         for topic in early_hints.TOPICS:
             queries.register(

@@ -26,7 +26,7 @@ from neuro.learning.train.model_sync import run_model_sync
 from neuro.learning.train.service import TrainingService
 from neuro.learning.tuning.service import TuningService
 from neuro.overload.metrics import OverloadCollector
-from neuro.peers.node_requests import ACCESS_LOG_PATH, REQUEST_HISTORY_PATH
+from neuro.peers.node_requests import ACCESS_LOG_PATH, ADVICE_PATH, REQUEST_HISTORY_PATH
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
@@ -248,6 +248,7 @@ class Node:
         history.start()
         stack.push_async_callback(history.stop)
         logs = {ACCESS_LOG_PATH: access_log.follow, REQUEST_HISTORY_PATH: history.query}
+        logs[ADVICE_PATH] = edge.advice.query
         cluster = await self._join_cluster(stack, edge, store, logs)
         readiness = self._make_readiness(cluster, edge)
         dns = self._publish_readiness(stack, edge, readiness)

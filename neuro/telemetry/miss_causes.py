@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.schema import KeyConfig
 
-_KEY_LISTS: Final = ("headers", "ignored_headers", "cookies", "ignored_cookies")
+_KEY_LISTS: Final = ("headers", "ignored_headers", "cookies")
 
 
 class Suggestion(NamedTuple):

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 collect_ignore = [
     f"test_{name}.py"
     for name in (
+        "caching_advice",
         "mediawiki",
         "nextjs",
         "oauth2_proxy",

@@ -88,7 +88,7 @@ class Site:
         self.www = folder / "www"
         self.host = f"localhost:{node.edge.port}"
         self.url = f"https://{self.host}"
-        self._page = (ROOT / f"docs/recipes/{name}.md").read_text()
+        self._page = (ROOT / f"docs/recipes/{name}.md").read_text() if name else ""
         self._visitor_count = 0
         self._client = stack.enter_context(
             # A bare transport, because a client would store cookies.
@@ -274,12 +274,14 @@ def open_site(name: str) -> Iterator[Site]:
         port, admin = reserve_ports(2)
         args = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
         origin = f"http://127.0.0.1:{port}"
-        page = (ROOT / f"docs/recipes/{name}.md").read_text()
+        page = (ROOT / f"docs/recipes/{name}.md").read_text() if name else ""
         if name == "bucket":
             (credentials,) = re.findall(r"```ini\n(.*?)```", page, re.DOTALL)
             (folder / "s3.credentials").write_text(credentials)
         if f"--for {name}" in page:
             _run(folder, *PROGRAM, "config", "init", "--for", name, "--origin", origin, *args)
+        elif not name:  # No recipe.
+            (folder / "neurocache.toml").write_text(f'origin.url = "{origin}"')
         else:
             (text,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
             text = text.replace("/srv/www", str(folder / "www"))

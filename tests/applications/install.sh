@@ -8,6 +8,7 @@ packages=(
     apache2-bin libapache2-mod-php php-cli php-mysql php-xml mariadb-server-core
     wordpress wordpress-theme-twentytwentythree rclone litmus ffmpeg
     mediawiki php-curl php-sqlite3 openssh-server coreutils docker-registry skopeo apache2-utils
+    dokuwiki
 )
 
 command -v apt-get >/dev/null || {
@@ -29,6 +30,14 @@ for package in "$folder"/apt/archives/*.deb; do
     dpkg-deb --extract "$package" "$folder/debian"
 done
 rm -rf "$folder/apt"
+
+echo "test-applications: fetching Wagtail, django-oscar and Gitea"
+rm -rf "$folder/python" "$folder/gitea"
+"${PYTHON:?}" -m pip install --quiet --no-compile --target "$folder/python" \
+    wagtail==8.1.1 'django-oscar[sorl-thumbnail]==4.2.1'
+micromamba create --quiet --yes --no-deps --root-prefix "$folder/conda" --prefix "$folder/gitea" \
+    --override-channels --channel conda-forge gitea=1.25.5
+rm -rf "$folder/conda"
 
 echo "test-applications: fetching Next.js"
 mkdir -p "$folder/nextjs"

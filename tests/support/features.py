@@ -17,6 +17,7 @@ FEATURES = {
         "hits_go_on_and_removed_objects_stay_away",
     ),
     "cache warming": ("learning/prefetch/test_warming", "sitemap_is_warmed"),
+    "caching advice": ("operations/advice/test_advice", "cookies_without_effect_are_reported"),
     "caching proxy": ("operations/server/test_node", "the_second_request_is_a_hit"),
     "canary rollback": ("cluster/rollout/test_canary", "a_broken_site_is_rolled_back"),
     "cluster join": ("operations/cli/test_join", "join_commands_of_an_insecure_node_are_marked"),

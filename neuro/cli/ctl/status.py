@@ -178,7 +178,7 @@ def _check_members(clients: list["BlockingClient"], output: str) -> None:
 def _print_summary(address: Address, document: "Status") -> None:
     """Print the overall health, the members, the alerts and the node's own figures."""
     members, alerts = document["members"], document["alerts"]
-    health = "degraded" if alerts else "healthy"
+    health = "degraded" if any(alert["level"] != "notice" for alert in alerts) else "healthy"
     if not document["ready"]:
         health = f"not ready ({', '.join(document['reasons'])})"
     if len(members) > 1:

@@ -23,7 +23,7 @@ from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import unescaped
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
-from neuro.cli.local.doctor_checks import CheckResult, read_last_backtrace, run_checks
+from neuro.cli.local.doctor_checks import CACHING, CheckResult, read_last_backtrace, run_checks
 from neuro.cli.local.doctor_locations import list_locations
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS
@@ -91,9 +91,9 @@ def doctor(
     """Check this host and its node for problems, and suggest fixes.
 
     Lists the paths and addresses that the node uses. Then checks the configuration, ports, disk,
-    memory, open file limit, origins, certificates, cluster members and DNS delegation. Exits with 1
-    if a check fails. Accepts every option of `neurocache serve`, such as `--config FILE` or
-    `--id N`.
+    memory, open file limit, origins, certificates, cluster members and DNS delegation, and prints
+    the caching advice. Exits with 1 if a check fails. Accepts every option of `neurocache serve`,
+    such as `--config FILE` or `--id N`.
     """
     results, loaded = _load_and_check(ctx.args)
     if as_json:
@@ -129,9 +129,10 @@ def _print(results: Sequence[CheckResult]) -> None:
         if sys.stdout.isatty():
             level = f"\033[{_COLORS[result.level]}m{level}\033[0m"
         unescaped(sys.stdout).write(level)
-        print(f"  {result.subject:<{width}}  {result.text}")
-        if result.fix:
-            print(f"      {'':<{width}}  fix: {result.fix}")
+        lines = result.text.split("\n") + (f"fix: {result.fix}".split("\n") if result.fix else [])
+        print(f"  {result.subject:<{width}}  {lines[0]}")
+        for line in lines[1:]:
+            print(f"      {'':<{width}}  {line}")
 
 
 # The diagnostic bundle. Tokens and keys are stored in separate files, which it never reads.
@@ -194,7 +195,9 @@ def _gather(
         except OSError as error:
             system += f"\n{path}: {error.strerror}\n"
     yield "system.txt", system
-    yield "doctor.json", json.dumps([result._asdict() for result in results], indent=2)
+    # The caching advice names the site's paths and cookies.
+    checks = [result._asdict() for result in results if result.subject != CACHING]
+    yield "doctor.json", json.dumps(checks, indent=2)
     if loaded is None:
         return
     yield "configuration.txt", "".join(_describe(loaded))

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from neuro.cli import admin_endpoints
-from neuro.cli.admin_client import fetch_document
+from neuro.cli.admin_client import AdminClient, fetch_document
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
@@ -31,7 +31,7 @@ from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, AdminTimeout, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import RESERVED_FDS
-from neuro.util.units import format_size_rounded
+from neuro.util.units import format_age, format_size_rounded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
 Level = Literal["info", "ok", "warn", "fail"]
 
+CACHING: Final = "caching"
 SYNC_COUNT: Final = 5
 SYNC_MS_MAX: Final = 50
 """Raft heartbeats wait for the disk, so a slower disk causes elections under load."""
@@ -100,7 +101,7 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
     yield node or CheckResult("ok", "node", f"not running at {config.admin.bind}")
     checks: list[Callable[[Config], Iterator[CheckResult]]] = [
         *(check_data, check_cache, check_files, check_disk, check_origins, check_buckets),
-        *(check_worker, check_certificates, check_https, check_members, check_zone),
+        *(check_worker, check_certificates, check_https, check_members, check_zone, check_caching),
     ]
     if node is None:
         checks.insert(0, check_ports)
@@ -123,6 +124,24 @@ def check_worker(config: Config) -> Iterator[CheckResult]:
     with contextlib.suppress(AdminError, ValueError, KeyError, TypeError):
         for _, text, command in check_supervisor(_fetch_status(config)):
             yield CheckResult("warn", "worker", text, f"see the node's log, then run `{command}`")
+
+
+def check_caching(config: Config) -> Iterator[CheckResult]:
+    """Report the running node's caching advice."""
+    with contextlib.suppress(AdminError, ValueError, KeyError, TypeError):
+        found = AdminClient(config.admin.bind, TIMEOUT_MS).get(admin_endpoints.ADVICE)
+        for warning in found["warnings"]:
+            yield CheckResult("warn", CACHING, warning, "delete the name from that rule")
+        for each in found["advice"]:
+            cost = (
+                f"Caching would have saved up to {each['origin_s']:.2f} s of origin time for "
+                f"{each['requests']:,} requests in {format_age(each['period_s'])}."
+            )
+            text = [f"site `{each['site']}`: {each['text']}", each["evidence"], cost]
+            fix = [each["action"]]
+            if rule := each["fix"]:
+                fix += ["Confirm it on the dashboard, or add it to the site:", *rule["lines"]]
+            yield CheckResult("warn", CACHING, "\n".join(text), "\n".join(fix))
 
 
 def read_last_backtrace(config: Config) -> str:

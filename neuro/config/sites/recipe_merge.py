@@ -84,7 +84,7 @@ def _adapt_bypass(rule: BypassRule, site: SiteConfig) -> BypassRule:
         return rule
     # On the paths that a recipe exempts, `force` would store the responses of logged-in users.
     kept = () if any(ttl.mode == "force" for ttl in site.ttl) else rule.unless
-    public = (Conditions(path=site.public_paths),) if site.public_paths else ()
+    public = (Conditions(path=site.public_paths, methods=("GET",)),) if site.public_paths else ()
     return replace(rule, unless=(*kept, *public))
 
 

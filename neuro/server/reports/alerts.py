@@ -82,6 +82,7 @@ def evaluate_alerts(
     status: Status,
     minutes: Sequence[Mapping[str, float]],
     overloads: Sequence[OriginOverload] = (),
+    caching: Iterable[tuple[Level, str]] = (),
 ) -> list[Alert]:
     """Return the node's current alerts, errors first.
 
@@ -89,9 +90,10 @@ def evaluate_alerts(
         status: The document of `/api/v1/status`.
         minutes: History points of the last few minutes.
         overloads: `origins` of `/api/v1/overload`.
+        caching: The alerts of the caching advice.
 
     Returns:
-        Rows with `level` (`error` or `warning`), `text`, `command` and `page`.
+        Rows with `level` (`error`, `warning` or `notice`), `text`, `command` and `page`.
     """
     overloaded = [each for each in overloads if each["overloaded_for_s"] is not None]
     dns, store = status.get("dns"), status["store"]
@@ -109,6 +111,7 @@ def evaluate_alerts(
         ("cluster", () if dns is None else _check_dns(dns)),
         ("configuration", _check_certificates(status)),
         ("cluster", () if store is None else _check_kv_store(store)),
+        ("", ((level, text, "neurocache doctor") for level, text in caching)),
     ]
     found: list[Alert] = [
         {"level": level, "text": text, "command": command, "page": page}
@@ -118,7 +121,7 @@ def evaluate_alerts(
     return sorted(found, key=lambda row: row["level"] != "error")
 
 
-Level = Literal["error", "warning"]
+Level = Literal["error", "warning", "notice"]
 Row = tuple[Level, str, str]
 
 

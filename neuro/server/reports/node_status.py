@@ -72,7 +72,8 @@ def describe_status(services: NodeServices) -> Status:
     }
     minutes = monitors.sampler.history.minutes(ALERT_WINDOW_MINUTES)
     overloads = services.edge.overload.describe()["origins"]
-    status["alerts"] = evaluate_alerts(status, minutes, overloads)
+    caching = services.edge.advice.list_alerts()
+    status["alerts"] = evaluate_alerts(status, minutes, overloads, caching)
     return status
 
 

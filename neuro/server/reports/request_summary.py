@@ -1,4 +1,4 @@
-"""Cluster-wide results of the request history: queries each member, and merges their tables."""
+"""Cluster-wide results of the request history and the caching advice, merged from all members."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from bisect import bisect_left
 from collections import Counter
 from contextlib import aclosing
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.advice import findings
 from neuro.explain.config_suggestions import suggest_for_miss
 from neuro.explain.reason_codes import REASONS
-from neuro.peers.node_requests import REQUEST_HISTORY_PATH
+from neuro.peers.node_requests import ADVICE_PATH, REQUEST_HISTORY_PATH
 from neuro.telemetry import site_metrics
 from neuro.telemetry.access_log_tail import TapInvalid
 from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
@@ -23,8 +24,10 @@ from neuro.telemetry.stat_declarations import copy_stats
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
 
+    from neuro.peers.access_log_relay import FollowLog
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.request_history_store import Tables
+    from neuro.telemetry.schemas.advice import AdviceList
     from neuro.telemetry.schemas.request_history import (
         HistoryCount,
         HistoryGap,
@@ -42,10 +45,22 @@ TOTALS_TIMEOUT_S: Final = 4
 """Shorter than the default timeout of `ctl`, so that it can name a stalled member."""
 QUERY_TIMEOUT_S: Final = 15
 SITES_SHOWN_MAX: Final = 1_000
+ADVICE_TIMEOUT_S: Final = 2
+"""Shorter than the timeout of `doctor`."""
+_ADVICE_SHOWN: Final = 20
 _ROWS_SHOWN: Final = 10
 _REASONS_SHOWN: Final = 30
-_REPLY_BYTES_MAX: Final = 4 << 20
-"""Several times the size of full rankings with the longest values."""
+_REPLY_BYTES_MAX: Final = 16 << 20
+"""Holds full rankings, or all samples of the caching advice, with the longest values."""
+
+
+class _Request(NamedTuple):
+    """A query for the tables of a member: by `path` on a peer, and by `read` on this node."""
+
+    path: bytes
+    read: FollowLog
+    parameters: dict[str, str]
+    timeout_s: int
 
 
 async def summarize_requests(
@@ -120,6 +135,27 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
     return await asyncio.to_thread(describe)
 
 
+async def summarize_advice(services: NodeServices, site: str) -> AdviceList:
+    """Derive the caching advice for a site, or for all sites if `site` is empty."""
+    request = _Request(ADVICE_PATH, services.edge.advice.query, {"site": site}, ADVICE_TIMEOUT_S)
+    tables, gaps = _merge(await _send_to_members(services, request, 0))
+
+    def describe() -> AdviceList:
+        sites = [(title, findings.merge_evidence(rows)) for title, rows in tables.items()]
+        advice = (each for title, evidence in sites for each in findings.advise(title, evidence))
+        return {
+            "advice": sorted(advice, key=findings.rank_advice)[:_ADVICE_SHOWN],
+            "warnings": [
+                findings.describe_removed_cookie(title, name)
+                for title, evidence in sites
+                for name in evidence.removed_cookies
+            ],
+            "gaps": gaps,
+        }
+
+    return await asyncio.to_thread(describe)
+
+
 def _describe_sites(tables: Tables, titles: Collection[str]) -> list[TrafficSite]:
     """Return the active sites, busiest first, and a last unnamed row for all remaining traffic."""
     requests = _add_up(tables, "sites")
@@ -174,10 +210,17 @@ def _describe_misses(tables: Tables) -> Iterator[MissGroup]:
 
 
 async def _query_members(services: NodeServices, selection: Selection, node: int) -> Replies:
+    timeout_s = TOTALS_TIMEOUT_S if selection.kind == "totals" else QUERY_TIMEOUT_S
+    parameters = {"selection": json.dumps(selection)}
+    request = _Request(REQUEST_HISTORY_PATH, services.request_history.query, parameters, timeout_s)
+    return await _send_to_members(services, request, node)
+
+
+async def _send_to_members(services: NodeServices, request: _Request, node: int) -> Replies:
     members = services.monitors.members.list_members()
     serving = {services.identity.id, *(row["node"] for row in members if row["role"] != "witness")}
     nodes = [node] if node else sorted(serving)
-    replies = await asyncio.gather(*(_query_member(services, selection, each) for each in nodes))
+    replies = await asyncio.gather(*(_query_member(services, request, each) for each in nodes))
     return dict(zip(nodes, replies, strict=True))
 
 
@@ -193,17 +236,17 @@ def _merge(replies: Replies) -> tuple[Tables, list[HistoryGap]]:
 
 
 async def _query_member(
-    services: NodeServices, selection: Selection, node: int
+    services: NodeServices, request: _Request, node: int
 ) -> tuple[Tables, str | None]:
-    parameters, own = {"selection": json.dumps(selection)}, services.identity.id
+    (path, read, parameters, timeout_s), own = request, services.identity.id
     if node == own:
-        blocks = services.request_history.query(parameters)
+        blocks = read(parameters)
     else:
         from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
 
         control = services.cluster.control
-        blocks = follow_peer_log(control, own, node, parameters, REQUEST_HISTORY_PATH)
-    reply, timeout_s = "", TOTALS_TIMEOUT_S if selection.kind == "totals" else QUERY_TIMEOUT_S
+        blocks = follow_peer_log(control, own, node, parameters, path)
+    reply = ""
     try:
         async with asyncio.timeout(timeout_s), aclosing(blocks):
             async for block in blocks:

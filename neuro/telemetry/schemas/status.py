@@ -113,7 +113,7 @@ class Dns(TypedDict):
 class Alert(TypedDict):
     """A problem that needs an operator's attention."""
 
-    level: Literal["error", "warning"]
+    level: Literal["error", "warning", "notice"]
     text: str
     command: Annotated[str, "Command that shows details or fixes the problem"]
     page: Annotated[str, "Dashboard page with the details, such as `origins`; empty if none"]

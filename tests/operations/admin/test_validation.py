@@ -25,7 +25,7 @@ APP = make_app()
 APP.state.tokens, APP.state.services = Tokens(own="secret"), None
 ROUTES = [route for route in APP.routes if isinstance(route, AdminRoute)]
 AUTHORIZED = {"Authorization": "Bearer secret", "X-NeuroCache-Action": "1"}
-VALID = {"string": "x", "integer": 1, "boolean": True}
+VALID = {"array": ["a"], "string": "x", "integer": 1, "boolean": True}
 WRONG: dict[str, list[object]] = {
     "string": [1, True, ["x"]],
     "integer": ["1", 1.0, True],
@@ -102,7 +102,10 @@ async def test_wrong_types_or_missing_fields_are_rejected(route: AdminRoute) -> 
     assert issubclass(route.body_type, RequestModel)
     schema = make_document(APP)["components"]["schemas"][route.body_type.__name__]
     types = {name: field["type"] for name, field in schema["properties"].items()}
-    valid = {name: VALID[types[name]] for name in schema.get("required", ())}
+    valid = {
+        name: schema["properties"][name].get("enum", [VALID[types[name]]])[0]
+        for name in schema.get("required", ())
+    }
     for name, kind in types.items():
         # The configuration loader validates the members of a site's table.
         is_table = (name, kind) == ("site", "object")

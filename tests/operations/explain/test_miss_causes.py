@@ -45,9 +45,9 @@ async def get_logged(edge: Any, *headers: bytes) -> Any:
         ("", [b"X-Api-Key: s3cr3t"], [FRESH], "header:x-api-key", "headers"),
         ("", [b"Authorization: s3cr3t"], [FRESH], "header:authorization", "remove"),
         (TTL, [b"Signature: s3cr3t"], [], "header:signature", "remove"),
-        (TTL, [THEME], [], "session-cookie:theme", "ignored_cookies"),
+        (TTL, [THEME], [], "session-cookie:theme", "remove_cookies"),
         (TTL, [b"Cookie: PHPSESSID=s3cr3t"], [], "session-cookie:PHPSESSID", "remove"),
-        (SIGNED_IN, [THEME], [FRESH], "session-cookie:theme", "ignored_cookies"),
+        (SIGNED_IN, [THEME], [FRESH], "session-cookie:theme", "remove_cookies"),
         ("", [], [FRESH, b"Set-Cookie: seen=s3cr3t; Path=/"], "set-cookie:seen", "remove"),
         ("", [], [FRESH, b"Set-Cookie: s3cr3t; Path=/"], "set-cookie:?", None),
         ("", [], [FRESH, b"Set-Cookie: csrftoken=s3cr3t"], "set-cookie:csrftoken", None),
@@ -122,7 +122,7 @@ async def test_dry_run_names_the_cookie_that_prevents_a_hit(origin: ScriptedOrig
         assert "causes" not in await get_logged(edge)
         report = explain(edge, b"/a", THEME)
     assert report["causes"] == ["session-cookie:theme"]
-    assert report["advice"]["lines"] == ["[site.key]", 'ignored_cookies = ["theme"]']
+    assert report["advice"]["lines"] == ["[[site.request_headers]]", 'remove_cookies = ["theme"]']
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,31 @@ export interface Advice {
   lines: string[];
 }
 
+/** A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table. */
+export interface AdviceFix {
+  rule: "remove_cookies" | "public_paths" | "ttl";
+  /** Cookie names or path patterns */
+  values: string[];
+  /** The rule as TOML */
+  lines: string[];
+}
+
+/** The caching advice from the samples of all members. */
+export interface AdviceList {
+  /** Advice with a rule first, then by origin time */
+  advice: SiteAdvice[];
+  /** Rules that appear to remove a session cookie */
+  warnings: string[];
+  gaps: HistoryGap[];
+}
+
+/** The site and the fix of an advice. */
+export interface AdviceRequest {
+  site: string;
+  rule: "remove_cookies" | "public_paths" | "ttl";
+  values: string[];
+}
+
 /** Cached bytes by object size (rows) and age (columns). The last row and column have no upper bound. */
 export interface AgeGrid {
   /** Upper bounds of the rows, in bytes */
@@ -46,7 +71,7 @@ export interface Alarm {
 
 /** A problem that needs an operator's attention. */
 export interface Alert {
-  level: "error" | "warning";
+  level: "error" | "warning" | "notice";
   text: string;
   /** Command that shows details or fixes the problem */
   command: string;
@@ -1450,6 +1475,24 @@ export interface Site {
   hosts: string[];
   /** Origin URLs as in the status document; other sites may use the same origins */
   origins: string[];
+}
+
+/** One reason why pages or assets of a site are not cached. The numbers are estimates. */
+export interface SiteAdvice {
+  site: string;
+  kind: "pages" | "assets";
+  /** `cookie`, `no-ttl`, `set-cookie`, `private`, `unstable`, `vary` or `other` */
+  cause: string;
+  text: string;
+  evidence: string;
+  /** What to do and its risk, or why the responses cannot be shared */
+  action: string;
+  requests: number;
+  /** Their total time to first byte, which is the most that a fix saves */
+  origin_s: number;
+  /** Age of the oldest sample */
+  period_s: number;
+  fix: AdviceFix | null;
 }
 
 /** A revision that adds, replaces or removes one site. */

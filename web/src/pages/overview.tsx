@@ -6,6 +6,7 @@ import { makeHref, parseRoute } from "../logic/hash_router.ts";
 import { RANGES } from "../logic/scope.ts";
 import { siteFlag } from "../logic/shell_quote.ts";
 import { DURATION_BOUNDS_MS, findQuantileBucket, listEndedPeriods, ratio, smoothHistory, sumHistory } from "../logic/time_series.ts";
+import { CachingAdvice } from "../components/caching_advice.tsx";
 import { Chart, type Series } from "../components/chart.tsx";
 import { Command } from "../components/cli_command.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
@@ -48,6 +49,7 @@ export function Overview({ live, history, scope: { site, node, range } }: PagePr
       <ErrorNotice text={errorText} />
       {data?.gaps.map((gap) => <p key={gap.node} className="muted" role="status"><Prose text={`The totals of node ${gap.node} are missing: ${gap.error}`} /></p>)}
       {summary && <SummaryTiles summary={{ ...summary, ...percentiles }} members={members} />}
+      <CachingAdvice site={site} />
       {data && <SavingsTables savings={data.savings} note={`${RANGES[span]}, all sites, ${range !== "5m" && node ? `node ${node}` : "all nodes"}`} />}
       {summary && <Charts summary={summary} isByDay={span === "month" || span === "year"} isLog={range === "5m"} />}
       {data && (

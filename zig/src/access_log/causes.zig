@@ -108,7 +108,6 @@ pub const Key = struct {
     headers: Names = &.{},
     ignored_headers: Names = &.{},
     cookies: Names = &.{},
-    ignored_cookies: Names = &.{},
 };
 
 /// Suggest the setting that removes `causes` for the path pattern `path`. Returns null if the
@@ -142,7 +141,9 @@ pub fn suggest(
     };
     if (cookies.len > 0 and headers.len == 0 and !any(cookies, mayAffectResponse)) return .{
         .text = "If these cookies never identify a user or affect a response",
-        .lines = try extendKey(scratch, key, "ignored_cookies", cookies),
+        .lines = try scratch.concat(&.{
+            "[[site.request_headers]]\nremove_cookies = ", try formatArray(scratch, cookies, &.{}),
+        }),
     };
     if (isAny(reason, &.{ "cookie-without-freshness", "authorization", "bypass" })) {
         // Unlike ignoring a credential, removing it cannot share a response that needs a login.
@@ -188,11 +189,11 @@ fn suggestForUnkeyed(scratch: *Scratch, headers: Names, key: Key) Scratch.Error!
 }
 
 /// Whether a name suggests a user's state. Ignoring or removing it could share a user's response.
-fn mayBeCredential(name: []const u8) bool {
+pub fn mayBeCredential(name: []const u8) bool {
     const words: Names = &.{
-        "?",     "auth",   "sess",  "sid",      "token",    "key",       "secret", "pass",
-        "jwt",   "user",   "csrf",  "remember", "identity", "signature", "xsrf",   "nonce",
-        "gitea", "aspnet", "flash", "basket",   "messages", "cart",
+        "?",     "auth",   "sess",  "sid",      "token",    "key",       "secret",   "pass",
+        "jwt",   "user",   "csrf",  "remember", "identity", "signature", "xsrf",     "nonce",
+        "gitea", "aspnet", "flash", "basket",   "messages", "cart",      "dokuwiki",
     };
     return containsAny(name, words) or
         containsPair(name, "log", "in") or
@@ -202,7 +203,7 @@ fn mayBeCredential(name: []const u8) bool {
         std.ascii.startsWithIgnoreCase(name, "__secure-");
 }
 
-/// Only a few kinds of cookies are suggested for ignoring, because a login can have any name.
+/// Only a few kinds of cookies are suggested for removal, because a login can have any name.
 fn mayAffectResponse(cookie: []const u8) bool {
     if (mayBeCredential(cookie)) return true;
     var words = std.mem.splitScalar(u8, cookie, '_');

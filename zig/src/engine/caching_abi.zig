@@ -25,6 +25,7 @@ const request_plan = @import("../http/caching/request_plan.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const s3 = @import("../upstream/s3.zig");
 const sensitive_urls = @import("../rules/sensitive_urls.zig");
+const sharing = @import("../http/caching/sharing.zig");
 const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
 const classification = @import("../http/classification.zig");
 const storability = @import("../http/caching/storability.zig");
@@ -59,6 +60,8 @@ const rules = struct {
     pub const find_url_secret = sensitive_urls.find;
     pub const find_parameter_secret = sensitive_urls.findInParameter;
     pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
+    pub const is_static_type = sharing.isStaticType;
+    pub const may_be_credential = causes.mayBeCredential;
     pub const list_causes = causes.list;
     pub const suggest_for_causes = causes.suggest;
 

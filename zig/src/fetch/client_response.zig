@@ -11,6 +11,7 @@ const caching_reply = @import("../http/caching/reply.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const admission = @import("admission.zig");
+const advice_sampling = @import("drivers/advice_sampling.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const delta_response = @import("storing/delta_response.zig");
@@ -172,6 +173,7 @@ pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reaso
     const loop = miss.loop();
     attachBody(&miss.input, command, object);
     report.recordResponse(miss, command, reason);
+    advice_sampling.offerStored(miss, object);
     background.recordStored(miss, object);
     staleness_budget.recordStored(&miss.staleness, &miss.input, object);
     const is_fresh = object.expires() > loop.wall_s;

@@ -5,6 +5,7 @@ const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");
 const response_commands = @import("../downstream/response_commands.zig");
 const upstream_fetch = @import("../upstream/fetch.zig");
+const advice_sampling = @import("drivers/advice_sampling.zig");
 const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
@@ -68,6 +69,7 @@ pub fn begin(
     };
     if (has_content) command.response.length = length orelse abi_types.length_unknown;
     report.recordResponse(miss, command, reason);
+    advice_sampling.offerPassed(miss, scratch.*, reason, has_body and response.body != .replaced);
     miss.releaseLock(.fetch_separately);
     miss.cache.end(miss.loop());
 

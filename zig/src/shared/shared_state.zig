@@ -11,6 +11,7 @@ const CacheGroups = @import("cache_groups.zig").CacheGroups;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const SliceLocks = @import("slice_locks.zig").SliceLocks;
 const LearnedValues = @import("learned_values.zig").LearnedValues;
+const SamplingRate = @import("limits/sampling_rate.zig").SamplingRate;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const ChallengeKeys = @import("../rules/access/challenge.zig").Keys;
 const ClientCounts = @import("limits/client_counts.zig").ClientCounts;
@@ -40,6 +41,7 @@ pub const Shared = struct {
     cache_locks: CacheLocks = .{},
     slice_locks: SliceLocks = .{},
     learned: LearnedValues = .{},
+    advice_rate: SamplingRate = .{},
     cache_groups: CacheGroups = .{},
     purge_history: PurgeHistory = .{},
     buffer_budget: BufferBudget,

@@ -14,6 +14,7 @@ const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
 const Mode = @import("../../compression/encoder.zig").Mode;
 const PeerCheck = @import("peer_check.zig").PeerCheck;
+const ResponseSample = @import("../learning/response_sample.zig").ResponseSample;
 const Sample = @import("../learning/early_hints.zig").Sample;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
@@ -46,11 +47,13 @@ pub const BodyFilter = struct {
     /// Checks the origin's bytes, before any compression.
     verifier: ?*caching_digest.Verifier = null,
     sample: Sample = .{},
+    advice: ?*ResponseSample = null,
     state: State = .open,
 
     pub fn deinit(self: *BodyFilter) void {
         if (self.encoder) |encoder| encoder.destroy();
         self.sample.deinit();
+        if (self.advice) |advice| advice.deinit();
         memory_account.freeList(&self.output);
         self.* = .{};
     }
@@ -127,7 +130,10 @@ pub const BodyFilter = struct {
         };
         if (is_drained and fetch.phase == .done) self.state = .ended;
         if (is_drained and fetch.phase == .failed) self.state = .failed;
-        if (self.state == .ended) self.sample.end(input);
+        if (self.state == .ended) {
+            self.sample.end(input);
+            if (self.advice) |advice| advice.end(input, fetch, advice.body.items);
+        }
         if (self.state == .open and fetch.reading.body.items.len < had_bytes) fetch.wake();
         return !is_drained;
     }
@@ -136,10 +142,15 @@ pub const BodyFilter = struct {
         memory_account.freeList(&self.output);
     }
 
+    fn observe(self: *BodyFilter, input: *const Input, fetch: *Fetch, bytes: []const u8) void {
+        if (self.verifier) |verifier| verifier.update(bytes);
+        self.sample.append(input, fetch, bytes);
+        if (self.advice) |advice| advice.append(input, fetch, bytes);
+    }
+
     fn move(self: *BodyFilter, input: *const Input, fetch: *Fetch) error{OutOfMemory}!bool {
         const received = &fetch.reading.body;
-        if (self.verifier) |verifier| verifier.update(received.items);
-        self.sample.append(input, fetch, received.items);
+        self.observe(input, fetch, received.items);
         if (self.output.items.len == 0) {
             std.mem.swap(std.ArrayList(u8), &self.output, received);
         } else {
@@ -160,8 +171,7 @@ pub const BodyFilter = struct {
             const count = @min(received.items.len, self.encoder.?.stepBytes());
             const is_last = count == received.items.len;
             const flushes = is_last and is_flush_due;
-            if (self.verifier) |verifier| verifier.update(received.items[0..count]);
-            self.sample.append(input, fetch, received.items[0..count]);
+            self.observe(input, fetch, received.items[0..count]);
             const mode: Mode = if (is_last and fetch.phase == .done)
                 .finish
             else if (flushes)

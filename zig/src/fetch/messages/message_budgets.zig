@@ -38,6 +38,13 @@ pub fn speculationRules(site_id: u64) [3]Limit {
     return limits;
 }
 
+/// Each cookie that an origin sets is reported once in 10 minutes. `id` covers its site and name.
+pub fn originCookie(id: u64) [2]Limit {
+    const interval_ns = 10 * std.time.ns_per_min;
+    const own = Limit{ .id = id, .interval_ns = interval_ns, .burst = 1, .is_per_client = false };
+    return [_]Limit{own} ++ comptime perNode("origin cookies", 1, 1024);
+}
+
 fn perNode(name: []const u8, per_s: u64, burst: u64) [1]Limit {
     return .{.{
         .id = std.hash.Fnv1a_64.hash(name),

@@ -24,7 +24,10 @@ const static_types = [_][]const u8{
 };
 
 fn isStatic(headers: Headers) bool {
-    const media_type = headers.single("content-type") orelse return false;
+    return isStaticType(headers.single("content-type") orelse return false);
+}
+
+pub fn isStaticType(media_type: []const u8) bool {
     return std.mem.indexOfScalar(u8, media_type, ',') == null and
         http_headers.startsWithAny(media_type, &static_types);
 }

@@ -1,0 +1,12 @@
+"""Caching advice: why a site's pages or assets are not cached, and the rule that would fix it.
+
+1. zig/src/fetch/drivers/advice_sampling.zig samples responses that will not become hits.
+2. `samples` reduces each one to names and keyed hashes, and compares those of the same URL.
+3. `collector` keeps a node's recent samples, and exports them without their hashes.
+4. `fixes` finds the rules that the observations of all nodes support, and `findings` words them.
+
+Clients supply the evidence, so privacy must not depend on it: an invented session gets the same
+page as an anonymous client. Every rule in `fixes` therefore adds to the cache only responses that
+the origin has generated without a session cookie. The evidence serves to avoid rules that would
+break a login or a preference.
+"""

@@ -1,0 +1,242 @@
+"""A node's recent samples of uncached responses, and the cookies that its origins set.
+
+The collector has no timer and no file. It works only when a sample arrives or a report is read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections import Counter, deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from neuro.advice.findings import KINDS, describe_removed_cookie, is_mostly_uncached
+from neuro.advice.fixes import Evidence, find_configured_cookies
+from neuro.advice.samples import Sample, classify_type, compare_samples, decode_sample
+from neuro.engine.abi_constants import PackedReader
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.key import primary_of
+from neuro.engine.http.headers import Headers
+from neuro.native import call_caching_rule
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+
+    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.engine.queries import Queries, Query
+    from neuro.native import Slab
+    from neuro.sites.site import Site
+    from neuro.sites.site_table import SiteTable
+    from neuro.util.clock import Clock
+
+SITE_SAMPLES_MAX: Final = 768
+"""Holds the engine's first burst for a site, or about 2 hours of a busy one."""
+SAMPLES_MAX: Final = 4_096
+"""About 4 MiB. Beyond it, the site with the least recent sample is dropped."""
+SAMPLE_AGE_S_MAX: Final = 86_400
+ORIGIN_COOKIES_MAX: Final = 64
+"""Names per site. While the table is full, no cookie is offered for removal."""
+ORIGIN_COOKIE_AGE_S_MAX: Final = 30 * 86_400
+_ALERTS_MAX: Final = 5
+_NAME_BYTES_MAX: Final = 100
+_RECENT_RECORDS: Final = 256
+_CLASSIFIED_RECORDS: Final = 8
+_HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
+
+
+class _Entry(NamedTuple):
+    time_s: int
+    sample: Sample
+    hits: Counter[str]
+    """The site's hits by kind, between this sample and the next."""
+
+
+@dataclass(slots=True)
+class _Window:
+    """The samples under one configuration of a site, and their running totals by kind."""
+
+    site: Site
+    authority: bytes
+    entries: deque[_Entry] = field(default_factory=deque)
+    uncached: Counter[str] = field(default_factory=Counter)
+    hits: Counter[str] = field(default_factory=Counter)
+    removed_cookies: set[str] = field(default_factory=set)
+
+    def trim(self, now_s: int) -> None:
+        entries = self.entries
+        while entries and (
+            len(entries) > SITE_SAMPLES_MAX or now_s - entries[0].time_s > SAMPLE_AGE_S_MAX
+        ):
+            _, sample, hits = entries.popleft()
+            self.uncached[sample.observation.kind] -= sample.observation.weight
+            self.hits.subtract(hits)
+
+
+class AdviceCollector:
+    """This node's part of the evidence for the caching advice."""
+
+    def __init__(
+        self,
+        queries: Queries,
+        get_sites: Callable[[], SiteTable],
+        feed: AccessFeed,
+        slab: Slab,
+        clock: Clock,
+    ) -> None:
+        self._get_sites, self._feed, self._slab, self._clock = get_sites, feed, slab, clock
+        self._windows: dict[str, _Window] = {}
+        self._origin_cookies: dict[str, dict[str, int]] = {}
+        """By site, when the origin last set each cookie. This outlives changes of the site."""
+        self._subscription: AccessSubscription | None = None
+        self._recent_records, self._record_count = b"", 0
+        queries.register("advice-sample", self._add_sample)
+        queries.register("origin-cookie", self._add_origin_cookie)
+
+    def list_alerts(self) -> Iterator[tuple[Literal["warning", "notice"], str]]:
+        """Yield the level and text of each of this node's alerts."""
+        self._refresh()
+        uncached = []
+        for title, window in self._windows.items():
+            for name in sorted(window.removed_cookies):
+                yield "warning", describe_removed_cookie(title, name)
+            kinds = [k for k in KINDS if is_mostly_uncached(window.uncached[k], window.hits[k])]
+            if kinds:
+                uncached.append(f"most {' and '.join(kinds)} of site `{title}` are not cached")
+        yield from (("notice", text) for text in sorted(uncached[-_ALERTS_MAX:]))
+
+    async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
+        """Yield an empty string, and then each site's `Evidence` in the request history's form.
+
+        Args:
+            parameters: `site` is the name of the only site to include, or empty.
+        """
+        yield ""
+        self._feed.drain()
+        self._refresh()
+        exports = {
+            title: self._prepare_export(title)
+            for title in self._windows.keys() | self._origin_cookies.keys()
+            if parameters.get("site", "") in ("", title)
+        }
+        yield await asyncio.to_thread(
+            lambda: json.dumps([{title: [export()] for title, export in exports.items()}, None])
+        )
+
+    def _prepare_export(self, title: str) -> Callable[[], Evidence]:
+        """Copy a site's state, and return a function that evaluates it in any thread."""
+        names = list(self._expire_origin_cookies(title))
+        evidence = Evidence(origin_cookies=names, has_more_cookies=len(names) >= ORIGIN_COOKIES_MAX)
+        if (window := self._windows.get(title)) is None:
+            return lambda: evidence
+        samples, config = [entry.sample for entry in window.entries], window.site.rules.config
+        sent = {name for sample in samples for name in sample.observation.cookies}
+        evidence = evidence._replace(
+            hits=[window.hits[kind] for kind in KINDS],
+            period_s=self._now_s() - window.entries[0].time_s if samples else 0,
+            configured_cookies=find_configured_cookies(config, sent),
+            removed_cookies=sorted(window.removed_cookies),
+            forbids_fixes=bool(config.forward_auth) or window.site.policy.stores_set_cookie,
+        )
+        return lambda: evidence._replace(observations=list(compare_samples(samples)))
+
+    def _now_s(self) -> int:
+        return self._clock.monotonic_ms() // 1_000
+
+    def _open_window(self, site: Site, authority: bytes) -> _Window:
+        window = self._windows.pop(site.rules.title, None)
+        if window is None or not _is_current(window, site):
+            window = _Window(site, authority)
+        self._windows[site.rules.title] = window
+        return window
+
+    def _add_sample(self, query: Query) -> None:
+        event, now_s = query.request, self._now_s()
+        if (site := self._get_sites().find(event.authority)) is None:
+            return
+        sample = decode_sample(event, query.payload, site.rules.config.key.cookies)
+        self._count_hits()
+        window = self._open_window(site, event.authority)
+        window.entries.append(_Entry(now_s, sample, Counter()))
+        window.uncached[sample.observation.kind] += sample.observation.weight
+        window.trim(now_s)
+        if sum(len(each.entries) for each in self._windows.values()) > SAMPLES_MAX:
+            del self._windows[next(title for title, each in self._windows.items() if each.entries)]
+        if self._subscription is None and sample.observation.kind:
+            self._subscription = self._feed.subscribe(pick=self._keep_recent)
+
+    def _add_origin_cookie(self, query: Query) -> None:
+        reader, authority = PackedReader(query.payload), query.request.authority
+        if (site := self._get_sites().find(authority)) is None:
+            return
+        (is_http_only,), encoded = reader.read_integers(1), reader.read_bytes()
+        name, rules = encoded.strip()[:_NAME_BYTES_MAX].decode("latin-1"), site.rules
+        if is_http_only and any(
+            name in rule.remove_cookies and rule.is_unconditional
+            for rule in rules.config.request_headers
+        ):
+            self._open_window(site, authority).removed_cookies.add(name)
+        # Such a name is never offered for removal, and often has a random suffix.
+        if not call_caching_rule("may_be_credential", encoded):
+            known = self._origin_cookies[rules.title] = self._expire_origin_cookies(rules.title)
+            if name in known or len(known) < ORIGIN_COOKIES_MAX:
+                known[name] = self._now_s()
+
+    def _expire_origin_cookies(self, title: str) -> dict[str, int]:
+        oldest_s, known = self._now_s() - ORIGIN_COOKIE_AGE_S_MAX, self._origin_cookies.get(title)
+        return {name: time_s for name, time_s in (known or {}).items() if time_s > oldest_s}
+
+    def _refresh(self) -> None:
+        """Count the latest hits, and drop what has expired or belongs to an earlier site."""
+        self._count_hits()
+        sites = self._get_sites()
+        for title in self._origin_cookies.keys() - sites.titles:
+            del self._origin_cookies[title]
+        for title, window in list(self._windows.items()):
+            window.trim(self._now_s())
+            is_empty = not (window.entries or window.removed_cookies)
+            if is_empty or not _is_current(window, sites.find(window.authority)):
+                del self._windows[title]
+        if self._subscription is not None and not self._windows:
+            self._feed.unsubscribe(self._subscription)
+            self._subscription = None
+
+    def _keep_recent(self, block: bytes) -> bytes:
+        size = _RECENT_RECORDS * RECORD_BYTES
+        self._record_count += len(block) // RECORD_BYTES
+        self._recent_records = (self._recent_records + block[-size:])[-size:]
+        return b""
+
+    def _count_hits(self) -> None:
+        """Estimate the hits by site and kind since the last call, from a few access records.
+
+        The engine does not count them by kind, because that would add work to every hit.
+        """
+        records, count = self._recent_records, self._record_count
+        self._recent_records, self._record_count = b"", 0
+        offsets = range(0, len(records), RECORD_BYTES)
+        picked = random.sample(offsets, min(len(offsets), _CLASSIFIED_RECORDS))
+        for index, offset in enumerate(picked):
+            _, _, _, _, handle, _, _, outcome, *_ = RECORD.unpack_from(records, offset)
+            if outcome not in _HITS or not handle or (pinned := self._slab.pin(handle)) is None:
+                continue
+            key, lines = pinned.key, pinned.headers
+            pinned.release()
+            authority = primary_of(key).partition(b"://")[2].partition(b"/")[0]
+            window = self._windows.get(self._get_sites().find_title(authority))
+            if window is not None and window.entries:
+                hits = {classify_type(Headers.from_bytes(lines)): (count + index) // len(picked)}
+                window.hits.update(hits)
+                window.entries[-1].hits.update(hits)
+
+
+def _is_current(window: _Window, site: Site | None) -> bool:
+    if (
+        site is not None
+        and site is not window.site
+        and site.rules.config == window.site.rules.config
+    ):
+        window.site = site
+    return site is window.site

@@ -1,0 +1,44 @@
+"""Schemas for the caching advice."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from typing_extensions import TypedDict
+
+from neuro.telemetry.schemas.request_history import HistoryGap
+
+AdviceRule = Literal["remove_cookies", "public_paths", "ttl"]
+
+
+class AdviceFix(TypedDict):
+    """A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table."""
+
+    rule: AdviceRule
+    values: Annotated[list[str], "Cookie names or path patterns"]
+    lines: Annotated[list[str], "The rule as TOML"]
+
+
+class SiteAdvice(TypedDict):
+    """One reason why pages or assets of a site are not cached. The numbers are estimates."""
+
+    site: str
+    kind: Literal["pages", "assets"]
+    cause: Annotated[
+        str, "`cookie`, `no-ttl`, `set-cookie`, `private`, `unstable`, `vary` or `other`"
+    ]
+    text: str
+    evidence: str
+    action: Annotated[str, "What to do and its risk, or why the responses cannot be shared"]
+    requests: int
+    origin_s: Annotated[float, "Their total time to first byte, which is the most that a fix saves"]
+    period_s: Annotated[int, "Age of the oldest sample"]
+    fix: AdviceFix | None
+
+
+class AdviceList(TypedDict):
+    """The caching advice from the samples of all members."""
+
+    advice: Annotated[list[SiteAdvice], "Advice with a rule first, then by origin time"]
+    warnings: Annotated[list[str], "Rules that appear to remove a session cookie"]
+    gaps: list[HistoryGap]

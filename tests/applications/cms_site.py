@@ -1,0 +1,85 @@
+"""Wagtail or django-oscar with a few pages and the user alice: `cms_site.py NAME PORT PASSWORD`.
+
+The session cookie is renamed to `shop`, so that nothing can recognize it by its name.
+"""
+
+import sys
+from importlib import import_module
+from typing import Any
+
+NAME, PORT, PASSWORD = sys.argv[1:]
+CONTRIB = ("auth", "contenttypes", "sessions", "messages", "staticfiles")
+WAGTAIL = ("users", "documents", "images", "search", "admin")
+MIDDLEWARE = [
+    "django.middleware.gzip.GZipMiddleware",
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.middleware.csrf.CsrfViewMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+]
+PROCESSORS = [
+    "django.template.context_processors.request",
+    "django.contrib.auth.context_processors.auth",
+    "django.contrib.messages.context_processors.messages",
+]
+urlpatterns: list[Any] = []
+
+
+def configure() -> None:
+    settings: dict[str, Any] = {"WAGTAIL_SITE_NAME": "Test", "WAGTAILADMIN_BASE_URL": "/"}
+    apps = [f"django.contrib.{name}" for name in CONTRIB]
+    apps += [*(f"wagtail.{name}" for name in WAGTAIL), "wagtail", "taggit"]
+    if NAME == "oscar":
+        settings = {k: v for k, v in vars(import_module("oscar.defaults")).items() if k.isupper()}
+        engine = "haystack.backends.simple_backend.SimpleEngine"
+        settings["HAYSTACK_CONNECTIONS"] = {"default": {"ENGINE": engine}}
+        settings["AUTHENTICATION_BACKENDS"] = ["oscar.apps.customer.auth_backends.EmailBackend"]
+        apps = [*import_module("oscar").INSTALLED_APPS, "sorl.thumbnail"]
+        MIDDLEWARE.append("oscar.apps.basket.middleware.BasketMiddleware")
+        PROCESSORS.append("oscar.apps.search.context_processors.search_form")
+        PROCESSORS.append("oscar.core.context_processors.metadata")
+    templates = {"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}
+    import_module("django.conf").settings.configure(
+        **settings,
+        SECRET_KEY=PASSWORD,
+        SITE_ID=1,
+        ALLOWED_HOSTS=["*"],
+        ROOT_URLCONF=__name__,
+        STATIC_URL="/static/",
+        MEDIA_ROOT="media",
+        SESSION_COOKIE_NAME="shop",
+        INSTALLED_APPS=apps,
+        MIDDLEWARE=MIDDLEWARE,
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
+        TEMPLATES=[templates | {"DIRS": ["."], "OPTIONS": {"context_processors": PROCESSORS}}],
+    )
+    import_module("django").setup()
+
+
+def add_wagtail() -> None:
+    urls, models = import_module("django.urls"), import_module("wagtail.models")
+    for prefix, module in (("admin/", ".admin"), ("documents/", ".documents"), ("", "")):
+        urlpatterns.append(urls.path(prefix, urls.include(f"wagtail{module}.urls")))
+    for slug in ("a", "b", "c", "new"):
+        models.Site.objects.get().root_page.add_child(instance=models.Page(title=slug, slug=slug))
+    private = models.Collection.get_first_root_node().add_child(name="Private")
+    models.CollectionViewRestriction.objects.create(collection=private, restriction_type="login")
+    file = import_module("django.core.files.base").ContentFile(b"alice", "secret.png")
+    documents = import_module("wagtail.documents.models").Document.objects
+    documents.create(title="Secret", file=file, collection=private)
+
+
+def add_oscar() -> None:
+    urls, apps = import_module("django.urls"), import_module("django.apps").apps
+    urlpatterns.append(urls.path("i18n/", urls.include("django.conf.urls.i18n")))
+    urlpatterns.append(urls.path("", urls.include(apps.get_app_config("oscar").urls[0])))
+    import_module("oscar.test.factories").create_product(title="Book", price=1, num_in_stock=9)
+
+
+configure()
+call_command = import_module("django.core.management").call_command
+call_command("migrate", verbosity=0)
+(add_oscar if NAME == "oscar" else add_wagtail)()
+users = import_module("django.contrib.auth.models").User.objects
+users.create_superuser("alice", "alice@example.org", PASSWORD)
+call_command("runserver", f"127.0.0.1:{PORT}", "--noreload", "--skip-checks")

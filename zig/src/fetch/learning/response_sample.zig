@@ -1,0 +1,133 @@
+//! One sampled response for the caching advice: hashes its body, and reports it to
+//! neuro/advice/samples.py. drivers/advice_sampling.zig selects the responses.
+//!
+//! The hash is keyed with the secret of the cache file, and covers the decoded body, because equal
+//! pages differ after compression: Django pads the gzip header at random. Python gets no body.
+
+const std = @import("std");
+const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const control_plane = @import("../messages/control_plane.zig");
+const decoder = @import("../../compression/decoder.zig");
+const memory_account = @import("../../memory_account.zig");
+const Coding = @import("../../compression/encoder.zig").Coding;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Input = @import("../state/input.zig").Input;
+const Lines = @import("../../http/response_parser.zig").Lines;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Reason = @import("../../http/caching/types.zig").Reason;
+const Source = @import("../../shared/limits/sampling_rate.zig").Source;
+
+/// Larger bodies are not compared. Decoding and hashing this much takes about 1 ms.
+pub const body_bytes_max = 512 << 10;
+/// Decoding and hashing this much costs about as much as the rest of a sample.
+const bytes_per_sample = 128 << 10;
+pub const no_hash = 0;
+
+pub const ResponseSample = struct {
+    source: Source,
+    weight: u64,
+    reason: Reason,
+    /// The hash of the cached response for anonymous clients, and whether that is fresh.
+    baseline: u64 = no_hash,
+    is_baseline_fresh: bool = false,
+    /// The body so far, as the origin sends it.
+    body: std.ArrayList(u8) = .empty,
+    is_sent: bool = false,
+
+    pub fn deinit(self: *ResponseSample) void {
+        memory_account.freeList(&self.body);
+    }
+
+    pub fn append(
+        self: *ResponseSample,
+        input: *const Input,
+        fetch: *const Fetch,
+        bytes: []const u8,
+    ) void {
+        if (self.is_sent) return;
+        if (self.body.items.len + bytes.len > body_bytes_max or isMemoryScarce(input)) {
+            return self.end(input, fetch, null);
+        }
+        self.body.appendSlice(fetch.allocator(), bytes) catch self.end(input, fetch, null);
+    }
+
+    /// Report the origin's response with its complete `body`, if that is known. Idempotent.
+    pub fn end(
+        self: *ResponseSample,
+        input: *const Input,
+        fetch: *const Fetch,
+        body: ?[]const u8,
+    ) void {
+        if (self.is_sent) return;
+        const head = &fetch.reading.head;
+        const hash = if (body) |bytes| self.hashBody(input, head.lines, bytes) else no_hash;
+        self.send(input, fetch, head.status, head.lines, hash);
+    }
+
+    pub fn send(
+        self: *ResponseSample,
+        input: *const Input,
+        fetch: *const Fetch,
+        status: u16,
+        lines: []const u8,
+        hash: u64,
+    ) void {
+        self.is_sent = true;
+        self.deinit();
+        const credentials = input.findCauses(.bypass, &.{});
+        control_plane.notifyPacked(input, .routine, "advice-sample", &.{
+            self.weight, fetch.first_byte_us, status,
+            hash,        self.baseline,       @intFromBool(self.is_baseline_fresh),
+        }, &.{ self.reason.code(), credentials.text(), lines });
+    }
+
+    /// Hash a stored body, unless that would wait for the disk.
+    pub fn hashObject(self: *const ResponseSample, input: *const Input, object: *Object) u64 {
+        const slab, const allocator = .{ input.loop().slab, input.loop().memory.allocator() };
+        if (object.state() != .live or object.filled() == 0 or object.filled() > body_bytes_max or
+            isMemoryScarce(input) or !body_disk_reads.isInMemory(slab, object))
+        {
+            return no_hash;
+        }
+        const copy = allocator.alloc(u8, object.filled()) catch return no_hash;
+        defer allocator.free(copy);
+        var at: usize = 0;
+        while (at < copy.len) {
+            const chunk = slab.chunkAt(object, at);
+            if (chunk.len == 0) return no_hash;
+            @memcpy(copy[at..][0..chunk.len], chunk);
+            at += chunk.len;
+        }
+        return self.hashBody(input, object.headers(), copy);
+    }
+
+    fn hashBody(
+        self: *const ResponseSample,
+        input: *const Input,
+        lines: []const u8,
+        body: []const u8,
+    ) u64 {
+        if (body.len > body_bytes_max or isMemoryScarce(input)) return no_hash;
+        const loop = input.loop();
+        var work_bytes = body.len;
+        defer loop.shared.advice_rate.charge(
+            self.source,
+            work_bytes / bytes_per_sample,
+            loop.now_ms,
+        );
+        const name = Lines.find(lines, "content-encoding") orelse return loop.slab.hashKey(body).lo;
+        const coding = std.meta.stringToEnum(Coding, name.value) orelse return no_hash;
+        // Unlike `alloc`, this does not touch the pages that the decoder leaves unused.
+        const allocator = loop.memory.allocator();
+        const start = allocator.rawAlloc(body_bytes_max, .@"1", 0) orelse return no_hash;
+        const out: []u8 = start[0..body_bytes_max];
+        defer allocator.rawFree(out, .@"1", 0);
+        const decoded = decoder.decode(coding, body, out);
+        work_bytes = (decoded orelse out).len;
+        return loop.slab.hashKey(decoded orelse return no_hash).lo;
+    }
+};
+
+fn isMemoryScarce(input: *const Input) bool {
+    return input.loop().shared.buffer_budget.isUnderPressure();
+}
