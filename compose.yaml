@@ -1,13 +1,16 @@
 # NeuroCache in front of an application: `docker compose up --build`, then open http://localhost:8080/.
+# `docker compose exec neurocache neurocache ctl dashboard` prints a login link for the dashboard.
 # docs/getting-started/compose.md explains how to add your application and HTTPS.
 services:
   neurocache:
     build:
       context: .
       dockerfile: packaging/container/Dockerfile
-    command: serve --edge 0.0.0.0:8080 --insecure --cache-size 1GiB --origin http://app:80
+    command: serve --edge 0.0.0.0:8080 --admin 0.0.0.0:9001 --set admin.require_login=true --insecure --cache-size 1GiB --origin http://app:80
     ports:
       - "8080:8080"
+      # The dashboard has no TLS, so publish it only on loopback.
+      - "127.0.0.1:9001:9001"
     volumes:
       - data:/var/lib/neurocache
     read_only: true

@@ -24,10 +24,11 @@ from neuro.admin import (
     purge_routes,
     request_history_routes,
     session_routes,
+    site_form_routes,
     tuning_routes,
     warming_routes,
 )
-from neuro.admin.authorization import error_response
+from neuro.admin.authorization import PROBES, error_response
 from neuro.admin.openapi import make_document
 from neuro.admin.routing import Access, Json, Router
 from neuro.admin.session_store import SessionStore
@@ -48,16 +49,13 @@ _HOST_NOT_ALLOWED = (
     "host name not allowed on the admin port: use the node's IP address, or allow the "
     "name with `--set admin.names=NAME`"
 )
-_PROBES = ("/healthz", "/readyz", "/readyz/store")
-"""Paths exempt from the host check: load balancers use any host name, and the responses reveal
-nothing sensitive.
-"""
 _NO_STORE = (b"cache-control", b"no-store")
 
 
 _MODULES = (
     node_status_routes,
     config_revision_routes,
+    site_form_routes,
     dashboard_event_stream,
     access_log_routes,
     request_history_routes,
@@ -141,7 +139,7 @@ class SecurityMiddleware:
             )
             await rejection(scope, receive, send_with_headers)
             return
-        is_probe = scope["path"] in _PROBES
+        is_probe = scope["path"] in PROBES
         if not is_probe and not is_allowed_host(
             host, self._get_allowed_hosts(), is_loopback=self._is_loopback
         ):

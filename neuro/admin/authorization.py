@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 
 ACTION_HEADER = "x-neurocache-action"
 """CSRF protection header. It forces a CORS preflight on cross-origin requests, which is denied."""
+PROBES = ("/healthz", "/readyz", "/readyz/store")
+"""Paths exempt from the host check and from `admin.require_login`: load balancers use any host
+name, and the responses reveal nothing sensitive.
+"""
 
 
 def require_token(
@@ -75,9 +79,19 @@ def is_local_request(request: Request) -> bool:
 
     The `Host` header is checked too, because a page can send any header after DNS rebinding.
     """
-    peer = request.client.host if request.client is not None else ""
     is_direct_host = is_direct(request.headers.get("host", ""))
-    return is_direct_host and Address(peer, 0).is_loopback and ACTION_HEADER in request.headers
+    return is_direct_host and is_loopback_peer(request) and ACTION_HEADER in request.headers
+
+
+def is_loopback_peer(request: Request) -> bool:
+    """Whether the connection comes from a loopback address."""
+    return Address(request.client.host if request.client is not None else "", 0).is_loopback
+
+
+def is_login_required(request: Request) -> bool:
+    """Whether `admin.require_login` applies to the caller."""
+    services = request.app.state.services
+    return not is_loopback_peer(request) and services.reloader.loaded.config.admin.require_login
 
 
 def require_local(request: Request, subject: str) -> Response | None:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from itertools import islice
 from typing import Annotated, Final, Literal
 
 from fastapi import Query, Request
@@ -96,8 +95,8 @@ async def get_slab_pages(
 async def get_analytics(
     services: Services,
     span: Annotated[
-        Literal["hour", "day", "month", "year"],
-        Query(description="Period to report, ending now: `hour`, `day`, `month`, `year`"),
+        Literal["5m", "hour", "day", "month", "year"],
+        Query(description="Period to report, ending now: `5m`, `hour`, `day`, `month`, `year`"),
     ] = "hour",
     site: SiteFilter = "",
     node: Annotated[int, Query(ge=0, le=NUMBER_MAX, description="Node ID; 0 for all nodes")] = 0,
@@ -107,11 +106,21 @@ async def get_analytics(
 
 
 @router.route("GET", "/api/v1/sites", Access.READ)
-async def list_sites(services: Services) -> Json[SiteList]:
-    """List the first 1,000 sites with their hosts and origins."""
+async def list_sites(
+    services: Services,
+    contains: Annotated[
+        str, Query(max_length=SEARCH_LENGTH_MAX, description="Part of a name, host or origin")
+    ] = "",
+    first: Annotated[int, Query(ge=0, le=NUMBER_MAX, description="Index of the first site")] = 0,
+    count: Annotated[
+        int, Query(ge=1, le=SITES_LISTED_MAX, description="Number of sites")
+    ] = SITES_LISTED_MAX,
+) -> Json[SiteList]:
+    """List up to 1,000 sites with their hosts and origins."""
     sites = services.edge.sites
-    found = map(sites.describe, islice(sites.titles, SITES_LISTED_MAX))
-    return Json({"sites": [site for site in found if site is not None]})
+    titles = await asyncio.to_thread(sites.search, contains) if contains else list(sites.titles)
+    found = map(sites.describe, titles[first : first + count])
+    return Json({"sites": [site for site in found if site is not None], "total": len(titles)})
 
 
 @router.route(

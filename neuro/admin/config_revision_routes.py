@@ -115,6 +115,15 @@ class SiteEditRequest(_RevisionRequest):
     remove: bool = Field(False, description="Remove the site `name`")
 
 
+class BlockRequest(_RevisionRequest):
+    """A revision that denies the clients that match both lists. At least one is required."""
+
+    base: int | None = Field(None, description="Reject it unless this revision is still active")
+    name: str | None = Field(None, description="The site; omit it for all sites")
+    networks: list[str] = Field([], description="IP addresses and networks")
+    user_agents: list[str] = Field([], description="Parts of the `User-Agent` header")
+
+
 class RollbackRequest(RequestModel):
     """The revision to roll back to, or the rollout to abort."""
 
@@ -214,6 +223,23 @@ async def edit_site(body: SiteEditRequest, services: Services, by: Actor) -> Jso
     return await _push(body, edit, "new revision", services, by)
 
 
+@router.route("POST", "/api/v1/config/block", Access.OPERATE, errors=_ERRORS)
+async def block_client(body: BlockRequest, services: Services, by: Actor) -> Json[Pushed]:
+    """Roll out a revision that puts a deny rule before the client rules of one or all sites."""
+    edit = functools.partial(_add_deny_rule, body, services.reloader.loaded)
+    return await _push(body, edit, "new revision", services, by)
+
+
+def _add_deny_rule(body: BlockRequest, loaded: LoadedConfig, text: str) -> str:
+    implied = [site.title for site in loaded.local.argument_sites]
+    implied += [DEFAULT_TITLE] if loaded.config.origin.url is not None else []
+    for name in implied:
+        if body.name in (None, name) and site_edits.read_site(text, name) is None:
+            text = site_edits.add_site(text, _make_implied_table(loaded, name))
+    conditions = body.model_dump(include={"networks", "user_agents"}, exclude_defaults=True)
+    return site_edits.prepend_rule(text, body.name, "client", conditions | {"action": "deny"})
+
+
 def _edit_text(body: SiteEditRequest, loaded: LoadedConfig, text: str) -> str:
     if body.name is None:
         return site_edits.add_site(text, body.site or {})
@@ -236,7 +262,7 @@ def _make_implied_table(loaded: LoadedConfig, name: str) -> site_edits.Table:
 
 
 async def _push(
-    body: PushRequest | SiteEditRequest,
+    body: PushRequest | SiteEditRequest | BlockRequest,
     content: str | Callable[[str], str],
     name: str,
     services: NodeServices,

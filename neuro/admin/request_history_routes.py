@@ -51,6 +51,4 @@ async def get_latency(
 
 def _find_bounds(span: str, now_s: int) -> tuple[int, int]:
     """Return the same range as `/api/v1/analytics`, with a margin for other nodes' clocks."""
-    if span == "5m":
-        return list_period_starts("hour", now_s)[-5], now_s + MINUTE_S
     return list_period_starts(span, now_s)[0], now_s + MINUTE_S

@@ -30,7 +30,9 @@ from starlette.datastructures import MutableHeaders
 from starlette.requests import ClientDisconnect
 
 from neuro.admin.authorization import (
+    PROBES,
     error_response,
+    is_login_required,
     require_local,
     require_read_access,
     require_token,
@@ -47,6 +49,7 @@ is still sending could make it lose the error response (RFC 9112, section 9.6).
 NUMBER_MAX: Final = 999_999_999
 """Upper bound of integer parameters that have no smaller one."""
 _SHOWN_LENGTH_MAX: Final = 80
+_OPEN_PATHS: Final = (*PROBES, "/api/v1/session")
 _RAW_TYPE: Final = "application/octet-stream"
 
 _Document = TypeVar("_Document")
@@ -162,7 +165,8 @@ class AdminRoute(APIRoute):
     def _authorize(self, request: Request) -> Response | None:
         tokens, subject = request.app.state.tokens, f"requests to `{self.path}`"
         if self.access is Access.PUBLIC:
-            return None
+            is_open = self.path in _OPEN_PATHS or not is_login_required(request)
+            return None if is_open else require_read_access(request, tokens)
         if self.access is Access.READ:
             return require_read_access(request, tokens)
         if self.access is Access.LOCAL:

@@ -13,18 +13,20 @@ from pydantic import Field
 from neuro.admin.authorization import (
     find_session,
     is_local_request,
+    is_login_required,
+    is_loopback_peer,
     require_read_access,
     require_token,
 )
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router
 from neuro.admin.session_store import CODE_TTL_S, SESSION_TTL_S
+from neuro.engine.http.hostname_classification import host_of
 from neuro.telemetry.schemas.sessions import Code, Opened, Session
-from neuro.util.units import Address
 
 BODY_BYTES_MAX: Final = 1_024
 _HINT: Final = (
     "cannot open a session over unencrypted HTTP from another host; use HTTPS, or a "
-    "tunnel such as `ssh -L 9001:127.0.0.1:9001 HOST`"
+    "tunnel such as `ssh -L 9001:127.0.0.1:9001 HOST`. In a container, set `admin.require_login`"
 )
 
 
@@ -77,8 +79,10 @@ async def get_permissions(request: Request) -> Json[Session]:
 )
 async def open_session(body: CodeUse, request: Request) -> Json[Opened]:
     """Exchange a login code for a session cookie and its `proof`."""
-    peer = request.client.host if request.client is not None else ""
-    if request.url.scheme != "https" and not Address(peer, 0).is_loopback:
+    # Through a container's published port, a browser on the same host has a gateway's address.
+    host = host_of(request.headers.get("host", ""))
+    is_forwarded = is_login_required(request) and host in ("localhost", "127.0.0.1", "::1")
+    if not (request.url.scheme == "https" or is_loopback_peer(request) or is_forwarded):
         raise ApiError(403, _HINT, "session_requires_tls")
     sessions = request.app.state.sessions
     now_s = asyncio.get_running_loop().time()

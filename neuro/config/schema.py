@@ -353,6 +353,13 @@ class AdminConfig:
         reason="the built-in names cover most setups",
         default=(),
     )
+    require_login: bool = option(
+        BOOLEAN,
+        "Require a dashboard session or a token from other hosts for everything except health "
+        "checks, and accept logins through a container port that is published on loopback",
+        reason="Prometheus reads `/metrics` without a token",
+        default=False,
+    )
     token_file: Path | None = option(
         PATH,
         "File with an additional token that permits purges but not object writes. It is valid on "

@@ -28,6 +28,8 @@ Table = dict[str, Any]
 
 _DEPTH_MAX: Final = 8
 """The deepest setting, such as `site.route[1].unless[1].path[1]`, has 6 levels."""
+_SITES_EDITED_MAX: Final = 1_000
+"""Editing one site takes a few milliseconds."""
 _RULE_HEADER: Final = re.compile(r"^[ \t]*\[{1,2}site\.", re.MULTILINE)
 
 
@@ -68,11 +70,33 @@ def replace_site(text: str, name: str, table: Table | None) -> str:
         _check_value(table, SITES_KEY)
         if _canonical(table) == _canonical(_parse(pieces[index])):
             return text
-    statements = split_statements(pieces[index].removesuffix("\n") + "\n")
+    pieces[index] = _replace(pieces[index], table)
+    return "".join(pieces)
+
+
+def prepend_rule(text: str, name: str | None, kind: str, rule: Table) -> str:
+    """Return `text` with `rule` as the first `[[site.KIND]]` of the site `name`, or of all sites.
+
+    Raises:
+        ConfigError: As for `replace_site`, or there are too many sites to edit all of them.
+    """
+    pieces = _split(text)
+    if name is None and len(pieces) - 1 > _SITES_EDITED_MAX:
+        raise make_config_error(f"cannot edit more than {_SITES_EDITED_MAX} sites: select one")
+    for index in range(1, len(pieces)) if name is None else [_find(pieces, name)]:
+        if index is None:
+            raise make_config_error(f"site `{name}` not found")
+        table = _parse(pieces[index])
+        others = [each for each in table.get(kind, ()) if each != rule]
+        pieces[index] = _replace(pieces[index], table | {kind: [rule, *others]})
+    return "".join(pieces)
+
+
+def _replace(piece: str, table: Table | None) -> str:
+    statements = split_statements(piece.removesuffix("\n") + "\n")
     own = "".join(lines for path, lines in statements if path[:1] == (SITES_KEY,))
     others = "".join(lines for path, lines in statements if path[:1] != (SITES_KEY,))
-    pieces[index] = ("" if table is None else _edit(own, table)) + others
-    return "".join(pieces)
+    return ("" if table is None else _edit(own, table)) + others
 
 
 def _split(text: str) -> list[str]:

@@ -183,10 +183,14 @@ class OriginPool:
             self._resolving = asyncio.get_running_loop().create_task(self._publish())
             self._resolving.add_done_callback(self._resume_fetches)
 
+    def send(self, request: bytes) -> UpstreamResponse:
+        """Start a serialized request."""
+        return self._upstreams.send(self, request)
+
     async def probe(self) -> str:
         """Open and close one connection, including TLS. Return the error, or an empty string."""
         try:
-            await self._upstreams.send(self, b"").read()
+            await self.send(b"").read()
         except UpstreamError as error:
             return error.message
         return ""

@@ -7,6 +7,7 @@ configuration files, and the caller owns the object store.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -64,7 +65,7 @@ from neuro.telemetry.site_metrics import SiteCounts
 from neuro.util.tasks import keep_running, wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from neuro.cluster.coordination.object_log import ObjectLog
@@ -343,9 +344,15 @@ class EdgeService:
 
     async def probe_origin(self, settings: OriginSettings) -> str:
         """Connect to an origin as a fetch would. Return the error, or an empty string."""
+        with self.open_pool(settings) as pool:
+            return await pool.probe()
+
+    @contextlib.contextmanager
+    def open_pool(self, settings: OriginSettings) -> Iterator[OriginPool]:
+        """Provide a temporary connection pool, for an origin that no site has to use."""
         pool = OriginPool(settings, self._upstreams)
         try:
-            return await pool.probe()
+            yield pool
         finally:
             pool.close()
             del self._upstreams.pools[pool.origin.number]

@@ -269,7 +269,7 @@ def make_banner(config: Config, node: Node) -> str:
     admin = f"http://{node.admin_address}"
     lines = [f"NeuroCache node {config.node.id} is ready"]
     if not config.sites:
-        lines.append(f"  edge    {edge}  (no origin configured: only the object API is served)")
+        lines.append(f"  edge    {edge}  (no site yet: only the object API is served)")
     elif config.origin.url is not None:
         lines.append(f"  edge    {edge}  in front of {config.origin.url}")
     else:
@@ -283,7 +283,13 @@ def make_banner(config: Config, node: Node) -> str:
         lines.append(f"  etcd    {','.join(map(str, config.cluster.control_plane))}")
     elif node.control is not None:
         lines.append(f"  kv      {node.control.client_address}")
-    lines += [f"  admin   {admin}/  (dashboard)", "try:"]
+    lines.append(f"  admin   {admin}/  (dashboard)")
+    if not config.sites and config.cluster.enabled and not config.cluster.witness:
+        lines += [
+            "to add a site, open the login link that this command prints in another terminal:",
+            f"  neurocache ctl dashboard --admin {node.admin_address}",
+        ]
+    lines.append("try:")
     edge = edge.replace("[::]", "127.0.0.1")
     if config.sites:
         host = config.sites[0].hosts[0].removeprefix("*.")

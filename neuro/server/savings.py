@@ -33,8 +33,10 @@ class SavingsCounter:
         state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
         refreshes = [state["refresh"]] if "refresh" in state else []
         prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
+        origins = edge.upstream_stats().values()
         return {
-            "origin_requests": sum(each["requests"] for each in edge.upstream_stats().values()),
+            "origin_requests": sum(each["requests"] for each in origins),
+            "origin_bytes": sum(each["bytes_received"] for each in origins),
             "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
             "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),

@@ -173,7 +173,17 @@ class SiteTable:
             "name": title,
             "hosts": list(site.hosts),
             "origins": origins,
+            "recipe": None if site.settings.rules is None else site.settings.rules.recipe,
         }
+
+    def search(self, text: str) -> list[str]:
+        """Return the names of the sites with `text` in a name, host or origin. Thread-safe."""
+        found = []
+        for title, site in self._titled.items():
+            urls = (origin.url for origin in site.settings.list_origins())
+            if text.lower() in "\n".join((title, *site.hosts, *urls)).lower():
+                found.append(title)
+        return found
 
     def open(self) -> list[Site]:
         """Create the request handlers that are needed at startup, and return all existing handlers.

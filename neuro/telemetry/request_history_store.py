@@ -130,6 +130,8 @@ class Selection(NamedTuple):
 
 def list_period_starts(span: str, now_s: int) -> list[int]:
     """Return the Unix start times of a span's periods, oldest first. The last contains `now_s`."""
+    if span == "5m":
+        return list_period_starts("hour", now_s)[-5:]
     starts = [_find_period_start(span, now_s)]
     while len(starts) < SPANS[span]:
         starts.append(_find_period_start(span, starts[-1] - 1))
@@ -221,8 +223,9 @@ class HistoryStore:
     def query_totals(self, selection: Selection) -> tuple[Tables, str | None]:
         """Return the exact counts, and an error if they lack the counts in the file.
 
-        The tables are `sites` and `savings`, by name, and `periods`, by start time. Only `periods`
-        is restricted to the selected site. A name or time can have several rows.
+        The tables are `sites` and `savings`, by name, and `periods`, `origin_requests` and
+        `origin_bytes`, by start time. Only `periods` is restricted to the selected site. A name or
+        time can have several rows.
         """
         tables, error = _read_counts(self._unsaved, selection), None
         try:
@@ -330,6 +333,8 @@ def _read_counts(database: sqlite3.Connection, selection: Selection) -> Tables:
         "sites": _keep_busiest(read("totals", "name")),
         "periods": read("totals", "time_s", ":site IN ('', name)"),
         "savings": read("savings", "name"),
+        "origin_requests": read("savings", "time_s", "name = 'origin_requests'"),
+        "origin_bytes": read("savings", "time_s", "name = 'origin_bytes'"),
     }
 
 

@@ -1,4 +1,4 @@
-# Builds the image of compose.yaml from a clone. It has the layout of image.py's, without PyTorch.
+# Builds the image of compose.yaml from a clone. It has the layout of image.py's.
 FROM docker.io/library/debian:trixie-slim AS base
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/*
@@ -7,7 +7,8 @@ FROM base AS build
 RUN apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl
 WORKDIR /src
 COPY . .
-RUN make freeze
+# The bundle is a link into the build cache, which the next stage does not have.
+RUN make ml-bundle && cp -a build/out/ml-bundle/learning/. build/out/freeze/neurocache/learning
 
 FROM base
 COPY --from=build /src/build/out/freeze/neurocache /usr/lib/neurocache

@@ -6,11 +6,16 @@ import re
 import subprocess
 from typing import TYPE_CHECKING
 
+import httpx
 import pytest
 import yaml
 
+from neuro.admin.app import make_app
+from neuro.admin.routing import AdminRoute
+from neuro.cli.main import main
 from tests.distribution.scripts import load
 from tests.support.node_process import request, running_origin, served, wait_until
+from tests.support.ports import own_address
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
@@ -37,6 +42,36 @@ def test_compose_file_is_valid_and_its_image_starts_like_the_released_one() -> N
     assert volume in str(service["volumes"])
     lines = (ROOT / service["build"]["dockerfile"]).read_text().splitlines()
     assert {f"USER {start['User']}", f"ENV {start['Env'][-1]}", f"VOLUME {volume}"} <= set(lines)
+
+
+@pytest.mark.skipif(own_address() is None, reason="this machine has loopback only")
+def test_compose_command_serves_the_dashboard_only_after_a_login(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Through a published port, the peer is not a loopback address, but the `Host` header is."""
+    service = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]["neurocache"]
+    assert [each for each in service["ports"] if "9001" in each] == ["127.0.0.1:9001:9001"]
+    command = re.sub(r":(8080|9001)", ":0", service["command"]).replace("1GiB", "64MiB")
+    routes = [each for each in make_app().routes if isinstance(each, AdminRoute)]
+    headers = {"Host": "127.0.0.1:9001", "X-NeuroCache-Action": "1"}
+    with (
+        served(tmp_path, *command.replace("//app", "//127.0.0.1").split()[1:]) as node,
+        httpx.Client(headers=headers, trust_env=False, timeout=60) as browser,
+    ):
+        browser.base_url = httpx.URL(f"http://{own_address()}:{node.admin.port}")
+        allowed = {r.path for r in routes if browser.request(r.method, r.path).status_code != 403}
+        assert allowed == {"/healthz", "/readyz", "/readyz/store", "/api/v1/session"}
+        assert browser.get("/").is_success
+
+        inside = ["--admin", f"127.0.0.1:{node.admin.port}", "--timeout", "60s"]
+        assert main(["ctl", "health", *inside]) == main(["ctl", "dashboard", *inside]) == 0
+        login = {"code": capsys.readouterr().out.partition("#code=")[2].strip()}
+        exposed = browser.post("/api/v1/session", json=login, headers={"Host": "192.0.2.1:9001"})
+        assert exposed.json()["code"] == "session_requires_tls"
+        proof = browser.post("/api/v1/session", json=login).json()["proof"]
+        browser.headers["X-NeuroCache-Action"] = proof
+        for path in ("/api/v1/history", "/api/v1/status", "/api/v1/config/site"):
+            assert browser.get(path).is_success
 
 
 @pytest.mark.needs("fail2ban-regex")

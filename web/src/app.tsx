@@ -9,14 +9,16 @@ import { useLive } from "./logic/node_state_stream.ts";
 import { resolveScope } from "./logic/scope.ts";
 import { useSession } from "./logic/session.ts";
 import { type Page, PAGES } from "./pages/index.ts";
+import { LoginPage } from "./components/cli_command.tsx";
 import { ErrorNotice } from "./components/prose.tsx";
 import { ScopeSelector, WithSite } from "./components/scope_selector.tsx";
 import { ThemeButton } from "./components/theme.tsx";
 
 export function App() {
-  const { event, history } = useLive();
+  const { event, history, isConnected } = useLive();
   const { page, query } = useRoute();
-  const { errorText } = useSession();
+  const { errorText, can_read } = useSession();
+  const needsLogin = !can_read && !isConnected;
   const current = PAGES.find(({ name }) => name === page) ?? PAGES[0]!;
   useEffect(() => {
     document.title = `${current.title} · NeuroCache`;
@@ -32,15 +34,16 @@ export function App() {
       <Sidebar current={current} status={event?.status} />
       <main id="main" tabIndex={-1}>
         <ErrorNotice text={errorText} />
-        {event && history ? <Content page={current} live={event} history={history} query={query} /> : <p className="muted">Loading…</p>}
+        {needsLogin && <LoginPage />}
+        {!needsLogin && (event && history ? <Content page={current} live={event} history={history} query={query} /> : <p className="muted">Loading…</p>)}
       </main>
     </>
   );
 }
 
 function Content({ page, ...props }: { page: Page; live: LiveEvent; history: History; query: URLSearchParams }) {
-  const { id, members, site_count = 0 } = props.live.status;
-  const scope = resolveScope(props.query, page, { ownNode: Number(id), nodeCount: members.length, siteCount: site_count });
+  const { id, members } = props.live.status;
+  const scope = resolveScope(props.query, page, { ownNode: Number(id), nodeCount: members.length });
   const show = (site: Site | null) => <page.View {...props} scope={scope} site={site} />;
   return (
     <>
@@ -96,12 +99,14 @@ function focusMain(event: { preventDefault: () => void }): void {
 /** The state of the live stream. Screen readers announce state changes, but not the ticking age. */
 function ConnectionStatus() {
   const { lastEventAt, isConnected } = useLive();
+  const { can_read } = useSession();
   const [now, setNow] = useState(Date.now);
   useEffect(() => {
     const timer = setInterval(() => setNow(Date.now()), 1000);
     return () => clearInterval(timer);
   }, []);
   if (isConnected) return <span className="badge live" role="status">live</span>;
+  if (!can_read) return <span className="badge" role="status">logged out</span>;
   if (lastEventAt === 0) return <span className="badge" role="status">connecting</span>;
   return (
     <span className="badge lost">

@@ -102,7 +102,7 @@ def evaluate_alerts(
         ("", _check_failures(status)),
         ("cache?tab=objects", _check_cache(status)),
         ("cluster", _check_members(status)),
-        ("history?range=hour", _check_error_rate(minutes)),
+        ("history?kind=5xx&range=hour", _check_error_rate(minutes)),
         ("history", _check_history(status)),
         ("", check_supervisor(status)),
         ("traffic", map(_make_overload_alert, overloaded)),

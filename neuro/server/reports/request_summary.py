@@ -106,7 +106,8 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
     now_s, titles = services.clock.wall_s(), services.edge.sites.titles
     starts = list_period_starts(span, now_s)
     # Another node's clock may be slightly ahead. Its next period counts as the current one.
-    selection = Selection("totals", starts[0], now_s + MINUTE_S, site, span=span)
+    stored_span = "hour" if span == "5m" else span
+    selection = Selection("totals", starts[0], now_s + MINUTE_S, site, span=stored_span)
     replies = await _query_members(services, selection, 0)
 
     def describe() -> Analytics:
@@ -116,6 +117,7 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
             periods[min(start_s, starts[-1])].append(counts)
         savings = dict.fromkeys(SavingsTotal.__annotations__, 0) | _add_up(tables, "savings")
         savings["requests"] = _add_up(tables, "sites").total()
+        fetches, fetched = _add_up(tables, "origin_requests"), _add_up(tables, "origin_bytes")
         return {
             "schema_version": SCHEMA_VERSION,
             "span": span,
@@ -128,7 +130,15 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
                 for each, (own, _) in replies.items()
                 if own
             ],
-            "points": [{"time": time_s, **_sum_traffic(rows)} for time_s, rows in periods.items()],
+            "points": [
+                {
+                    "time": time_s,
+                    "origin_requests": fetches[str(time_s)],
+                    "origin_bytes": fetched[str(time_s)],
+                    **_sum_traffic(rows),
+                }
+                for time_s, rows in periods.items()
+            ],
             "gaps": _merge(replies)[1],
         }
 

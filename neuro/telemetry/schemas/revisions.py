@@ -94,3 +94,27 @@ class Recipes(TypedDict):
     """The recipes of this version."""
 
     recipes: list[RecipeRow]
+
+
+class SiteSchema(TypedDict):
+    """What a site can contain on this node."""
+
+    site: Annotated[dict[str, Any], "JSON Schema of the structure of a `[[site]]` table"]
+    directories: Annotated[list[str], "The value of `node.directories`"]
+
+
+class OriginTestResponse(TypedDict):
+    """An origin's response to `GET /`. A header that it lacks is an empty string."""
+
+    status: int
+    first_byte_s: float
+    cache_control: str
+    location: str
+    sets_cookie: bool
+
+
+class OriginTest(TypedDict):
+    """The result of testing an origin."""
+
+    error: Annotated[str, "Why there is no response; otherwise empty"]
+    response: OriginTestResponse | None

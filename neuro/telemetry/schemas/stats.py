@@ -111,12 +111,14 @@ class Site(TypedDict):
     origins: Annotated[
         list[str], "Origin URLs as in the status document; other sites may use the same origins"
     ]
+    recipe: str | None
 
 
 class SiteList(TypedDict):
     """The sites of the active configuration, in its order."""
 
     sites: list[Site]
+    total: Annotated[int, "All sites that match, including those that are not listed"]
 
 
 class Traffic(TypedDict):
@@ -158,12 +160,15 @@ class TrafficPeriod(Traffic):
     """Traffic of one minute, hour, day or month (UTC)."""
 
     time: Annotated[int, "Start of the period, Unix time"]
+    origin_requests: Annotated[int, "Of all sites"]
+    origin_bytes: Annotated[int, "Of all sites"]
 
 
 class Savings(TypedDict):
     """Waits for an origin that were avoided, and the origin requests that this took."""
 
     origin_requests: Annotated[int, "All requests to origins, including background requests"]
+    origin_bytes: Annotated[int, "Bytes received from origins"]
     prefetches: int
     prefetch_avoided: int
     refreshes: Annotated[int, "Requests of refresh-ahead"]

@@ -224,3 +224,21 @@ def test_revision_reads_a_host_file_only_for_the_use_in_the_node_file(cluster: C
     assert main(["config", "init", written, *args]) == exit_codes.OK
     assert run_ctl_config(cluster, 1, "push", written, "--yes") == exit_codes.OK
     assert read_versions(cluster) == {"/v"}
+
+
+def test_blocking_a_client_covers_the_default_site_and_precedes_other_rules(
+    cluster: Cluster,
+) -> None:
+    def block(agent: str, **fields: str) -> list[int]:
+        _, pushed = post(cluster, "block", user_agents=[agent], canary_s=0, **fields)
+        wait_for_revision(cluster, pushed["number"])
+        headers = [{"Host": host, "User-Agent": agent} for host in (HOST, "other.test")]
+        return [request(cluster.nodes[1].edge, "GET", "/", None, each)[0] for each in headers]
+
+    write_version(cluster, 1, "1", '[[site.client]]\nuser_agents = ["bot"]\naction = "allow"\n')
+    cluster.spawn(1, "--origin", cluster.origin.url).wait_until_ready()
+    wait_for_revision(cluster, 1)
+    assert block("first bot", name=HOST) == [403, 200]
+    assert block('bot"] # action = "allow') == [403, 403]
+    assert post(cluster, "block")[0] == 400
+    assert "# The version." in call_config_api(cluster, 1, "revision")["text"]

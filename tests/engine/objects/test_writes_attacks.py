@@ -13,6 +13,7 @@ import pytest
 from neuro.endpoints.object_api import KEY_BYTES_MAX
 from tests.engine.engine_driver import Response
 from tests.support.attack_target import LOCAL, Target, is_hit
+from tests.support.ports import own_address
 from tests.support.waiting import DEADLINE_S
 
 Start = Callable[..., contextlib.AbstractContextManager[Target]]
@@ -21,17 +22,6 @@ Start = Callable[..., contextlib.AbstractContextManager[Target]]
 def put(target: Target, path: bytes, body: bytes, *lines: bytes) -> Response:
     head = b"PUT " + path + b" HTTP/1.1\r\n" + LOCAL + b"".join(line + b"\r\n" for line in lines)
     return target.send_raw(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
-
-
-def own_address() -> str | None:
-    """Return a non-loopback address of this host, without sending a packet."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect(("192.0.2.1", 9))
-        except OSError:
-            return None
-        address: str = probe.getsockname()[0]
-        return None if address.startswith("127.") else address
 
 
 def send_from_remote(address: str, port: int, data: bytes) -> bytes:

@@ -41,6 +41,7 @@ VIEWS: Final[tuple[View, ...]] = ((1_440, "light"), (390, "dark"), (390, "light"
 """Widths and color schemes."""
 PAGES: Final = (
     "overview",
+    "sites",
     "traffic",
     "history",
     "cache",

@@ -50,6 +50,17 @@ async def expect_rows(page: Page, table: str, *patterns: str) -> None:
     await expect(rows).to_have_text([re.compile(each, re.DOTALL) for each in patterns])
 
 
+async def compare_pages(page: Page, cluster: Cluster) -> None:
+    """Each page reports the requests that the origin has received from all three nodes."""
+    received = sum(cluster.origin.request_counts.values())
+    figures = re.compile(rf"Origin requests{received}\D.*Origin offload{1 - received / 27:.1%}")
+    for title in ("Overview", "Origins", "Learning"):
+        await web.navigate(page, title)
+        await expect(page.get_by_role("main")).to_contain_text(figures)
+    await web.navigate(page, "Traffic")
+    await page.get_by_role("table", name="Earlier URLs").get_by_text("/search").wait_for()
+
+
 @pytest.mark.slow
 @pytest.mark.needs("chromium")
 async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path) -> None:
@@ -69,7 +80,11 @@ async def test_history_explains_errors_and_misses_after_a_restart(tmp_path: Path
             page = await web.open_page(browser, f"http://{first.admin}/")
             errors = web.collect_errors(page)
             await page.get_by_text(re.compile(r"^p99 \d")).wait_for()
+            await compare_pages(page, cluster)
             await web.navigate(page, "History")
+            await page.get_by_text("27 requests").wait_for()
+            await page.get_by_role("link", name="Server errors").click()
+            await page.get_by_label("Site", exact=True).select_option(HOST)
             await expect_rows(page, "Top clients", f"^{CRAWLER}975", f"^{VISITOR}325")
             assert not await web.find_accessibility_violations(page)
             await page.get_by_role("link", name=CRAWLER).click()

@@ -67,17 +67,18 @@ async def check_every_page(page: Page, root: str) -> None:
     await link.click()
     await page.set_viewport_size({"width": 1_440, "height": 900})
     await page.emulate_media(color_scheme="light")
+    await page.get_by_role("table", name="Model accuracy").wait_for()
+    await page.get_by_text("Policy details").click()
     await page.get_by_role("table", name="learned online").get_by_text("projected").wait_for()
     savings = page.get_by_role("table", name="Waiting time saved")
     await savings.get_by_text("no site has a staleness budget").wait_for()
     await page.get_by_role("table", name="Automatic training").get_by_text("GPT-2").first.wait_for()
-    await page.get_by_text("Policy details").click()
     await page.get_by_text("not set; projected for 1 in 1,000").wait_for()
 
 
 async def find_dead_node(page: Page, leader: int, dead: int) -> None:
     await web.navigate(page, "Overview")
-    await page.get_by_role("table", name="Waits avoided").get_by_text("Refresh-ahead").wait_for()
+    await page.get_by_role("table", name="Misses avoided").get_by_text("Refresh-ahead").wait_for()
     alerts = page.get_by_role("region", name="Alerts").get_by_role("listitem")
     await alerts.filter(has_text=f"node {dead} is down").get_by_role("link").click()
     await page.get_by_role("heading", level=1, name="Cluster").wait_for()
@@ -129,10 +130,8 @@ async def see_inline_error(page: Page) -> None:
 
 async def add_site_with_canary(page: Page, cluster: Cluster) -> None:
     await page.get_by_text("Based on revision 3").wait_for()
-    await page.get_by_role("button", name="Add a site").click()
-    await page.get_by_label("Host names").fill("new.test")
-    await page.get_by_label("Origin URLs").fill(cluster.origin.url)
-    await page.get_by_role("button", name="Add to the configuration").click()
+    await page.get_by_role("textbox", name="Cluster configuration").press("Control+End")
+    await page.keyboard.insert_text(site_table(cluster.origin, host="new.test"))
     await page.get_by_text('+hosts = ["new.test"]').wait_for()
     await page.get_by_label("Canary phase").select_option("10 minutes")
     await page.get_by_role("button", name="Push to all nodes").click()

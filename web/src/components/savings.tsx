@@ -1,12 +1,12 @@
-// The waits that prediction and the staleness budget have avoided, and their cost in origin requests.
+// The misses that prediction and the staleness budget have avoided, and their cost in origin requests.
 
 import type { SavingsTotal } from "../logic/api_types.ts";
-import { count, percent, plural } from "../logic/format.ts";
+import { count, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { offloadRatio, ratio } from "../logic/time_series.ts";
 import { RatioBar, Table } from "./table.tsx";
 
-export function SavingsTables({ savings, note }: { savings: SavingsTotal; note: string }) {
+export function SavingsTables({ savings }: { savings: SavingsTotal }) {
   const { requests, origin_requests, stale_avoided, stale_projected } = savings;
   // A background request that avoids a wait replaces the client's own request, and is not extra.
   const describe = (name: string, avoided: number, sent: number) => ({ name, avoided, extra: Math.max(0, sent - avoided) });
@@ -18,7 +18,7 @@ export function SavingsTables({ savings, note }: { savings: SavingsTotal; note: 
   const sum = (field: "avoided" | "extra") => rows.reduce((total, row) => total + row[field], 0);
   const total = { name: "Total", avoided: sum("avoided"), extra: sum("extra") };
   const load: [string, string][] = [
-    ["Client requests", count(requests)],
+    ["Requests", count(requests)],
     ["Origin requests", count(origin_requests)],
     ["Of these, extra", percent(ratio(Math.min(total.extra, origin_requests), origin_requests))],
     ["Origin offload", percent(offloadRatio(requests, origin_requests))],
@@ -26,16 +26,16 @@ export function SavingsTables({ savings, note }: { savings: SavingsTotal; note: 
   return (
     <div className="columns">
       <Table
-        caption="Waits avoided" note={note} columns={["Mechanism", "Waits avoided", "Extra origin requests"]} isProse empty=""
+        caption="Misses avoided" columns={["Mechanism", "Misses avoided", "Extra origin requests"]} isProse empty=""
         rows={[...rows, total].map(({ name, avoided, extra }) => ({
           key: name,
           cells: [name === total.name ? <b>{name}</b> : name, <RatioBar ratio={ratio(avoided, total.avoided) ?? 0} text={count(avoided)} />, count(extra)],
         }))}
         footer={stale_projected > 0 && (
-          <span>A <a href={makeHref("learning", {})}>staleness budget</a> would have avoided {plural(stale_projected, "more wait")}.</span>
+          <span>A <a href={makeHref("learning", {})}>staleness budget</a> would have avoided {count(stale_projected)} more.</span>
         )}
       />
-      <Table caption="Origin load" note={note} columns={["Measure", "Value"]} isProse empty="" rows={load.map((cells) => ({ key: cells[0], cells }))} />
+      <Table caption="Origin load" columns={["Measure", "Value"]} isProse empty="" rows={load.map((cells) => ({ key: cells[0], cells }))} />
     </div>
   );
 }

@@ -2,13 +2,13 @@
 
 import type { ReactNode } from "react";
 import type { MemberHealth, Site, SiteList, Top } from "../logic/api_types.ts";
-import { setQuery } from "../logic/hash_router.ts";
+import { makeHref, setQuery } from "../logic/hash_router.ts";
 import { type Coverage, RANGES, type Scope } from "../logic/scope.ts";
 import { ErrorNotice } from "./prose.tsx";
 import { usePoll } from "./use_poll.ts";
 
 /** Query parameters that are cleared when another site is selected. */
-const SITE_SPECIFIC_PARAMS = { host: "", url: "", headers: "", kind: "", value: "", from: "" };
+const SITE_SPECIFIC_PARAMS = { host: "", url: "", headers: "", value: "", from: "", add: "" };
 
 interface Props {
   scope: Scope;
@@ -58,7 +58,7 @@ export function useSites(): Site[] {
 export function WithSite({ name, show }: { name: string; show: (site: Site) => ReactNode }) {
   const { data, errorText } = usePoll<Site>(`site?${new URLSearchParams({ name })}`, 10_000);
   if (data) return show(data);
-  return errorText ? <ErrorNotice text={errorText} /> : <p className="muted">Loading…</p>;
+  return errorText ? <><ErrorNotice text={errorText} /><a href={makeHref("sites", { site: "" })}>Show all sites</a></> : <p className="muted">Loading…</p>;
 }
 
 export function topPath(site: Site | null): string {

@@ -98,6 +98,25 @@ export interface Analytics {
   gaps: HistoryGap[];
 }
 
+/** A revision that denies the clients that match both lists. At least one is required. */
+export interface BlockRequest {
+  /** Base64 content of the files that the text refers to, by name. Files that are omitted stay unchanged */
+  files?: Record<string, string>;
+  /** One line of up to 200 characters for the history */
+  note?: string;
+  /** Duration of the canary phase, 0 to 3,600; default 30 */
+  canary_s?: number;
+  dry_run?: boolean;
+  /** Reject it unless this revision is still active */
+  base?: number;
+  /** The site; omit it for all sites */
+  name?: string;
+  /** IP addresses and networks */
+  networks?: string[];
+  /** Parts of the `User-Agent` header */
+  user_agents?: string[];
+}
+
 /** Cache contents and hit ratio. */
 export interface Cache {
   objects: number;
@@ -938,6 +957,29 @@ export interface OriginOverload {
   counts: OverloadCounts;
 }
 
+/** The result of testing an origin. */
+export interface OriginTest {
+  /** Why there is no response; otherwise empty */
+  error: string;
+  response: OriginTestResponse | null;
+}
+
+/** The origin and the host name of a site that is about to be added. */
+export interface OriginTestRequest {
+  origin: string;
+  /** Sent as `Host` if the site would forward it */
+  host?: string;
+}
+
+/** An origin's response to `GET /`. A header that it lacks is an empty string. */
+export interface OriginTestResponse {
+  status: number;
+  first_byte_s: number;
+  cache_control: string;
+  location: string;
+  sets_cookie: boolean;
+}
+
 /** Results of one kind of prefetch since the node started. */
 export interface Outcomes {
   fetched: number;
@@ -1388,6 +1430,8 @@ export interface RoundTrips {
 export interface SavingsTotal {
   /** All requests to origins, including background requests */
   origin_requests: number;
+  /** Bytes received from origins */
+  origin_bytes: number;
   prefetches: number;
   prefetch_avoided: number;
   /** Requests of refresh-ahead */
@@ -1475,6 +1519,7 @@ export interface Site {
   hosts: string[];
   /** Origin URLs as in the status document; other sites may use the same origins */
   origins: string[];
+  recipe: string | null;
 }
 
 /** One reason why pages or assets of a site are not cached. The numbers are estimates. */
@@ -1517,6 +1562,16 @@ export interface SiteEditRequest {
 /** The sites of the active configuration, in its order. */
 export interface SiteList {
   sites: Site[];
+  /** All sites that match, including those that are not listed */
+  total: number;
+}
+
+/** What a site can contain on this node. */
+export interface SiteSchema {
+  /** JSON Schema of the structure of a `[[site]]` table */
+  site: Record<string, unknown>;
+  /** The value of `node.directories` */
+  directories: string[];
 }
 
 /** One site as it is written in the active revision. */
@@ -1897,6 +1952,10 @@ export interface TrafficPeriod {
   durations: number[];
   /** Start of the period, Unix time */
   time: number;
+  /** Of all sites */
+  origin_requests: number;
+  /** Of all sites */
+  origin_bytes: number;
 }
 
 /** Traffic of one site. */

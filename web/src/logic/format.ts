@@ -110,3 +110,8 @@ export function memberProblems(members: { state: string }[]): string {
   const states = members.map(({ state }) => state.replace("_", " ")).filter((state) => state !== "up");
   return [...new Set(states)].map((state) => `${states.filter((each) => each === state).length} ${state}`).join(", ");
 }
+
+/** Return the address at which a client on the same host reaches a listener. */
+export function toDestination(listener: string): string {
+  return listener.replace(/^(0\.0\.0\.0|\[::\])?:/, "127.0.0.1:");
+}

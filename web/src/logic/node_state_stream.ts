@@ -4,6 +4,7 @@
 import { useSyncExternalStore } from "react";
 import { callApi, streamEvents } from "./admin_api_client.ts";
 import type { History, LiveEvent } from "./api_types.ts";
+import { refreshSession } from "./session.ts";
 import { append } from "./time_series.ts";
 
 const IDLE_TIMEOUT_MS = 5_000;
@@ -44,6 +45,7 @@ export async function keepConnected(): Promise<never> {
     await connect().catch(() => undefined);
     updateState({ isConnected: false });
     await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
+    await refreshSession();
   }
 }
 

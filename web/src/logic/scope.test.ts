@@ -3,22 +3,22 @@ import { test } from "node:test";
 import { type Coverage, resolveScope } from "./scope.ts";
 
 const OVERVIEW: Coverage = { sites: "any", nodes: "any", ranges: ["5m", "hour", "day", "month", "year"] };
-const CLUSTER = { ownNode: 2, nodeCount: 3, siteCount: 2 };
+const CLUSTER = { ownNode: 2, nodeCount: 3 };
 const resolve = (text: string, coverage = OVERVIEW, installation = CLUSTER) => {
   const { site, node, range } = resolveScope(new URLSearchParams(text), coverage, installation);
   return [site, node, range];
 };
 
-test("the default range is an hour, or 5 minutes for one site on one node", () => {
+test("the default scope is the last hour of all sites and nodes", () => {
   assert.deepEqual(resolve(""), ["", 0, "hour"]);
   assert.deepEqual(resolve("range=wrong"), ["", 0, "hour"]);
-  assert.deepEqual(resolve("", OVERVIEW, { ownNode: 1, nodeCount: 1, siteCount: 1 }), ["", 1, "5m"]);
+  assert.deepEqual(resolve("", OVERVIEW, { ownNode: 1, nodeCount: 1 }), ["", 0, "hour"]);
 });
 
 test("a page never claims a scope for which it has no data", () => {
   const selection = "site=a&node=3&range=";
   assert.deepEqual(resolve(`${selection}year`), ["a", 3, "year"]);
-  assert.deepEqual(resolve(`${selection}5m`), ["", 2, "5m"]);
+  assert.deepEqual(resolve(`${selection}5m`), ["a", 3, "5m"]);
   assert.deepEqual(resolve(`${selection}year`, { sites: "any", nodes: "own", ranges: ["5m", "hour", "day"] }), ["a", 2, "day"]);
   assert.deepEqual(resolve(`${selection}5m`, { sites: "any", nodes: "any", ranges: "Live" }).slice(0, 2), ["a", 3]);
 });

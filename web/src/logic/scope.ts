@@ -12,8 +12,6 @@ export interface Coverage {
   nodes: "any" | "all" | "own";
   /** The time ranges, shortest first, or the label of the only period that the page shows. */
   ranges: Range[] | string;
-  /** The range to show if none of `ranges` is selected. */
-  defaultRange?: Range;
 }
 
 export interface Scope {
@@ -24,28 +22,22 @@ export interface Scope {
   range: Range;
   canSelectSite: boolean;
   canSelectNode: boolean;
+  /** Whether the scope is all the traffic of the node that serves the dashboard, and no other. */
+  isOwnTraffic: boolean;
 }
 
 export interface Installation {
   ownNode: number;
   nodeCount: number;
-  siteCount: number;
 }
 
-export function resolveScope(query: URLSearchParams, coverage: Coverage, { ownNode, nodeCount, siteCount }: Installation): Scope {
+export function resolveScope(query: URLSearchParams, coverage: Coverage, { ownNode, nodeCount }: Installation): Scope {
   const ranges = typeof coverage.ranges === "string" ? [] : coverage.ranges;
-  const isSingle = nodeCount <= 1 && siteCount <= 1;
   const wanted = query.get("range") ?? "";
-  const fallback = Object.hasOwn(RANGES, wanted) ? ranges.at(-1) : isSingle && !query.get("site") ? "5m" : "hour";
-  const range = ranges.find((each) => each === wanted) ?? coverage.defaultRange ?? fallback ?? "hour";
-  // Per-second data exists only for this node, and is not split by site.
-  const isPerSecond = ranges.length > 0 && range === "5m" && coverage.nodes === "any";
-  const canSelectSite = coverage.sites === "any" && !isPerSecond;
-  const canSelectNode = coverage.nodes === "any" && !isPerSecond;
-  const fixedNode = coverage.nodes === "all" ? 0 : ownNode;
-  return {
-    site: canSelectSite ? query.get("site") ?? "" : "",
-    node: canSelectNode ? Number(query.get("node")) || 0 : fixedNode,
-    range, canSelectSite, canSelectNode,
-  };
+  const range = ranges.find((each) => each === wanted) ?? (Object.hasOwn(RANGES, wanted) ? ranges.at(-1) : undefined) ?? "hour";
+  const canSelectSite = coverage.sites === "any";
+  const canSelectNode = coverage.nodes === "any";
+  const site = canSelectSite ? query.get("site") ?? "" : "";
+  const node = canSelectNode ? Number(query.get("node")) || 0 : coverage.nodes === "all" ? 0 : ownNode;
+  return { site, node, range, canSelectSite, canSelectNode, isOwnTraffic: !site && (nodeCount <= 1 || node === ownNode) };
 }

@@ -23,6 +23,9 @@ addEventListener("hashchange", () => {
   if (CODE.test(location.hash)) void openSession();
 });
 
+// Another tab has logged in, or the session may have expired.
+for (const event of ["storage", "focus"]) addEventListener(event, () => void refreshSession());
+
 export async function openSession(): Promise<void> {
   const code = CODE.exec(location.hash)?.[1];
   let errorText = "";
@@ -34,8 +37,18 @@ export async function openSession(): Promise<void> {
       errorText = (error as Error).message;
     }
   }
+  state = { ...state, errorText };
+  await refreshSession();
+}
+
+let refreshCount = 0;
+
+/** Read the permissions again. A restart of the node ends its sessions. */
+export async function refreshSession(): Promise<void> {
+  const number = ++refreshCount;
   const session = await callApi<Session>("session").catch(() => state);
-  state = { ...session, errorText };
+  if (number !== refreshCount) return;
+  state = { ...state, ...session };
   for (const listener of listeners) listener();
 }
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { History, TrafficPeriod } from "./api_types.ts";
 import {
-  append, findIsolatedPoints, findQuantileBucket, listEndedPeriods, offloadRatio, smoothHistory, sumHistory,
+  append, findIsolatedPoints, findQuantileBucket, listEndedPeriods, offloadRatio, smoothHistory,
 } from "./time_series.ts";
 
 const columns = [
@@ -27,9 +27,9 @@ test("append skips duplicate points and drops expired ones", () => {
 });
 
 test("smoothing omits the unfinished period, and downtime has no seconds", () => {
-  const found = smoothHistory(make(1000, 1001, 1010, 1015), "5m");
+  const found = smoothHistory(make(1000, 1001, 1010, 1015));
   assert.deepEqual(found.map(({ time, seconds, requests }) => [time, seconds, requests]), [[1000, 2, 20], [1005, 0, 0], [1010, 1, 10]]);
-  assert.deepEqual(smoothHistory(make(), "5m"), []);
+  assert.deepEqual(smoothHistory(make()), []);
 });
 
 test("analytics omit the periods that may not have ended on all nodes", () => {
@@ -49,14 +49,9 @@ test("values between two gaps are reported as isolated", () => {
   assert.deepEqual(findIsolatedPoints([null]), []);
 });
 
-test("totals weight each rate by its interval", () => {
-  const found = sumHistory(make(1000, 1010), "hour");
-  assert.deepEqual([found.requests, found.hits, found.seconds], [200, 100, 20]);
-});
-
-test("quantiles cover the whole range, not only the last point", () => {
+test("quantiles cover the whole period, not only the last point", () => {
   const timed = (requests: number, s: number) => [0, requests, 0, 0, 0, 0, 0, 0, s, 1.5 * s, 2 * s];
-  const sum = (...points: number[][]) => sumHistory({ ...make(), tiers: [{ interval_s: 1, points }] }, "5m");
+  const sum = (...points: number[][]) => smoothHistory({ ...make(), tiers: [{ interval_s: 1, points: [...points, point(5)] }] })[0]!;
   assert.equal(sum(timed(0, 0)).p50_s, 0);
   assert.equal(sum(timed(5, 1), timed(0, 0)).p99_s.toFixed(2), "2.00");
   const mixed = sum(timed(98, 0.001), timed(2, 1), timed(0, 0));

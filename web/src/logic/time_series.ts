@@ -2,7 +2,6 @@
 // A chart contains only periods that have ended, because an unfinished one looks like a drop.
 
 import type { Analytics, History, TrafficPeriod } from "./api_types.ts";
-import type { Range } from "./scope.ts";
 
 const COUNTERS = ["requests", "lookups", "hits", "errors", "sent_bytes", "origin_requests", "origin_bytes"] as const;
 
@@ -11,14 +10,12 @@ export type Sums = Record<(typeof COUNTERS)[number] | "time" | "seconds" | "p50_
 
 /** Length of each tier of the history. */
 const RETENTION_S = [300, 3600, 86_400];
-/** Length of a chart's periods for each tier, which gives 48 to 60 points. */
-const SMOOTHING_S = [5, 60, 1800];
+/** Length of a chart's periods, which gives 60 points. */
+const SMOOTHING_S = 5;
 /** Time by which another node's clock may be behind, so that it still adds to a period. */
 const CLOCK_SKEW_S = 5;
 /** Upper bounds of the response time histogram in the analytics. */
 export const DURATION_BOUNDS_MS = [1, 4, 16, 64, 256, 1024];
-
-const findTier = (range: Range) => (range === "5m" ? 0 : range === "hour" ? 1 : 2);
 
 /** Return the history with the newest point of each tier added and expired points removed. */
 export function append(history: History, newest: (number[] | null)[]): History {
@@ -32,21 +29,15 @@ export function append(history: History, newest: (number[] | null)[]): History {
   return { ...history, tiers };
 }
 
-export function sumHistory(history: History, range: Range): Sums {
-  const { points, interval_s } = history.tiers[findTier(range)]!;
-  return sumPoints(history.columns, points, interval_s, points[0]?.[0] ?? 0);
-}
-
-/** Merge the history into periods that suit the range. Periods of downtime have 0 seconds. */
-export function smoothHistory(history: History, range: Range): Sums[] {
-  const { points, interval_s } = history.tiers[findTier(range)]!;
-  const length = SMOOTHING_S[findTier(range)]!;
-  const periods = points.map((point) => Math.floor(point[0]! / length));
+/** Merge the last 5 minutes of the history into periods. Periods of downtime have 0 seconds. */
+export function smoothHistory(history: History): Sums[] {
+  const { points, interval_s } = history.tiers[0]!;
+  const periods = points.map((point) => Math.floor(point[0]! / SMOOTHING_S));
   const first = periods[0] ?? 0;
-  const count = Math.min(RETENTION_S[findTier(range)]! / length, Math.max(0, (periods.at(-1) ?? 0) - first));
+  const count = Math.min(RETENTION_S[0]! / SMOOTHING_S, Math.max(0, (periods.at(-1) ?? 0) - first));
   return Array.from({ length: count }, (_, index) => {
     const period = periods.at(-1)! - count + index;
-    return sumPoints(history.columns, points.filter((__, at) => periods[at] === period), interval_s, period * length);
+    return sumPoints(history.columns, points.filter((__, at) => periods[at] === period), interval_s, period * SMOOTHING_S);
   });
 }
 

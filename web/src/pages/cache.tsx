@@ -3,9 +3,9 @@
 import type { Status } from "../logic/api_types.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
-import { Explain } from "../components/explain.tsx";
-import { Objects } from "../components/objects.tsx";
-import { Purge } from "../components/purge.tsx";
+import { Explain } from "../components/cache/explain.tsx";
+import { Objects } from "../components/cache/objects.tsx";
+import { Purge } from "../components/cache/purge.tsx";
 import { type Tile, Tiles } from "../components/tiles.tsx";
 import type { PageProps } from "./index.ts";
 

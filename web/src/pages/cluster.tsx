@@ -8,11 +8,11 @@ import { useSession } from "../logic/session.ts";
 import { Command, LoginHint } from "../components/cli_command.tsx";
 import { type Action, ActionDialog, Dialog } from "../components/confirm_action.tsx";
 import { Folded } from "../components/folded.tsx";
-import { LeaderHistory } from "../components/leader_timeline.tsx";
+import { LeaderHistory } from "../components/cluster/leader_timeline.tsx";
 import { ErrorNotice } from "../components/prose.tsx";
 import { Table } from "../components/table.tsx";
 import { MEMBER_TONES, State, type Tile, Tiles } from "../components/tiles.tsx";
-import { describeRoundTrip, Topology, TOPOLOGY_NODES_MAX } from "../components/topology.tsx";
+import { describeRoundTrip, Topology, TOPOLOGY_NODES_MAX } from "../components/cluster/topology.tsx";
 import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
 

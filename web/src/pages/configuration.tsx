@@ -7,11 +7,12 @@ import { age } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command, LoginHint } from "../components/cli_command.tsx";
 import { RevisionDiff } from "../components/config_diff.tsx";
-import { ConfigEditor } from "../components/config_editor.tsx";
+import { ConfigEditor } from "../components/configuration/config_editor.tsx";
 import { type Action, ActionDialog, Dialog } from "../components/confirm_action.tsx";
 import { Folded } from "../components/folded.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
-import { Settings } from "../components/settings.tsx";
+import { NoRevisions, RolloutStatus } from "../components/rollout_status.tsx";
+import { Settings } from "../components/configuration/settings.tsx";
 import { Table } from "../components/table.tsx";
 import { State, type Tone } from "../components/tiles.tsx";
 import { usePoll } from "../components/use_poll.ts";
@@ -23,12 +24,7 @@ export function Configuration({ live, query }: PageProps) {
   if (!live.status.revision) {
     return (
       <>
-        <p className="notice">
-          This node has no revisions. To change it, edit the file and run <Command text="neurocache ctl config reload" />
-          <span className="muted block">
-            The editor, canary rollouts and rollback are not available on a witness, with <code>--no-cluster</code> or on a read-only disk.
-          </span>
-        </p>
+        <NoRevisions />
         <Settings query={query} />
       </>
     );
@@ -81,30 +77,6 @@ function ClusterConfiguration({ now }: { now: number }) {
       {action && <ActionDialog action={action} onEnd={() => setAction(null)} />}
       {compared > 0 && <Dialog title={`Changes in revision ${compared}`} onClose={() => setCompared(0)}><RevisionDiff from={0} to={compared} /></Dialog>}
     </>
-  );
-}
-
-function RolloutStatus({ revisions }: { revisions: Revisions }) {
-  const { stable, next, canary_node, canary_elapsed_s, nodes, unmanaged_nodes, down_nodes, replay } = revisions;
-  const newest = revisions.revisions[0];
-  const running = nodes.filter(({ revision }) => revision === stable).length;
-  let text = stable ? `Revision ${stable} is active on ${running} of ${nodes.length + unmanaged_nodes.length + down_nodes.length} nodes` : "The cluster has no configuration yet";
-  if (next) text = canary_node ? `Revision ${next} is running on canary node ${canary_node}` : `All nodes are validating revision ${next}`;
-  return (
-    <section className="card form">
-      <h2 aria-live="polite">{text}</h2>
-      {next > 0 && canary_node > 0 && newest && (
-        <label className="block">
-          Canary phase: {canary_elapsed_s} of {newest.canary_s} s. The revision is rolled back if the canary has more errors than the other nodes.
-          <progress value={canary_elapsed_s} max={newest.canary_s} />
-        </label>
-      )}
-      {next > 0 && replay.map((line) => <p key={line}>{line}</p>)}
-      {newest?.state === "aborted" && <p className="notice error">Revision {newest.number} was aborted: <Prose text={newest.decision} /></p>}
-      {nodes.map(({ node, error }) => error && <p key={node} className="notice error">Node {node} cannot apply the active revision: <Prose text={error} /></p>)}
-      {down_nodes.map((node) => <p key={node}><State tone="bad" text={`node ${node} is down`} /> It applies the active revision when it returns.</p>)}
-      {unmanaged_nodes.map((node) => <p key={node}>Node {node} has not reported its revision yet.</p>)}
-    </section>
   );
 }
 

@@ -4,17 +4,19 @@ import type { ReactNode } from "react";
 import type { HistoryCount, RequestSummary } from "../logic/api_types.ts";
 import { count, percent, plural } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
+import { EarlierRequests } from "../components/earlier_requests.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
 import { Url } from "../components/url_link.tsx";
 import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
 
-const KINDS = { "5xx": "Server errors", "4xx": "Client errors", misses: "Misses", all: "All" };
+const KINDS = { all: "All", misses: "Misses", "5xx": "Server errors", "4xx": "Client errors" };
 const EMPTY = "No such requests in this time range";
 
-export function RequestHistory({ query, scope: { site, node, range } }: PageProps) {
-  const filter = { kind: query.get("kind") || "5xx", hour: query.get("hour") ?? "", client: query.get("client") ?? "" };
+export function RequestHistory({ query, scope }: PageProps) {
+  const { site, node, range } = scope;
+  const filter = { kind: query.get("kind") || "all", hour: query.get("hour") ?? "", client: query.get("client") ?? "" };
   const parameters = new URLSearchParams({ ...filter, hour: filter.hour || "0", span: range, site, node: String(node) });
   const { data, errorText } = usePoll<RequestSummary>(`requests?${parameters}`, 60_000);
   const narrow = (change: Partial<typeof filter>) => makeHref("history", { ...filter, ...change });
@@ -46,6 +48,7 @@ export function RequestHistory({ query, scope: { site, node, range } }: PageProp
             </span>
             {(filter.client || filter.hour) && <a href={narrow({ hour: "", client: "" })}>Clear filters</a>}
           </div>
+          {filter.kind === "all" && data.requests === 0 && <EarlierRequests scope={scope} />}
           {filter.kind === "misses" && <MissReasons data={data} />}
           <div className="columns two">
             {list("Top clients", "Client", data.clients, (client) => <a href={narrow({ client })}>{client}</a>)}

@@ -1,17 +1,19 @@
-// The Learning page: the misses that prefetching and the staleness budget avoid, and what GPT-2
-// and PPO contribute. The headline number is always the sum of the table below it.
+// The Learning page: the misses that prefetching and the staleness budget avoid in the selected
+// scope, and the models of this node: what they predict, and how accurately.
 
 import type { LiveEvent, Outcomes, Policy, Stale } from "../logic/api_types.ts";
-import { bytes, count, NONE, percent, rate, signed } from "../logic/format.ts";
+import { bytes, count, NONE, percent, signed } from "../logic/format.ts";
 import { ratio } from "../logic/time_series.ts";
+import { useAnalytics } from "../components/analytics.tsx";
 import { Command } from "../components/cli_command.tsx";
-import { DecisionSavingsTable } from "../components/decision_savings.tsx";
+import { DecisionSavingsTable } from "../components/learning/decision_savings.tsx";
 import { Folded } from "../components/folded.tsx";
-import { LearnedPolicies } from "../components/learned_policies.tsx";
-import { PolicyDetails, PredictionDetails } from "../components/learning_details.tsx";
+import { LearnedPolicies } from "../components/learning/learned_policies.tsx";
+import { ModelAccuracy, NavigationGraph, PolicyDetails, PredictionDetails } from "../components/learning/learning_details.tsx";
+import { SavingsTables } from "../components/savings.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
-import { Tiles } from "../components/tiles.tsx";
-import { TrainingTable } from "../components/training.tsx";
+import { type Tile, Tiles } from "../components/tiles.tsx";
+import { TrainingTable } from "../components/learning/training.tsx";
 import type { PageProps } from "./index.ts";
 
 interface Source {
@@ -21,7 +23,8 @@ interface Source {
   prefetches?: Outcomes;
 }
 
-export function Learning({ live, query }: PageProps) {
+export function Learning({ live, query, scope }: PageProps) {
+  const { data, notices } = useAnalytics(scope);
   const { prediction } = live;
   const policy = live.policy?.knobs ? live.policy : null;
   if (!prediction.enabled && !policy?.stale?.active.requests) {
@@ -34,14 +37,22 @@ export function Learning({ live, query }: PageProps) {
           The guardrail has suspended prefetching for {count(policy.guardrail.windows_left)} more measurement windows: {policy.guardrail.reason}
         </p>
       )}
-      <Gain live={live} policy={policy} />
+      {notices}
+      {data && <SavingsTables savings={data.savings} />}
+      <h2>Models of node {live.status.id}, since it started</h2>
+      {prediction.next && <NavigationGraph from={query.get("from")} />}
+      {prediction.next && <ModelAccuracy next={prediction.next} />}
       {policy?.learning && <DecisionSavingsTable savings={policy.learning.savings} />}
       <PredictiveDelivery live={live} />
       {policy?.stale && <StalenessAdvice stale={policy.stale} />}
       {prediction.training && <TrainingTable tasks={prediction.training} />}
-      {policy?.learning && <LearnedPolicies learning={policy.learning} policy={policy} />}
-      {prediction.enabled && <Folded title="Prediction details"><PredictionDetails prediction={prediction} from={query.get("from")} /></Folded>}
-      {policy && <Folded title="Policy details"><PolicyDetails policy={policy} now={live.now} /></Folded>}
+      {prediction.enabled && <Folded title="Prediction details"><Sources live={live} policy={policy} /><PredictionDetails prediction={prediction} /></Folded>}
+      {policy && (
+        <Folded title="Policy details">
+          {policy.learning && <LearnedPolicies learning={policy.learning} policy={policy} />}
+          <PolicyDetails policy={policy} now={live.now} />
+        </Folded>
+      )}
     </>
   );
 }
@@ -71,52 +82,36 @@ function listSources({ prediction: { refresh, next, from_model, subresources, se
   return sources;
 }
 
-function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
+function Sources({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
   const sources = listSources(live, policy);
-  const avoided = sources.reduce((sum, source) => sum + source.avoided, 0);
-  const { lookups } = live.status.cache;
-  const model = live.prediction.next?.model.name;
-  const extra = policy?.reward?.extra ?? 0;
   const most = Math.max(1, ...sources.map((source) => source.avoided));
   return (
-    <>
-      <Tiles
-        tiles={[
-          ["Misses avoided", formatNet(avoided), lookups ? `${percent(Math.max(0, avoided) / lookups)} of all cache lookups` : "no requests yet"],
-          ["Of these, by GPT-2", count(live.prediction.from_model?.saved ?? 0), model ? `the ${model === "pretrained" ? model : "fine-tuned"} model is active` : "the hand rule predicts instead"],
-          ["Extra origin requests", count(extra), `${rate(100 * (ratio(extra, lookups) ?? 0))} per 100 cache lookups`],
-        ]}
-      />
-      <Table
-        caption="Misses avoided by source"
-        columns={["Source", "Prefetched", "Used", "Wasted", "Misses avoided"]} wideColumns={[1, 2, 3]} isProse empty=""
-        rows={sources.map(({ name, text, avoided: value, prefetches: each }) => ({
-          key: name,
-          cells: [
-            <>{name}<span className="muted block">{text}</span></>,
-            each ? count(each.fetched) : NONE, each ? percent(ratio(each.used, each.used + each.wasted)) : NONE, each ? bytes(each.wasted_bytes) : NONE,
-            <RatioBar ratio={value / most} text={formatNet(value)} />,
-          ],
-        }))}
-        footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl predict status" /></>}
-      />
-    </>
+    <Table
+      caption="Results by source" note={`Node ${live.status.id}, since it started`}
+      columns={["Source", "Prefetched", "Used", "Wasted", "Misses avoided"]} wideColumns={[1, 2, 3]} isProse empty=""
+      rows={sources.map(({ name, text, avoided: value, prefetches: each }) => ({
+        key: name,
+        cells: [
+          <>{name}<span className="muted block">{text}</span></>,
+          each ? count(each.fetched) : NONE, each ? percent(ratio(each.used, each.used + each.wasted)) : NONE, each ? bytes(each.wasted_bytes) : NONE,
+          <RatioBar ratio={value / most} text={formatNet(value)} />,
+        ],
+      }))}
+      footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl predict status" /></>}
+    />
   );
 }
 
 /** What browsers have gained and wasted. It appears once a site has used predictive delivery. */
 function PredictiveDelivery({ live: { prediction: { hints }, status: { edge } } }: { live: LiveEvent }) {
   if (!hints || hints.prefetched + hints.early + edge.delta_responses === 0) return null;
-  return (
-    <Tiles
-      tiles={[
-        ["Clicks served from the browser", count(hints.used), `of ${count(hints.prefetched)} pages sent before a click`],
-        ["Bytes saved", bytes(edge.delta_saved_bytes), `by ${count(edge.delta_responses)} deltas, including prefetches`],
-        ["Bytes wasted", bytes(hints.prefetched_bytes - hints.used_bytes), "sent to browsers and not displayed so far"],
-        ["Early Hints", count(hints.early), "sent while a page was fetched"],
-      ]}
-    />
-  );
+  const tiles: Tile[] = [
+    ["Clicks served from the browser", count(hints.used), `of ${count(hints.prefetched)} pages sent before a click`],
+    ["Bytes saved", bytes(edge.delta_saved_bytes), `by ${count(edge.delta_responses)} deltas, including prefetches`],
+    ["Bytes wasted", bytes(hints.prefetched_bytes - hints.used_bytes), "sent to browsers and not displayed so far"],
+    ["Early Hints", count(hints.early), "sent while a page was fetched"],
+  ];
+  return <Tiles tiles={tiles.filter(([, value]) => parseFloat(value) > 0)} />;
 }
 
 const formatNet = (value: number) => (value < 0 ? signed(value) : count(value));

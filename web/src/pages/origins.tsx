@@ -2,8 +2,10 @@
 
 import type { History, MemberHealth, Origin, Site } from "../logic/api_types.ts";
 import { bandwidth, bytes, count, latency, NONE, percent, rate } from "../logic/format.ts";
-import type { Range } from "../logic/scope.ts";
-import { offloadRatio, ratio, smoothHistory, sumHistory, type Sums } from "../logic/time_series.ts";
+import { makeHref } from "../logic/hash_router.ts";
+import type { Scope } from "../logic/scope.ts";
+import { listEndedPeriods, offloadRatio, ratio, smoothHistory } from "../logic/time_series.ts";
+import { useAnalytics } from "../components/analytics.tsx";
 import { Chart, type Series } from "../components/chart.tsx";
 import { Command } from "../components/cli_command.tsx";
 import { filterOrigins, useSites, useTop } from "../components/scope_selector.tsx";
@@ -26,6 +28,10 @@ export function Origins({ live, history, scope, site }: PageProps) {
   };
   return (
     <>
+      {site
+        ? <p className="muted">Origin load is counted for <a href={makeHref("origins", { site: "" })}>all sites together</a>.</p>
+        : <Load history={history} scope={scope} />}
+      {members.length > 1 && <h2>As seen from node {live.status.id}</h2>}
       <Table
         caption="Origin health" note="Health covers the last 30 s; counters are since node start" action={<Command text="neurocache doctor" />}
         columns={["Origin", "Health", "Requests", "Errors", "Time to first byte", "Connections"]} textColumns={[1]} wideColumns={[2, 4, 5]} isProse
@@ -38,8 +44,6 @@ export function Origins({ live, history, scope, site }: PageProps) {
           ],
         }))}
       />
-      {site && <h2>Load on the origins of all sites</h2>}
-      <Load history={history} range={scope.range} />
       <CostlyUrls site={site} />
     </>
   );
@@ -55,27 +59,30 @@ function Health({ origin: { url, state, health }, members }: { origin: Origin; m
   );
 }
 
-function Load({ history, range }: { history: History; range: Range }) {
-  const total = sumHistory(history, range);
-  const periods = smoothHistory(history, range);
-  const times = periods.map(({ time }) => time);
-  const compare = (origin: keyof Sums, client: keyof Sums): Series[] => [
+function Load({ history, scope }: { history: History; scope: Scope }) {
+  const { data, notices, hasFineCharts } = useAnalytics(scope);
+  if (!data) return notices;
+  const total = data.savings;
+  const periods = hasFineCharts ? smoothHistory(history).map((each) => ({ ...each, bytes: each.sent_bytes })) : listEndedPeriods(data);
+  const axis = { times: periods.map(({ time }) => time), isByDay: scope.range === "month" || scope.range === "year" };
+  const compare = (origin: "origin_requests" | "origin_bytes", client: "requests" | "bytes"): Series[] => [
     { label: "clients", color: "accent", values: periods.map((each) => ratio(each[client], each.seconds)), isFilled: true },
     { label: "origins", color: "orange", values: periods.map((each) => ratio(each[origin], each.seconds)) },
   ];
   return (
     <>
+      {notices}
       <Tiles
         tiles={[
           ["Origin requests", count(total.origin_requests), "including prefetches"],
           ["Origin offload", percent(offloadRatio(total.requests, total.origin_requests)), "of client requests"],
           ["Bytes from origins", bytes(total.origin_bytes), "including prefetches"],
-          ["Byte offload", percent(offloadRatio(total.sent_bytes, total.origin_bytes)), "of the bytes sent to clients"],
+          ["Byte offload", percent(offloadRatio(data.total.bytes, total.origin_bytes)), "of the bytes sent to clients"],
         ]}
       />
       <div className="charts">
-        <Chart title="Requests/s" times={times} format={rate} series={compare("origin_requests", "requests")} />
-        <Chart title="Bandwidth" times={times} format={bandwidth} series={compare("origin_bytes", "sent_bytes")} />
+        <Chart title="Requests/s" {...axis} format={rate} series={compare("origin_requests", "requests")} />
+        <Chart title="Bandwidth" {...axis} format={bandwidth} series={compare("origin_bytes", "bytes")} />
       </div>
     </>
   );

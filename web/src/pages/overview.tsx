@@ -5,16 +5,20 @@ import { bandwidth, bytes, capitalize, count, latency, memberProblems, membersUp
 import { makeHref, parseRoute } from "../logic/hash_router.ts";
 import { RANGES } from "../logic/scope.ts";
 import { siteFlag } from "../logic/shell_quote.ts";
-import { DURATION_BOUNDS_MS, findQuantileBucket, listEndedPeriods, ratio, smoothHistory, sumHistory } from "../logic/time_series.ts";
+import { DURATION_BOUNDS_MS, findQuantileBucket, listEndedPeriods, ratio, smoothHistory } from "../logic/time_series.ts";
+import { useAnalytics } from "../components/analytics.tsx";
 import { CachingAdvice } from "../components/caching_advice.tsx";
 import { Chart, type Series } from "../components/chart.tsx";
 import { Command } from "../components/cli_command.tsx";
-import { ErrorNotice, Prose } from "../components/prose.tsx";
+import { Prose } from "../components/prose.tsx";
 import { SavingsTables } from "../components/savings.tsx";
+import { FirstSite } from "../components/sites/site_list.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
 import { MEMBER_TONES, State, Tiles } from "../components/tiles.tsx";
 import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
+
+const SITES_SHOWN = 10;
 
 /** The traffic of one period, from either the node's history or the cluster's analytics. */
 interface Counts {
@@ -34,35 +38,34 @@ interface Summary {
   clientErrors: Series[];
 }
 
-export function Overview({ live, history, scope: { site, node, range } }: PageProps) {
-  const span = range === "5m" ? "hour" : range;
-  const filter = range === "5m" ? {} : { site, node: String(node) };
-  const { data, errorText } = usePoll<Analytics>(`analytics?${new URLSearchParams({ span, ...filter })}`, 5_000);
-  const summary = range === "5m" ? summarizeHistory(history) : data && summarizeAnalytics(data);
+export function Overview({ live, history, scope }: PageProps) {
+  const { site, node, range } = scope;
+  const { data, notices, hasFineCharts } = useAnalytics(scope);
+  const summary = data && { ...summarizeAnalytics(data), ...(hasFineCharts && summarizeHistory(history)) };
   const exact = usePoll<Latency>(`latency?${new URLSearchParams({ span: range, site, node: String(node) })}`, 10_000).data;
   // Without a complete request history, the coarser percentiles of the summary remain.
   const percentiles = exact?.p50_s != null && exact.gaps.length === 0 && { p50: latency(exact.p50_s), p99: latency(exact.p99_s!) };
   const { members, https } = live.status;
   return (
     <>
+      {live.status.site_count === 0 && live.status.revision && <FirstSite />}
       <Alerts rows={live.alerts} />
-      <ErrorNotice text={errorText} />
-      {data?.gaps.map((gap) => <p key={gap.node} className="muted" role="status"><Prose text={`The totals of node ${gap.node} are missing: ${gap.error}`} /></p>)}
+      {notices}
       {summary && <SummaryTiles summary={{ ...summary, ...percentiles }} members={members} />}
       <CachingAdvice site={site} />
-      {data && <SavingsTables savings={data.savings} note={`${RANGES[span]}, all sites, ${range !== "5m" && node ? `node ${node}` : "all nodes"}`} />}
-      {summary && <Charts summary={summary} isByDay={span === "month" || span === "year"} isLog={range === "5m"} />}
+      {data && !site && <SavingsTables savings={data.savings} />}
+      {summary && <Charts summary={summary} isByDay={range === "month" || range === "year"} isLog={hasFineCharts} />}
       {data && (
         <div className="columns">
           <Breakdown
-            caption="Sites" first="Site" note={RANGES[span]}
-            rows={data.sites.map((row) => ({ ...row, name: row.name || "others", href: row.name && makeHref("overview", { site: row.name, range: span }) }))}
+            caption={!site && data.sites.length > SITES_SHOWN ? "Busiest sites" : "Sites"} first="Site" note={RANGES[range]}
+            rows={data.sites.filter(({ name }) => !site || name === site).slice(0, SITES_SHOWN).map((row) => ({ ...row, name: row.name || "others", href: row.name && makeHref("overview", { site: row.name }) }))}
           />
           {members.length > 1 && (
             <Breakdown
-              caption="Nodes" first="Node" note={RANGES[span]}
+              caption="Nodes" first="Node" note={RANGES[range]}
               rows={data.nodes.map((row) => ({
-                ...row, name: `node ${row.node}`, href: makeHref("overview", { node: String(row.node), range: span }),
+                ...row, name: `node ${row.node}`, href: makeHref("overview", { node: String(row.node) }),
                 state: members.find((each) => each.node === row.node)?.state,
               }))}
             />
@@ -78,7 +81,7 @@ export function Overview({ live, history, scope: { site, node, range } }: PagePr
           )}
         </div>
       )}
-      <Command text={range === "5m" ? "neurocache ctl site top --once" : `neurocache ctl site top --all --span ${span}${siteFlag(site)}`} />
+      <Command text={range === "5m" ? "neurocache ctl site top --once" : `neurocache ctl site top --all --span ${range}${siteFlag(site)}`} />
     </>
   );
 }
@@ -107,11 +110,9 @@ function AlertLink({ target }: { target: string }) {
   return <a href={makeHref(page, { site: "", node: "", ...Object.fromEntries(query) })}>Open {capitalize(page)}</a>;
 }
 
-function summarizeHistory(history: History): Summary {
-  const total = sumHistory(history, "5m");
-  const periods = smoothHistory(history, "5m");
+function summarizeHistory(history: History): Pick<Summary, "periods" | "latencies" | "clientErrors"> {
+  const periods = smoothHistory(history);
   return {
-    total: { ...total, bytes: total.sent_bytes, status_5xx: total.errors }, p50: latency(total.p50_s), p99: latency(total.p99_s),
     periods: periods.map((each) => ({ ...each, bytes: each.sent_bytes, status_5xx: each.errors })),
     latencies: [
       { label: "p50", color: "accent", values: periods.map(({ p50_s }) => p50_s || null) },

@@ -3,16 +3,16 @@
 
 import { memo, type ReactNode, useMemo, useState } from "react";
 import type { Reasons } from "../logic/api_types.ts";
-import type { BlockTarget } from "../logic/config_text.ts";
 import { age, bytes, clock, count, latency, NONE, percent, plural } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/hash_router.ts";
 import { findNetwork, rank } from "../logic/request_ranking.ts";
 import { quote } from "../logic/shell_quote.ts";
 import { type Row, useRequests } from "../logic/use_log_stream.ts";
-import { BlockDialog } from "../components/block_client.tsx";
+import { BlockDialog, type BlockTarget } from "../components/traffic/block_client.tsx";
 import { CacheStatus } from "../components/cache_status_badge.tsx";
 import { Command } from "../components/cli_command.tsx";
-import { OverloadStatus } from "../components/overload_status.tsx";
+import { EarlierRequests } from "../components/earlier_requests.tsx";
+import { OverloadStatus } from "../components/traffic/overload_status.tsx";
 import { ErrorNotice } from "../components/prose.tsx";
 import { filterOrigins } from "../components/scope_selector.tsx";
 import { Table } from "../components/table.tsx";
@@ -57,10 +57,11 @@ export function Traffic({ live, query, scope, site }: PageProps) {
         <span className="muted" title={Object.values(log.excluded).join("\n")}>{[`${plural(rows.length, "request")} in ${age(seconds)}`, ...gaps].join("; ")}</span>
         <span className="end"><Command text={`neurocache ctl log${isMerged ? " --cluster" : ""}${flags}`} /></span>
       </div>
-      <TopLists rows={rows} onBlock={setTarget} />
+      {rows.length > 0 && <TopLists rows={rows} onBlock={setTarget} />}
+      {log.rows.length === 0 && given.every(([name]) => name === "site") && <EarlierRequests scope={scope} />}
       <OverloadStatus origins={filterOrigins(live.overload?.origins ?? [], site)} node={id} />
       <RequestLog rows={rows.slice(0, LOG_ROWS)} hasNodes={isMerged} />
-      {target && <BlockDialog target={target} site={scope.site} hasClusterConfig={Boolean(revision?.revision)} onEnd={(text) => { setTarget(null); setDone(text); }} />}
+      {target && <BlockDialog target={target} site={scope.site} hasClusterConfig={Boolean(revision)} onEnd={(text) => { setTarget(null); setDone(text); }} />}
     </>
   );
 }

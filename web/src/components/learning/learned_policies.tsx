@@ -1,11 +1,11 @@
 // The decisions that are learned online: each learned policy compared with its baseline policy, as a
 // table and as a learning curve.
 
-import type { Learning, Policy } from "../logic/api_types.ts";
-import { capitalize, count, percent, signed } from "../logic/format.ts";
-import { ratio } from "../logic/time_series.ts";
-import { Chart } from "./chart.tsx";
-import { Table } from "./table.tsx";
+import type { Learning, Policy } from "../../logic/api_types.ts";
+import { capitalize, count, percent, signed } from "../../logic/format.ts";
+import { ratio } from "../../logic/time_series.ts";
+import { Chart } from "../chart.tsx";
+import { Table } from "../table.tsx";
 
 const DESCRIPTIONS: Record<string, string> = {
   refresh: "Revalidate an object before its next request, or let it expire?",

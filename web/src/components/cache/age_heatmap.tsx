@@ -1,8 +1,8 @@
 // Heatmap of cached bytes by object size and age.
 
 import type { CSSProperties } from "react";
-import type { ObjectList } from "../logic/api_types.ts";
-import { age, bytes, NONE, tick } from "../logic/format.ts";
+import type { ObjectList } from "../../logic/api_types.ts";
+import { age, bytes, NONE, tick } from "../../logic/format.ts";
 
 export function AgeHeatmap({ found }: { found: ObjectList }) {
   const { sizes, ages_s, bytes: cells } = found.grid;

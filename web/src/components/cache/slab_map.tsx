@@ -2,10 +2,10 @@
 // same data.
 
 import { useEffect, useRef, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { SlabPages } from "../logic/api_types.ts";
-import { bytes, count } from "../logic/format.ts";
-import { useTheme } from "./theme.tsx";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { SlabPages } from "../../logic/api_types.ts";
+import { bytes, count } from "../../logic/format.ts";
+import { useTheme } from "../theme.tsx";
 
 const CELL_MIN = 3;
 const CELL_MAX = 18;

@@ -1,10 +1,10 @@
 // Overload protection status of this node. An origin has details once it has been overloaded.
 
-import type { OriginOverload } from "../logic/api_types.ts";
-import { age, count, latency, percent, rate } from "../logic/format.ts";
-import { makeHref } from "../logic/hash_router.ts";
-import { Command } from "./cli_command.tsx";
-import { State, type Tile, Tiles } from "./tiles.tsx";
+import type { OriginOverload } from "../../logic/api_types.ts";
+import { age, count, latency, percent, rate } from "../../logic/format.ts";
+import { makeHref } from "../../logic/hash_router.ts";
+import { Command } from "../cli_command.tsx";
+import { State, type Tile, Tiles } from "../tiles.tsx";
 
 export function OverloadStatus({ origins, node }: { origins: OriginOverload[]; node: string }) {
   const affected = origins.filter(({ counts, overloaded_for_s }) => overloaded_for_s !== null || counts.requests + counts.would_shed > 0);

@@ -1,20 +1,20 @@
 // The Objects tab of the Cache page: a search of the cached objects, and usage of the slab.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { ObjectList, Site, Slab } from "../logic/api_types.ts";
-import { age, bytes, count, percent, plural } from "../logic/format.ts";
-import { setQuery } from "../logic/hash_router.ts";
-import { siteFlag, quote } from "../logic/shell_quote.ts";
-import type { PageProps } from "../pages/index.ts";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { ObjectList, Site, Slab } from "../../logic/api_types.ts";
+import { age, bytes, count, percent, plural } from "../../logic/format.ts";
+import { setQuery } from "../../logic/hash_router.ts";
+import { siteFlag, quote } from "../../logic/shell_quote.ts";
+import type { PageProps } from "../../pages/index.ts";
 import { AgeHeatmap } from "./age_heatmap.tsx";
-import { Command } from "./cli_command.tsx";
-import { Folded } from "./folded.tsx";
-import { ErrorNotice } from "./prose.tsx";
-import { useTop } from "./scope_selector.tsx";
+import { Command } from "../cli_command.tsx";
+import { Folded } from "../folded.tsx";
+import { ErrorNotice } from "../prose.tsx";
+import { useTop } from "../scope_selector.tsx";
 import { SlabMap } from "./slab_map.tsx";
-import { RatioBar, Table } from "./table.tsx";
-import { Url } from "./url_link.tsx";
+import { RatioBar, Table } from "../table.tsx";
+import { Url } from "../url_link.tsx";
 
 const DEBOUNCE_MS = 300;
 const ROWS = 10;

@@ -1,8 +1,8 @@
 // Picture of the cluster as this node sees it. The node table has the same data.
 
-import type { MemberHealth } from "../logic/api_types.ts";
-import { latency } from "../logic/format.ts";
-import { MEMBER_TONES } from "./tiles.tsx";
+import type { MemberHealth } from "../../logic/api_types.ts";
+import { latency } from "../../logic/format.ts";
+import { MEMBER_TONES } from "../tiles.tsx";
 
 /** With more nodes, the boxes would overlap. */
 export const TOPOLOGY_NODES_MAX = 8;

@@ -1,12 +1,12 @@
 // The node's effective configuration and the source of each value.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { Settings as Document } from "../logic/api_types.ts";
-import { setQuery } from "../logic/hash_router.ts";
-import { Command } from "./cli_command.tsx";
-import { ErrorNotice, Prose } from "./prose.tsx";
-import { Name, Table } from "./table.tsx";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { Settings as Document } from "../../logic/api_types.ts";
+import { setQuery } from "../../logic/hash_router.ts";
+import { Command } from "../cli_command.tsx";
+import { ErrorNotice, Prose } from "../prose.tsx";
+import { Name, Table } from "../table.tsx";
 
 export function Settings({ query }: { query: URLSearchParams }) {
   const [found, setFound] = useState<Document["settings"] | null>(null);

@@ -1,10 +1,10 @@
 // The state of each model that the node trains automatically.
 
-import type { Training } from "../logic/api_types.ts";
-import { capitalize, count } from "../logic/format.ts";
-import { Command } from "./cli_command.tsx";
-import { Table } from "./table.tsx";
-import { State, type Tone } from "./tiles.tsx";
+import type { Training } from "../../logic/api_types.ts";
+import { capitalize, count } from "../../logic/format.ts";
+import { Command } from "../cli_command.tsx";
+import { Table } from "../table.tsx";
+import { State, type Tone } from "../tiles.tsx";
 
 const TONES: Partial<Record<Training["state"], Tone>> = { active: "good", failed: "bad", unavailable: "warn" };
 

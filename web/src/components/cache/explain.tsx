@@ -1,20 +1,20 @@
 // The Explain tab of the Cache page: the cache decision for a URL, followed by the state and rules behind it.
 
 import { type ReactNode, useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import { completeUrl } from "../logic/absolute_url.ts";
-import type { ExplainedRule, ExplainResponse, Site, Top } from "../logic/api_types.ts";
-import { age, bytes, capitalize, clock } from "../logic/format.ts";
-import { makeHref, setQuery } from "../logic/hash_router.ts";
-import { quote } from "../logic/shell_quote.ts";
-import { Command } from "./cli_command.tsx";
-import { NextRequests } from "./predicted_urls.tsx";
-import { ErrorNotice, Prose } from "./prose.tsx";
-import { listPlainHosts, topPath, useTop } from "./scope_selector.tsx";
-import { Table } from "./table.tsx";
-import { CacheStatus } from "./cache_status_badge.tsx";
-import { Url } from "./url_link.tsx";
-import type { PageProps } from "../pages/index.ts";
+import { callApi } from "../../logic/admin_api_client.ts";
+import { completeUrl } from "../../logic/absolute_url.ts";
+import type { ExplainedRule, ExplainResponse, Site, Top } from "../../logic/api_types.ts";
+import { age, bytes, capitalize, clock } from "../../logic/format.ts";
+import { makeHref, setQuery } from "../../logic/hash_router.ts";
+import { quote } from "../../logic/shell_quote.ts";
+import { Command } from "../cli_command.tsx";
+import { NextRequests } from "../predicted_urls.tsx";
+import { ErrorNotice, Prose } from "../prose.tsx";
+import { listPlainHosts, topPath, useTop } from "../scope_selector.tsx";
+import { Table } from "../table.tsx";
+import { CacheStatus } from "../cache_status_badge.tsx";
+import { Url } from "../url_link.tsx";
+import type { PageProps } from "../../pages/index.ts";
 
 const TIMESTAMP_TERMS = /^(date|expires|.*_until)$/;
 

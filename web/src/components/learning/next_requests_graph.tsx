@@ -2,9 +2,9 @@
 // The table in predicted_urls.tsx has the same data for the first step.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { Successor, Successors } from "../logic/api_types.ts";
-import { percent } from "../logic/format.ts";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { Successor, Successors } from "../../logic/api_types.ts";
+import { percent } from "../../logic/format.ts";
 
 const FIRST_MAX = 6;
 const SECOND_MAX = 3;

@@ -2,15 +2,15 @@
 // confirmed by typing the number of objects.
 
 import { useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { PurgeReport } from "../logic/api_types.ts";
-import { bytes, plural } from "../logic/format.ts";
-import { useSession } from "../logic/session.ts";
-import { quote } from "../logic/shell_quote.ts";
-import { Command, LoginHint } from "./cli_command.tsx";
-import { ErrorNotice } from "./prose.tsx";
-import { listPlainHosts } from "./scope_selector.tsx";
-import type { PageProps } from "../pages/index.ts";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { PurgeReport } from "../../logic/api_types.ts";
+import { bytes, plural } from "../../logic/format.ts";
+import { useSession } from "../../logic/session.ts";
+import { quote } from "../../logic/shell_quote.ts";
+import { Command, LoginHint } from "../cli_command.tsx";
+import { ErrorNotice } from "../prose.tsx";
+import { listPlainHosts } from "../scope_selector.tsx";
+import type { PageProps } from "../../pages/index.ts";
 
 const KINDS = {
   urls: { title: "URLs", hint: "http://www.example.org/page", flag: "" },
@@ -30,7 +30,7 @@ export function Purge({ live, query, site }: PageProps) {
 }
 
 function PurgeForm({ live, query, site }: Pick<PageProps, "live" | "query" | "site">) {
-  const requestedKind = query.get("kind") ?? (site ? "hosts" : "");
+  const requestedKind = (query.has("value") ? query.get("kind") : null) ?? (site ? "hosts" : "");
   const [kind, setKind] = useState<Kind>(requestedKind in KINDS ? (requestedKind as Kind) : "urls");
   const [text, setText] = useState(query.get("value") ?? listPlainHosts(site).join("\n"));
   const [isSoft, setSoft] = useState(false);

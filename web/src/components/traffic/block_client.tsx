@@ -1,16 +1,21 @@
 // Dialog that blocks a client by adding a deny rule to the configuration.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { Pushed, PushRequest, RevisionText } from "../logic/api_types.ts";
-import { addFirstRule, type BlockTarget, formatDenyRule } from "../logic/config_text.ts";
-import { useSession } from "../logic/session.ts";
-import { Command, LoginHint } from "./cli_command.tsx";
-import { Diff } from "./config_diff.tsx";
-import { ActionForm, Dialog } from "./confirm_action.tsx";
-import { ErrorNotice } from "./prose.tsx";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { BlockRequest, Pushed } from "../../logic/api_types.ts";
+import { useSession } from "../../logic/session.ts";
+import { Command, LoginHint } from "../cli_command.tsx";
+import { Diff } from "../config_diff.tsx";
+import { ActionForm, Dialog } from "../confirm_action.tsx";
+import { ErrorNotice } from "../prose.tsx";
 
 const NOTE_LENGTH_MAX = 200;
+
+/** A client to block: an IP address or network, or a part of the `User-Agent` header. */
+export interface BlockTarget {
+  key: "networks" | "user_agents";
+  value: string;
+}
 
 interface Props {
   target: BlockTarget;
@@ -29,7 +34,7 @@ export function BlockDialog(props: Props) {
       {!props.hasClusterConfig && (
         <>
           <p>This node has no revision to edit. Add this rule to the site in its file, above its other client rules, and reload:</p>
-          <pre className="lines">{formatDenyRule(props.target)}</pre>
+          <pre className="lines">{`[[site.client]]\n${props.target.key} = [${JSON.stringify(props.target.value)}]\naction = "deny"`}</pre>
           <Command text="neurocache ctl config reload" />
         </>
       )}
@@ -38,7 +43,7 @@ export function BlockDialog(props: Props) {
 }
 
 function BlockForm({ target, site, onEnd }: Props) {
-  const [plan, setPlan] = useState<{ request: PushRequest; preview: Pushed } | null>(null);
+  const [plan, setPlan] = useState<{ request: BlockRequest; preview: Pushed } | null>(null);
   const [errorText, setErrorText] = useState("");
   useEffect(() => void planBlock(target, site).then(setPlan, (error: Error) => setErrorText(error.message)), [target, site]);
   if (!plan) return errorText ? <ErrorNotice text={errorText} /> : <p className="muted">Checking…</p>;
@@ -46,19 +51,14 @@ function BlockForm({ target, site, onEnd }: Props) {
     text: `Matching requests to ${site || "any site"} get status 403 on all nodes. The change is a new revision without a canary phase, and you can roll it back on the Configuration page.`,
     details: <Diff lines={plan.preview.lines} />,
     command: "neurocache ctl config push FILE --canary 0s",
-    button: "Block on all nodes", path: "config/push", body: plan.request,
+    button: "Block on all nodes", path: "config/block", body: plan.request,
   };
   return <ActionForm action={action} onDone={() => onEnd(`Pushed a revision that blocks ${target.value}.`)} />;
 }
 
 async function planBlock(target: BlockTarget, site: string) {
-  const active = await callApi<RevisionText>("config/revision");
-  const text = addFirstRule(active.text, site, formatDenyRule(target));
-  if (text.trimEnd() === active.text.trimEnd()) {
-    throw new Error("No matching [[site]] table was found. Add the rule on the Configuration page.");
-  }
   // A canary would count the new 403 responses as failures.
   const note = `block ${target.value.replace(/[^ -~]/g, "?")}`.slice(0, NOTE_LENGTH_MAX);
-  const request = { text, base: active.number, canary_s: 0, note };
-  return { request, preview: await callApi<Pushed>("config/push", { ...request, dry_run: true }) };
+  const request: BlockRequest = { [target.key]: [target.value], ...(site && { name: site }), canary_s: 0, note };
+  return { request, preview: await callApi<Pushed>("config/block", { ...request, dry_run: true }) };
 }

@@ -10,7 +10,7 @@ import { lintGutter, setDiagnostics } from "@codemirror/lint";
 import { EditorView, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import { useEffect, useEffectEvent, useRef } from "react";
-import type { ConfigError } from "../logic/config_text.ts";
+import type { ConfigError } from "../../logic/config_errors.ts";
 
 const HIGHLIGHTING = HighlightStyle.define([
   { tag: tags.comment, color: "var(--muted)" },

@@ -2,12 +2,11 @@
 // returns the errors or the diff.
 
 import { lazy, Suspense, useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { Pushed, Revisions, RevisionText } from "../logic/api_types.ts";
-import { appendTable, type ConfigError, formatSite, parseErrors } from "../logic/config_text.ts";
-import { Diff } from "./config_diff.tsx";
-import { Dialog } from "./confirm_action.tsx";
-import { ErrorNotice, Prose } from "./prose.tsx";
+import { callApi } from "../../logic/admin_api_client.ts";
+import type { Pushed, Revisions, RevisionText } from "../../logic/api_types.ts";
+import { type ConfigError, parseErrors } from "../../logic/config_errors.ts";
+import { Diff } from "../config_diff.tsx";
+import { ErrorNotice, Prose } from "../prose.tsx";
 
 const TomlEditor = lazy(() => import("./toml_editor.tsx"));
 const FILE_NAME = "editor";
@@ -47,7 +46,6 @@ function useDraft(stable: number) {
 export function ConfigEditor({ revisions: { stable, next } }: { revisions: Revisions }) {
   const { draft, setDraft, errorText } = useDraft(stable);
   const [check, setCheck] = useState<Check | null>(null);
-  const [isAdding, setAdding] = useState(false);
   const text = draft?.text ?? "";
   const isEdited = draft !== null && text !== draft.base.text;
   const push = (options: object) => callApi<Pushed>("config/push", { text, base: draft?.base.number, name: FILE_NAME, ...options }).then(
@@ -74,7 +72,6 @@ export function ConfigEditor({ revisions: { stable, next } }: { revisions: Revis
         <span className="muted">Based on revision {draft.base.number}</span>
         <span className="end buttons">
           <button type="button" disabled={!isEdited} onClick={() => setDraft(null)}>Discard</button>
-          <button type="button" onClick={() => setAdding(true)}>Add a site</button>
         </span>
       </div>
       <div className="form">
@@ -90,7 +87,6 @@ export function ConfigEditor({ revisions: { stable, next } }: { revisions: Revis
         )}
         {current?.preview && <PushForm preview={current.preview} onSubmit={submit} />}
       </div>
-      {isAdding && <AddSiteDialog onClose={() => setAdding(false)} onAdd={(table) => setText(appendTable(text, table))} />}
     </section>
   );
 }
@@ -109,23 +105,5 @@ function PushForm({ preview, onSubmit }: { preview: Pushed; onSubmit: (form: For
         <button type="submit" className="main">Push to all nodes</button>
       </form>
     </>
-  );
-}
-
-function AddSiteDialog({ onAdd, onClose }: { onAdd: (table: string) => void; onClose: () => void }) {
-  const submit = (form: FormData) => {
-    const list = (name: string) => String(form.get(name)).split(/[\s,]+/).filter(Boolean);
-    onAdd(formatSite(list("hosts"), list("origins")));
-    onClose();
-  };
-  return (
-    <Dialog title="Add a site" onClose={onClose}>
-      <form className="fields" action={submit}>
-        <label className="block">Host names, separated by commas<input name="hosts" required placeholder="example.org, www.example.org" /></label>
-        <label className="block">Origin URLs, separated by commas<input name="origins" required placeholder="http://10.0.0.5:8000" /></label>
-        <p className="muted">The site is added to the text in the editor, where you can review and push it.</p>
-        <button type="submit" className="main">Add to the configuration</button>
-      </form>
-    </Dialog>
   );
 }

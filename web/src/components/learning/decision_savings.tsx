@@ -1,9 +1,9 @@
 // The waiting time that each of PPO's decisions has saved, compared with its baseline policy.
 
-import type { DecisionSavings } from "../logic/api_types.ts";
-import { count, signedSeconds } from "../logic/format.ts";
-import { Table } from "./table.tsx";
-import { State } from "./tiles.tsx";
+import type { DecisionSavings } from "../../logic/api_types.ts";
+import { count, signedSeconds } from "../../logic/format.ts";
+import { Table } from "../table.tsx";
+import { State } from "../tiles.tsx";
 
 export function DecisionSavingsTable({ savings }: { savings: DecisionSavings[] }) {
   return (

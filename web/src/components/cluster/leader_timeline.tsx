@@ -1,8 +1,8 @@
 // Raft leader history, as a timeline and as a table.
 
-import type { TermChange } from "../logic/api_types.ts";
-import { age, clock, count } from "../logic/format.ts";
-import { Table } from "./table.tsx";
+import type { TermChange } from "../../logic/api_types.ts";
+import { age, clock, count } from "../../logic/format.ts";
+import { Table } from "../table.tsx";
 
 const ROWS = 12;
 /** Periods shorter than this share of the timeline appear only in the table. */

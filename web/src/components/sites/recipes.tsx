@@ -1,0 +1,33 @@
+// The choice of a recipe, and the rules that it adds to a site.
+
+import type { RecipeRow } from "../../logic/api_types.ts";
+
+const NO_RECIPE = { name: "", description: "Follow the origin's caching headers" };
+
+export function RecipeChoice({ recipes, value, onChange }: { recipes: RecipeRow[]; value: string; onChange: (name: string) => void }) {
+  return (
+    <div className="recipes" role="radiogroup" aria-label="Recipe">
+      {[NO_RECIPE, ...recipes].map(({ name, description }) => (
+        <label key={name}>
+          <input type="radio" name="recipe" checked={name === value} onChange={() => onChange(name)} />
+          <span><b>{name || "No recipe"}</b> <span className="muted block">{description}</span></span>
+        </label>
+      ))}
+    </div>
+  );
+}
+
+export function RecipeRules({ recipe }: { recipe: RecipeRow | undefined }) {
+  if (!recipe) return null;
+  const lines = recipe.text.split("\n[[site]]\n").at(-1)!.trim().split("\n");
+  return (
+    <section className="card form recipe-rules" aria-label="Rules of the recipe">
+      <h2>Rules of the recipe {recipe.name}</h2>
+      <p className="muted">Upgrades keep these rules current. Your settings take precedence, but the recipe's bypasses always apply.</p>
+      {recipe.purges && <p className="muted">For the application's purges, add its address to <code>admin.purge_from</code> on each node.</p>}
+      <pre className="lines" tabIndex={0}>
+        {lines.map((line, index) => <span key={index} className={{ "#": "muted", "[": "table-name" }[line.charAt(0)]}>{line}{"\n"}</span>)}
+      </pre>
+    </section>
+  );
+}

@@ -1,0 +1,22 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Https, Site, Status } from "./api_types.ts";
+import { describeCertificate, describeHealth } from "./site_health.ts";
+
+test("every host needs a certificate, and a wildcard covers one label", () => {
+  const certificates = [{ names: ["*.a.test"], days_left: 60.5 }, { names: ["a.test"], days_left: 9 }, { names: ["old.test"], days_left: -1 }];
+  const https = { source: "acme", certificates, acme: [{ name: "new.test", has_certificate: false, reason: null }] } as Https;
+  const texts = [["www.a.test"], ["www.a.test", "a.test"], ["a.test", "x.y.a.test"], ["old.test"], ["new.test"]].map(
+    (hosts) => describeCertificate({ hosts } as Site, https).text,
+  );
+  assert.deepEqual(texts, ["60 days left", "9 days left", "missing", "expired", "ordering"]);
+});
+
+test("a site is degraded if one origin fails or another node cannot reach it", () => {
+  const status = {
+    origins: [{ url: "a", state: "up", health: "ok" }, { url: "b", state: "unreachable", health: "idle" }],
+    members: [{ node: 2, unreachable_origins: ["c"] }],
+  } as Status;
+  const texts = [["a"], ["a", "b"], ["b"], ["c"], ["d"]].map((origins) => describeHealth({ origins } as Site, status).text);
+  assert.deepEqual(texts, ["ok", "degraded", "failing", "degraded", "idle"]);
+});

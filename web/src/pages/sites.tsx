@@ -1,0 +1,81 @@
+// The Sites page: the list of sites, the form for a new one, or the settings of the selected one.
+
+import type { Recipes, Site, SiteSchema, Status } from "../logic/api_types.ts";
+import { capitalize, count, percent, plural, toDestination } from "../logic/format.ts";
+import { makeHref } from "../logic/hash_router.ts";
+import type { Scope } from "../logic/scope.ts";
+import { useSession } from "../logic/session.ts";
+import { quote } from "../logic/shell_quote.ts";
+import { describeCertificate, describeHealth } from "../logic/site_health.ts";
+import type { Schema } from "../logic/site_table.ts";
+import { ratio } from "../logic/time_series.ts";
+import { useAnalytics } from "../components/analytics.tsx";
+import { Command, LoginHint } from "../components/cli_command.tsx";
+import { ErrorNotice } from "../components/prose.tsx";
+import { NoRevisions } from "../components/rollout_status.tsx";
+import { AddSite } from "../components/sites/add_site.tsx";
+import { SiteEditor } from "../components/sites/site_editor.tsx";
+import { FirstSite, SiteList, summarize } from "../components/sites/site_list.tsx";
+import { Tiles } from "../components/tiles.tsx";
+import { usePoll } from "../components/use_poll.ts";
+import type { PageProps } from "./index.ts";
+
+export function Sites({ live: { status }, query, scope, site }: PageProps) {
+  const { can_operate } = useSession();
+  const fileError = <ErrorNotice text={capitalize(status.revision?.file_error ?? "")} />;
+  if (!site && !query.has("add")) {
+    return <>{fileError}{status.site_count || !status.revision ? <SiteList status={status} scope={scope} search={query.get("find") ?? ""} /> : <FirstSite />}</>;
+  }
+  return (
+    <>
+      <div className="breadcrumb"><a href={makeHref("sites", { site: "" })}>All sites</a><h2>{site?.name ?? "Add a site"}</h2></div>
+      {fileError}
+      {site && <Summary site={site} status={status} scope={scope} />}
+      {!status.revision && <NoRevisions />}
+      {status.revision && (can_operate
+        ? <Forms name={site?.name} tab={query.get("tab") ?? ""} revision={status.revision.revision} />
+        : <LoginHint purpose={site ? "edit this site" : "add a site"} />)}
+    </>
+  );
+}
+
+function Forms({ name, ...props }: { name: string | undefined; tab: string; revision: number }) {
+  const schema = usePoll<SiteSchema>("config/schema", 60_000);
+  const recipes = usePoll<Recipes>("config/recipes", 60_000);
+  if (!schema.data || !recipes.data) return <ErrorNotice text={schema.errorText || recipes.errorText} />;
+  const shared = { schema: schema.data.site as unknown as Schema, recipes: recipes.data.recipes };
+  return name ? <SiteEditor {...shared} {...props} name={name} /> : <AddSite {...shared} directories={schema.data.directories} />;
+}
+
+function Summary({ site, status, scope }: { site: Site; status: Status; scope: Scope }) {
+  const { data, notices } = useAnalytics(scope);
+  const { requests = 0, hits = 0, lookups = 0 } = data?.total ?? {};
+  const [health, certificate] = [describeHealth(site, status), describeCertificate(site, status.https)];
+  return (
+    <>
+      {notices}
+      <Tiles
+        tiles={[
+          ["Health", health.text, health.detail || summarize(site.origins), health.tone === "bad"],
+          ["Certificate", certificate.text, certificate.detail || summarize(site.hosts), certificate.tone === "bad"],
+          ["Requests", count(requests), plural(lookups, "lookup")],
+          ["Hit ratio", percent(ratio(hits, lookups)), plural(hits, "hit")],
+        ]}
+      />
+      {data && hits === 0 && site.origins.length > 0 && (
+        <section className="notice block" aria-label="Get a cache hit">
+          <p><b>Get a cache hit.</b> Run this command twice on the node's host. The second <code>Cache-Status</code> header should contain <code>hit</code>.</p>
+          <Command text={makeTestCommand(site, status)} />
+          <p className="muted">If it does not, see <a href={makeHref("history", { kind: "misses" })}>the reason and its fix</a>. To serve visitors, point the site's DNS records to your nodes.</p>
+        </section>
+      )}
+    </>
+  );
+}
+
+/** Return a request that reaches the site on this node before its DNS records exist. */
+function makeTestCommand({ hosts }: Site, { edge, https }: Status): string {
+  const host = hosts[0] === "*" ? "localhost" : hosts[0]!.replace("*", "www");
+  const scheme = ["acme", "files"].includes(https?.source ?? "") ? "https" : "http";
+  return `curl -sSD - -o /dev/null --connect-to ${quote(`::${toDestination(edge.address)}`)} ${quote(`${scheme}://${host}/`)}`;
+}
