@@ -229,7 +229,7 @@ def test_revision_reads_a_host_file_only_for_the_use_in_the_node_file(cluster: C
 def test_blocking_a_client_covers_the_default_site_and_precedes_other_rules(
     cluster: Cluster,
 ) -> None:
-    def block(agent: str, **fields: str) -> list[int]:
+    def block(agent: str, **fields: Any) -> list[int]:
         _, pushed = post(cluster, "block", user_agents=[agent], canary_s=0, **fields)
         wait_for_revision(cluster, pushed["number"])
         headers = [{"Host": host, "User-Agent": agent} for host in (HOST, "other.test")]

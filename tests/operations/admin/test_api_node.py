@@ -29,6 +29,8 @@ CHECKS: Final = [
 ]
 EXAMPLES: Final = 5
 """Number of valid requests per operation. As many invalid requests are sent too."""
+EXCLUDED: Final = ("/api/v1/restart", "/api/v1/config/origin-test")
+"""These would start a process that outlives the test, and connect to random hosts."""
 MODES: Final = (schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE)
 
 
@@ -43,8 +45,7 @@ def test_responses_conform_to_the_openapi_schema(tmp_path: Path) -> None:
         operations = [found.ok() for found in results]
         assert len(operations) > 20
         for operation in operations:
-            # A restart would start a process that outlives this test.
-            if not is_stream(operation) and operation.path != "/api/v1/restart":
+            if not is_stream(operation) and operation.path not in EXCLUDED:
                 fuzz_operation(operation, headers)
 
 

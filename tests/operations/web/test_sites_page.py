@@ -119,9 +119,9 @@ async def add_site(page: Page, cluster: Cluster) -> None:
 
 async def get_hit(page: Page) -> None:
     command = shlex.split(await page.get_by_text("curl -").inner_text())
-    for _ in range(2):
-        headers = await asyncio.to_thread(subprocess.check_output, [*command, "--noproxy", "*"])
-    assert b"; hit" in headers
+    command += ["--noproxy", "*"]
+    await asyncio.to_thread(subprocess.check_output, command)
+    assert b"; hit" in await asyncio.to_thread(subprocess.check_output, command)
     await page.get_by_role("link", name="All sites").click()
     await expect(page.get_by_role("row", name=HOST)).to_contain_text(re.compile("php2(50.0|100)%"))
     await page.get_by_role("link", name=HOST).click()
