@@ -66,8 +66,7 @@ def list_argument_directories(
 
 
 def _list_private_files(config: Config) -> Iterator[Path]:
-    if config.file is not None:
-        yield config.file
+    yield from config.private_files
     for option in OPTIONS:
         if option.kind.is_path and option.path != PERMIT_KEY:
             value = getattr(getattr(config, option.section), option.attribute)

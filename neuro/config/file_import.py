@@ -1,8 +1,9 @@
 """Decides whether the shared sections of a node's file become a new revision.
 
 This is a three-way comparison of the file, the active revision, and the file as the node last
-imported it. A change on one side wins, and a change on both is a conflict. The loader uses it with
-the saved revision, and `neuro.rollout.file_importer` with the state of the cluster.
+imported it. A change on one side wins, and a change on both is a conflict. `ImportRecord` holds all
+that the comparison needs from the cluster. `neuro.rollout.file_importer` keeps it current, so the
+loader reaches the same result without a quorum.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.config.revision import DIRECTORY_NAME, find_file_uses
+from neuro.config.revision import DIRECTORY_NAME, find_file_uses, find_referenced_files
 
 if TYPE_CHECKING:
     from neuro.config.revision import SharedText
@@ -42,6 +43,12 @@ class OwnText:
             if keys <= own.get(name, set())
         }
 
+    def list_secret_files(self) -> tuple[Path, ...]:
+        """Return the host's files with keys or passwords that the node's file names."""
+        is_secret = find_referenced_files(self.text)
+        paths = self.find_permitted_files(self.text)
+        return tuple(path for name, path in paths.items() if is_secret[name])
+
     def attach_files(self, shared: SharedText) -> SharedText:
         """Return `shared` with the permitted files of the host in place of its own copies."""
         paths = {**shared.local_paths, **self.find_permitted_files(shared.text)}
@@ -49,12 +56,19 @@ class OwnText:
 
 
 class ImportRecord(NamedTuple):
-    """The last state of a node's file that was also a revision. Stored as a JSON array."""
+    """What a node knows about its file and the revision history. Stored as a JSON array."""
 
     digest: str = ""
+    """The last file that the node loaded and that needs no import, as of revision `number`."""
     number: int = 0
     files_digest: str = ""
     """Hash of the referenced files that the node last copied into a revision."""
+    pushed: str | None = None
+    """A newer file that became the active revision while it was on disk, without a reload."""
+    later: tuple[tuple[str, bool], ...] = ()
+    """The revisions after `number`, each with whether it has been active."""
+    has_peers: bool = False
+    has_revision: bool = False
 
 
 class FileState(Enum):
@@ -66,29 +80,51 @@ class FileState(Enum):
     AHEAD = auto()
     """Only the file has changed. The node runs it, and submits it as a revision."""
     CONFLICT = auto()
+    REJECTED = auto()
+    """The file equals a push that has not become active. An import would skip its canary phase."""
+
+    @property
+    def runs_file(self) -> bool:
+        """Whether the shared settings come from the file instead of the revision."""
+        return self in (FileState.EQUAL, FileState.AHEAD)
 
 
-def compare_file(file: str, imported: str, active: str, *, is_single_node: bool) -> FileState:
-    """Compare three results of `digest_settings`. An empty file never erases a cluster's sites."""
+def compare_file(file: str, record: ImportRecord, active: str, *, may_erase: bool) -> FileState:
+    """Compare the `digest_settings` of a node's file and of the active revision.
+
+    Args:
+        may_erase: Whether an empty file removes the sites, provided that the node has no peers.
+    """
     if file == active:
         return FileState.EQUAL
-    if file == imported or not (file or (is_single_node and active == imported)):
+    known = record.digest, record.pushed
+    if file in known or not (file or (may_erase and not record.has_peers and active in known)):
         return FileState.BEHIND
-    return FileState.AHEAD if active == imported else FileState.CONFLICT
+    if (was_active := dict(record.later).get(file)) is not None:
+        return FileState.BEHIND if was_active else FileState.REJECTED
+    return FileState.AHEAD if active in known else FileState.CONFLICT
 
 
 def read_import_record(data_dir: Path) -> ImportRecord:
     """Return the node's record, or an empty one if it is missing or corrupt."""
     try:
         data = (data_dir / DIRECTORY_NAME / RECORD_FILE_NAME).read_bytes()
-        digest, number, files_digest, *_ = json.loads(data)
-        return ImportRecord(str(digest), int(number), str(files_digest))
-    except (OSError, ValueError, TypeError):
+        record = ImportRecord(*json.loads(data)[: len(ImportRecord._fields)])
+        return record._replace(number=int(record.number), later=tuple(dict(record.later).items()))
+    except (OSError, ValueError, TypeError, KeyError):
         return ImportRecord()
 
 
-def describe_conflict(file: Path | None, number: int) -> str:
-    """Return the message for `FileState.CONFLICT` with revision `number`."""
+def describe_file_error(state: FileState, file: Path | None, number: int) -> str:
+    """Return why a changed file does not replace revision `number`; empty if there is no error."""
+    if state is FileState.REJECTED:
+        return (
+            f"the sites and shared sections of {file} are not applied: they were pushed as a "
+            "revision that has not become active (see `neurocache ctl config history`). To try "
+            f"again, run `neurocache ctl config push {file}`"
+        )
+    if state is not FileState.CONFLICT:
+        return ""
     return (
         f"conflict: both {file} and the configuration (revision {number}) have changed, so the "
         "file's sites and shared sections are not applied. Compare them with `neurocache ctl "

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 import functools
+import os
 import re
 import tomllib
 from dataclasses import dataclass, field, replace
@@ -25,7 +26,13 @@ from neuro.config.directories import (
     find_directory_errors,
     list_argument_directories,
 )
-from neuro.config.file_import import FileState, OwnText, compare_file, read_import_record
+from neuro.config.file_import import (
+    FileState,
+    ImportRecord,
+    OwnText,
+    compare_file,
+    read_import_record,
+)
 from neuro.config.file_snapshot import config_files
 from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.overrides import (
@@ -36,6 +43,8 @@ from neuro.config.overrides import (
 )
 from neuro.config.revision import (
     CERTIFICATES_KEY,
+    DIRECTORY_NAME,
+    SAVED_FILE_NAME,
     SharedText,
     is_shared,
     load_saved_revision,
@@ -59,7 +68,7 @@ from neuro.errors import ConfigError, UnitError
 from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from neuro.config.option_declaration import Option
     from neuro.config.sites.schema import SiteConfig
@@ -119,14 +128,12 @@ class LoadedConfig:
     shared: SharedText | None = None
     sites_text: SitesText | None = field(default=None, repr=False, compare=False)
     """The text that defines the sites: the node's file, or the cluster configuration."""
-    runs_file: bool = True
-    """Whether the shared settings come from the file, because it equals `shared` or is newer."""
-    is_file_ahead: bool = False
-    """Whether the node runs a file that is newer than `shared`."""
+    file_state: FileState = FileState.EQUAL
+    """How the file related to `shared` when they were merged; `EQUAL` without a revision."""
     overridden: tuple[str, ...] = ()
     """The options of `shared` that a flag or variable sets to another value."""
     revision_error: ConfigError | None = field(default=None, compare=False)
-    """Why the saved revision is unusable. The node runs its file, so that it can be repaired."""
+    """Why the saved revision is unusable. The node starts anyway, so that it can be repaired."""
 
     @property
     def own(self) -> OwnText:
@@ -138,9 +145,13 @@ class LoadedConfig:
         """Whether no setting of the node refers to a cluster with other nodes."""
         return _is_single_node(self.local.values)
 
-    def compare_file(self, shared: SharedText) -> FileState:
-        """Compare the node's file with the revision `shared`, using the record on disk."""
-        return _compare_file(self.local, shared, self.config.node.data_dir)
+    def compare_file(self, record: ImportRecord, active: str) -> FileState:
+        """Compare the node's file with the revision whose `digest_settings` is `active`."""
+        return _compare_file(self.local, self.file, record, active)
+
+    def with_missing_revision(self, *, is_missing: bool = True) -> LoadedConfig:
+        """Return a copy with `Config.lacks_revision` set or cleared."""
+        return replace(self, config=replace(self.config, lacks_revision=is_missing))
 
     def make_rule_locator(self) -> RuleLocator:
         """Return a locator for the site rules of this configuration."""
@@ -148,7 +159,7 @@ class LoadedConfig:
         return RuleLocator(self.config.sites, self.sites_text, sources)
 
     def with_shared(
-        self, shared: SharedText | None, *, is_file_ahead: bool = False
+        self, shared: SharedText | None, file_state: FileState = FileState.BEHIND
     ) -> LoadedConfig:
         """Return this node's local settings merged with another cluster configuration revision.
 
@@ -157,7 +168,7 @@ class LoadedConfig:
         Raises:
             ConfigError: The merged configuration is invalid. The exception lists all errors.
         """
-        return _finish(self.local, self.file, shared, is_file_ahead=is_file_ahead)
+        return _finish(self.local, self.file, shared, file_state)
 
     def describe(self) -> dict[str, str]:
         """Return `{path: formatted value}` for all node options and all non-default site keys."""
@@ -176,7 +187,7 @@ class LoadedConfig:
     def describe_site_settings(self) -> Iterator[tuple[str, str, str]]:
         """Yield the path, value and source of each site key that differs from its default."""
         locator = self.make_rule_locator()
-        name = str(self.file) if self.runs_file or self.shared is None else self.shared.name
+        name = self.shared.name if self.shared and not self.file_state.runs_file else str(self.file)
         written = self.sites_text.site_count if self.sites_text else 0
         origin = next(item.source for item in self.values if item.option.path == "origin.url")
         for position, site in enumerate(self.config.sites):
@@ -239,16 +250,21 @@ def load_config(
     complete = _copy(state)
     _fill_defaults(complete)
     values = complete.values
-    has_revisions = values["cluster.enabled"] and not values["cluster.witness"]
-    saved = load_saved_revision(values["node.data_dir"]) if has_revisions else None
-    if saved is None or state.errors:
+    if state.errors or values["cluster.witness"]:
         return _finish(state, file, None)
-    is_ahead = _compare_file(state, saved, values["node.data_dir"]) is FileState.AHEAD
+    data_dir = values["node.data_dir"]
+    saved, record = load_saved_revision(data_dir), read_import_record(data_dir)
+    if saved is None:
+        is_damaged = os.access(data_dir / DIRECTORY_NAME / SAVED_FILE_NAME, os.F_OK)
+        is_new_member = values["cluster.join"] and not record.has_peers
+        is_missing = is_damaged or is_new_member or record.has_revision
+        return _finish(state, file, None).with_missing_revision(is_missing=is_missing)
+    file_state = _compare_file(state, file, record, digest_settings(saved.text))
     try:
-        return _finish(state, file, saved, is_file_ahead=is_ahead)
+        return _finish(state, file, saved, file_state)
     except ConfigError as error:
         with contextlib.suppress(ConfigError):
-            return replace(_finish(state, file, None), revision_error=error)
+            return replace(_finish(state, file, None), revision_error=error).with_missing_revision()
         raise
 
 
@@ -272,9 +288,11 @@ def _is_single_node(values: Mapping[str, Any]) -> bool:
     return not is_member and len(values.get("cluster.peers") or ()) <= 1
 
 
-def _compare_file(local: _LoadState, shared: SharedText, data_dir: Path) -> FileState:
-    digests = local.own.digest, read_import_record(data_dir).digest, digest_settings(shared.text)
-    return compare_file(*digests, is_single_node=_is_single_node(local.values))
+def _compare_file(
+    local: _LoadState, file: Path | None, record: ImportRecord, active: str
+) -> FileState:
+    may_erase = file is not None and _is_single_node(local.values)
+    return compare_file(local.own.digest, record, active, may_erase=may_erase)
 
 
 def _copy(local: _LoadState) -> _LoadState:
@@ -326,11 +344,18 @@ def _find_missing_databases(state: _LoadState) -> list[str]:
 
 
 def _finish(
-    local: _LoadState, file: Path | None, shared: SharedText | None, *, is_file_ahead: bool = False
+    local: _LoadState,
+    file: Path | None,
+    shared: SharedText | None,
+    file_state: FileState = FileState.BEHIND,
 ) -> LoadedConfig:
     state = _copy(local)
     # An equal file is preferred, so that messages name the lines that the operator edits.
-    runs_file = shared is None or is_file_ahead or digest_settings(shared.text) == local.own.digest
+    if shared is None or digest_settings(shared.text) == local.own.digest:
+        file_state = FileState.EQUAL
+    elif file_state is FileState.EQUAL:  # On a canary node, `shared` is not the active revision.
+        file_state = FileState.BEHIND
+    runs_file = file_state.runs_file
     overridden = () if runs_file or shared is None else _use_revision(state, shared)
     _fill_defaults(state)
     if not state.invalid_paths:
@@ -365,21 +390,14 @@ def _finish(
         for option in OPTIONS
     )
     sites = join_sites(state.values, state.sites)
-    config = replace(_build_config(state.values, sites), file=file)
+    private_files = (file, *local.own.list_secret_files()) if file else ()
+    config = replace(_build_config(state.values, sites), private_files=private_files)
     # A link that has changed must not prevent the recovery from a crash. The file server checks it.
     is_new_file = runs_file and not config_files.is_replaying
     if is_new_file and (errors := find_directory_errors(collect_directories(config).values())):
         raise ConfigError("a directory cannot be served", faults=tuple(errors))
     return LoadedConfig(
-        config,
-        effective,
-        file,
-        local,
-        shared,
-        state.sites_text,
-        runs_file=runs_file,
-        is_file_ahead=is_file_ahead and shared is not None,
-        overridden=overridden,
+        config, effective, file, local, shared, state.sites_text, file_state, overridden
     )
 
 
@@ -545,9 +563,7 @@ def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None
         is_ours = name in (*_CTL_VARIABLES, *_DEVELOPMENT_VARIABLES)
         if is_ours or _FOREIGN_VARIABLE.fullmatch(name):
             continue
-        current = [option.environment_name for option in OPTIONS]
-        near = difflib.get_close_matches(name, current, n=1, cutoff=0.6)
-        hint = f"; did you mean `{near[0]}`?" if near else ""
+        hint = _suggest_spelling(name, (option.environment_name for option in OPTIONS))
         state.errors.append(f"environment: unknown variable `{name}`{hint}")
 
 
@@ -602,8 +618,18 @@ def _suggest(path: str, is_section: bool) -> str:
         same = [option.path for option in OPTIONS if option.key == key]
         if same:
             return f"; did you mean `{same[0]}`?"
-    near = difflib.get_close_matches(path, names, n=1, cutoff=0.6)
-    return f"; did you mean `{near[0]}`?" if near else ""
+    return _suggest_spelling(path, names)
+
+
+def _suggest_spelling(name: str, known: Iterable[str]) -> str:
+    """Suggest a name that `name` misspells or abbreviates. Common words alone are no similarity."""
+    for near in difflib.get_close_matches(name, known):
+        ours, theirs = re.split("[._]", name), re.split("[._]", near)
+        wrong = "".join(word for word in ours if word not in theirs)
+        right = "".join(word for word in theirs if word not in ours)
+        if not (wrong and right) or difflib.get_close_matches(wrong, [right], cutoff=0.7):
+            return f"; did you mean `{near}`?"
+    return ""
 
 
 def _build_config(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> Config:

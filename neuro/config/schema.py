@@ -400,8 +400,10 @@ class Config:
     log: LogConfig
     traces: TracesConfig
     sites: tuple[SiteConfig, ...] = ()
-    file: Path | None = dataclasses.field(default=None, compare=False)
-    """The node's own configuration file."""
+    private_files: tuple[Path, ...] = dataclasses.field(default=(), compare=False)
+    """The node's own file and the secrets that it names, even if the revision does not use them."""
+    lacks_revision: bool = False
+    """Whether the node responds with 503, because `sites` may lack the revision's access rules."""
 
 
 SECTIONS: dict[str, type[Any]] = {

@@ -164,7 +164,9 @@ def _render(table: Table) -> str:
     site, sites = tomlkit.table(is_super_table=False), tomlkit.aot()
     site.update(items)
     sites.append(site)
-    return tomlkit.dumps({SITES_KEY: sites})
+    # tomlkit writes the escape `\e` of TOML 1.1, which tomllib rejects.
+    parts = tomlkit.dumps({SITES_KEY: sites}).split(r"\\")
+    return r"\\".join(part.replace(r"\e", r"\u001b") for part in parts)
 
 
 def _make_item(key: str, value: Any) -> Any:
@@ -203,7 +205,20 @@ def _edit(piece: str, table: Table) -> str:
         if _canonical(tomllib.loads(edited)) == _canonical({SITES_KEY: [table]}):
             return _restore_comments(piece, edited)
     # tomlkit cannot edit every layout in place, such as some mixtures of dotted keys and tables.
-    return _restore_comments(piece, _render(table).rstrip() + ending)
+    return _restore_comments(piece, _rewrite_members(piece, table).rstrip() + ending)
+
+
+def _rewrite_members(piece: str, table: Table) -> str:
+    """Render the site's changed keys and tables anew, and keep the text of the others."""
+    old = _parse(piece)
+    same = {key for key, value in table.items() if _canonical(old.get(key)) == _canonical(value)}
+    statements = split_statements(piece)
+    kept = "".join(lines for path, lines in statements if same.issuperset(path[2:3]))
+    same &= _parse(kept).keys()
+    changed = _render({key: value for key, value in table.items() if key not in same})
+    keys, *tables = map("".join, _split_tables(kept))
+    new_keys, *new_tables = map("".join, _split_tables(changed))
+    return "".join((keys, new_keys.partition("\n")[2], *tables, *new_tables))
 
 
 def _restore_comments(old: str, new: str) -> str:

@@ -350,7 +350,7 @@ ADDRESSES = ValueType(
     is_list=True,
 )
 PATH = ValueType("path", "a path", "PATH", _parse_path, str, is_path=True)
-PATHS = ValueType(
+PATH_LIST = ValueType(
     "paths",
     "paths like `/srv/www,/var/www`",
     "PATH,...",

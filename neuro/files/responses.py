@@ -33,7 +33,8 @@ TTL_S: Final = 5
 HASHED_BYTES_MAX: Final = 32 << 20
 """Hashing a larger file would delay its first response by more than about 100 ms."""
 _INDEX: Final = "index.html"
-_CHUNK_BYTES: Final = 256 << 10
+_CHUNK_BYTES: Final = 64 << 10
+_SAMPLE_BYTES: Final = 256 << 10
 _ETAGS_MAX: Final = 32_768
 """Number of remembered hashes, which need about 12 MiB."""
 _TIMESTAMP_RESOLUTION_S: Final = 2
@@ -154,9 +155,9 @@ def _compute_etag(file: _File) -> str:
             digest = hashlib.file_digest(stream, "sha256")
         else:
             digest = hashlib.sha256(b"%d %d " % (size_bytes, file.status.st_mtime_ns))
-            for offset in (0, size_bytes - _CHUNK_BYTES):
+            for offset in (0, size_bytes - _SAMPLE_BYTES):
                 stream.seek(offset)
-                digest.update(stream.read(_CHUNK_BYTES))
+                digest.update(stream.read(_SAMPLE_BYTES))
     return f'"{digest.hexdigest()[:32]}"'
 
 

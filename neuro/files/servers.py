@@ -28,6 +28,10 @@ _log = logging.getLogger("neuro.edge")
 
 PROCESSES_MAX: Final = 3 * DIRECTORIES_MAX
 """Enough for two configurations, and for replaced processes that are finishing downloads."""
+HUNG_S: Final = 10
+"""A process that does not respond on its control socket for this long is killed."""
+_PING: Final = b"?"
+_PING_INTERVAL_S: Final = 1
 _START_TIMEOUT_S: Final = 30
 _RETRY_INTERVAL_S: Final = 1
 _BACKLOG: Final = 4_096
@@ -80,6 +84,7 @@ class FileServer:
         self._name = b""
         self._listener: socket.socket | None = None
         self._control: asyncio.StreamWriter | None = None  # Set while a process is accepting.
+        self._deadline: asyncio.Timeout | None = None  # For the reply of that process.
         self._starting: asyncio.Event | None = None
         self._error, self._retry_at_s = "", 0.0
         self._start()
@@ -108,6 +113,7 @@ class FileServer:
             self._listener = None
         if self._control is not None and not self._control.is_closing():
             self._control.write_eof()
+            self._expect_reply()
 
     def _start(self) -> None:
         if self._control is None and self._starting is None:
@@ -133,12 +139,49 @@ class FileServer:
             self._error = ""
             if not self.users:
                 self.close()
-            if not await _read_byte(reader):
-                _log.warning("file server exited", extra={"directory": self.directory.path})
+            is_retiring = await self._supervise(reader)
             self._control = None
-            if self._listener is not None:
-                self._loop.add_reader(self._listener.fileno(), self._start)
-            await _read_byte(reader)
+            self._on_connection(self._start)
+            if is_retiring:
+                await _read_byte(reader)
+
+    async def _supervise(self, reader: asyncio.StreamReader) -> bool:
+        """Wait until the process stops accepting. Return False if it has exited or hangs.
+
+        Only a waiting connection causes a ping, so an idle server costs nothing.
+        """
+        fields = {"directory": self.directory.path}
+        timer = self._loop.call_soon(self._on_connection, self._ping)
+        try:
+            async with asyncio.timeout(None) as self._deadline:
+                while (reply := await _read_byte(reader)) == _PING:
+                    self._deadline.reschedule(None)
+                    timer.cancel()
+                    timer = self._loop.call_later(_PING_INTERVAL_S, self._on_connection, self._ping)
+        except TimeoutError:
+            _log.warning("file server hung", extra=fields)
+            return False
+        finally:
+            timer.cancel()
+            self._deadline = None
+        if not reply:
+            _log.warning("file server exited", extra=fields)
+        return bool(reply)
+
+    def _on_connection(self, callback: Callable[[], None]) -> None:
+        if self._listener is not None:
+            self._loop.add_reader(self._listener.fileno(), callback)
+
+    def _ping(self) -> None:
+        if self._listener is not None:
+            self._loop.remove_reader(self._listener.fileno())
+            if self._control is not None and not self._control.is_closing():
+                self._control.write(_PING)
+                self._expect_reply()
+
+    def _expect_reply(self) -> None:
+        if self._deadline is not None and self._deadline.when() is None:
+            self._deadline.reschedule(self._loop.time() + HUNG_S)
 
     async def _spawn(
         self, stack: contextlib.AsyncExitStack

@@ -2,6 +2,7 @@
 
 Standard output is the listening socket. Standard input is a control socket: the server reads a
 `ServedDirectory` as a line of JSON, and replies with an error message or, if ready, an empty line.
+It then echoes each byte, to show that it does not hang.
 
 Landlock ties the process to one inode. If a deployment puts another directory at the path, the
 server retires: it stops accepting, writes another line, finishes its responses and exits. Each
@@ -34,6 +35,8 @@ from neuro.util.served_directory import ServedDirectory
 _CONTROL, _LISTENER = 0, 1
 _CREDENTIALS: Final = struct.Struct("iII")  # `struct ucred`: process, user and group.
 _DRAIN_POLL_S: Final = 0.2
+_THREADS_MAX: Final = 4
+"""Threads that read files. Their stacks count toward the sandbox's memory limit."""
 
 
 class _Server:
@@ -61,7 +64,7 @@ class _Server:
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
         loop.add_reader(_LISTENER, self._accept)
-        loop.add_reader(_CONTROL, self._retired.set)
+        loop.add_reader(_CONTROL, self._read_control)
         _report("")
         await self._retired.wait()
         loop.remove_reader(_LISTENER)
@@ -70,6 +73,12 @@ class _Server:
         _report("")
         while self._opening or self._state.connections:
             await asyncio.sleep(_DRAIN_POLL_S)
+
+    def _read_control(self) -> None:
+        if ping := os.read(_CONTROL, 1):
+            os.write(_CONTROL, ping)
+        else:
+            self._retired.set()
 
     def _is_current(self) -> bool:
         with contextlib.suppress(OSError):
@@ -110,6 +119,7 @@ async def _import_lazy_modules() -> None:
 
 async def _serve(directory: ServedDirectory) -> None:
     await _import_lazy_modules()
+    anyio.to_thread.current_default_thread_limiter().total_tokens = _THREADS_MAX
     try:
         server = _Server(directory)
         enter_file_sandbox(server.root)

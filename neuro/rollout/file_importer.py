@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import json
 import logging
-import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.config import revision as revisions
@@ -20,21 +20,22 @@ from neuro.config.file_import import (
     RECORD_FILE_NAME,
     FileState,
     ImportRecord,
-    compare_file,
-    describe_conflict,
+    describe_file_error,
     read_import_record,
 )
 from neuro.config.file_snapshot import config_files
 from neuro.config.revision import Revision
-from neuro.config.shared_sections import digest_settings
+from neuro.config.shared_sections import digest_settings, extract_shared
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError
 from neuro.rollout import state_machine
+from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
 from neuro.tls.service import is_cluster_traffic_private
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from neuro.config import LoadedConfig
     from neuro.rollout.node_interfaces import ConfigReloader
@@ -65,9 +66,9 @@ class FileImporter:
         self._reloader, self._store, self._has_peers, self._wake = reloader, store, has_peers, wake
         self._loaded = loaded = reloader.loaded
         self._node = loaded.config.node
-        self._record = read_import_record(self._node.data_dir)
+        self.record = read_import_record(self._node.data_dir)
         self._state = State()
-        self._active = None if loaded.shared is None else digest_settings(loaded.shared.text)
+        self._active: str | None = None
         self._active_entry: Entry | None = None
         self._submitted = self._aborted = 0
         # After a crash, the files on disk may have edits that the operator has not reloaded.
@@ -75,21 +76,20 @@ class FileImporter:
         self._is_ahead = self._is_evaluated = False
         self.error = ""
         self.is_settled = asyncio.Event()
-        if self.compare(loaded) is FileState.CONFLICT and loaded.shared is not None:
+        if loaded.shared is not None:
             # This stands until the cluster's state is known, which needs a quorum.
-            self.error = describe_conflict(loaded.file, loaded.shared.number)
+            self.error = describe_file_error(loaded.file_state, loaded.file, loaded.shared.number)
 
     def compare(self, loaded: LoadedConfig) -> FileState:
         """Compare a node's file with the last known active revision."""
-        digest = loaded.own.digest
-        if self._active is None:
-            found = FileState.AHEAD if digest else FileState.EQUAL
-        else:
-            imported = self._find_imported(digest).digest
-            is_single = loaded.is_single_node and not self._has_peers()
-            found = compare_file(digest, imported, self._active, is_single_node=is_single)
+        active = self._active
+        if active is None:
+            if (saved := self._reloader.loaded.shared or loaded.shared) is None:
+                return FileState.AHEAD if loaded.own.digest else FileState.EQUAL
+            active = digest_settings(saved.text)
+        found = loaded.compare_file(self.record, active)
         rollout = self._state.find(self._state.next)
-        is_late = rollout is not None and rollout.file_digest is None and self._state.stable
+        is_late = rollout is not None and not rollout.is_import and self._state.stable
         return FileState.CONFLICT if found is FileState.AHEAD and is_late else found
 
     async def settle(self) -> bool:
@@ -103,15 +103,20 @@ class FileImporter:
 
     async def evaluate(self, state: State) -> bool:
         """Compare the file with `state`, and return whether the file is to become a revision."""
+        on_disk = None
         if (entry := state.find(state.stable)) is not None and entry != self._active_entry:
-            text = (await self._read(entry)).text
-            self._active, self._active_entry = await asyncio.to_thread(digest_settings, text), entry
+            if (active := entry.settings_digest) is None:
+                active = await asyncio.to_thread(digest_settings, (await self._read(entry)).text)
+            if self._is_evaluated and self._loaded.file and active != self._loaded.own.digest:
+                on_disk = await asyncio.to_thread(_digest_file, self._loaded.file)
+            self._active, self._active_entry = active, entry
         if self._is_reloaded or not self._is_evaluated:
             self._submitted, self._aborted, self.error = 0, 0, ""
             self._must_copy |= self._is_reloaded
             self._is_evaluated = True
         self._state, self._loaded = state, self._reloader.loaded
         loaded, submitted = self._loaded, state.find(self._submitted)
+        await self._remember(self._update_record(on_disk))
         found = self.compare(loaded)
         if submitted and not submitted.was_active and submitted.number != state.next:
             self._submitted, self._aborted = 0, submitted.number
@@ -119,14 +124,12 @@ class FileImporter:
                 f"revision {submitted.number} from {loaded.file} was aborted: "
                 f"{submitted.decision}; fix the cause, and run `neurocache ctl config reload`"
             )
-        elif found is FileState.CONFLICT and (number := state.next or state.stable):
-            self._fail(describe_conflict(loaded.file, number))
+        elif (number := state.next or state.stable) and (
+            error := describe_file_error(found, loaded.file, number)
+        ):
+            self._fail(error)
         elif found is not FileState.AHEAD and state.stable > self._aborted:
             self.error = ""
-        record = self._find_imported(loaded.own.digest)
-        if found is FileState.EQUAL and state.stable:
-            record = record._replace(digest=loaded.own.digest, number=state.stable)
-        await self._remember(record)
         # After an error, only another reload submits the file. A rollback must not trigger it.
         self._is_ahead = found is FileState.AHEAD and not self.error
         return self._is_ahead
@@ -143,12 +146,13 @@ class FileImporter:
             if self._is_ahead or rollout.number == self._submitted:
                 return
         elif self._is_ahead:
-            if stable or self._loaded.shared is None:  # Otherwise, the saved revision comes first.
-                await self._begin(version, state, await self._bundle(), self._loaded.own.digest)
+            # After the loss of the log, the saved revision comes first.
+            if stable or not (self._loaded.shared or self._loaded.revision_error):
+                await self._begin(version, state, await self._bundle(), is_import=True)
             return
         elif stable and self._must_copy and not self.error:
             if (updated := await self._update_copies(stable)) is not None:
-                await self._begin(version, state, updated, None)
+                await self._begin(version, state, updated, is_import=False)
                 return
             self._must_copy = False
         if not self._is_reloaded:
@@ -163,20 +167,33 @@ class FileImporter:
             _log.error("configuration file not applied", extra={"reason": error})
         self.error = error
 
-    def _find_imported(self, digest: str) -> ImportRecord:
-        """Return the record, updated with later imports by this node or of the same file."""
-        record = self._record
-        for entry in self._state.entries:
-            is_own = entry.node == self._node.id or entry.file_digest == digest
-            is_later = entry.was_active and entry.number > record.number
-            if is_own and is_later and entry.file_digest is not None:
-                record = record._replace(digest=entry.file_digest, number=entry.number)
-        return record
+    def _update_record(self, on_disk: str | None) -> ImportRecord:
+        """Return the record for the current state. `on_disk` is the file's digest, if just read."""
+        record, state, loaded = self.record, self._state, self._loaded.own.digest
+        for entry in state.entries:
+            is_own, digest = entry.is_import and entry.node == self._node.id, entry.settings_digest
+            if is_own and entry.was_active and entry.number > record.number and digest is not None:
+                record = record._replace(digest=digest, number=entry.number, pushed=None)
+        if loaded == self._active and loaded != record.digest:
+            record = record._replace(digest=loaded, number=state.stable, pushed=None)
+        elif on_disk and on_disk == self._active != loaded:
+            record = record._replace(digest=loaded, number=state.stable, pushed=on_disk)
+        # The result for the loaded file must outlast its entry in the history.
+        later = {key: value for key, value in record.later if key == loaded != record.digest}
+        for entry in state.entries:
+            is_final = entry.was_active or not entry.is_import  # A reload may repeat an import.
+            if entry.settings_digest and entry.number > record.number and is_final:
+                later[entry.settings_digest] = entry.was_active
+        return record._replace(
+            later=tuple(sorted(later.items())),
+            has_peers=self._has_peers(),
+            has_revision=bool(state.stable),
+        )
 
     async def _remember(self, record: ImportRecord) -> None:
-        if record == self._record:
+        if record == self.record:
             return
-        self._record = record
+        self.record = record
         file = self._node.data_dir / revisions.DIRECTORY_NAME / RECORD_FILE_NAME
         # After a restart, the history replaces a record that could not be written.
         with contextlib.suppress(OSError):
@@ -196,44 +213,48 @@ class FileImporter:
         """Return the active revision with this node's files, if they have changed and differ."""
         own = await self._bundle()
         packed = await asyncio.to_thread(Revision("", own.files).to_bytes) if own.files else b""
-        if (digest := revisions.hash_bytes(packed) if packed else "") == self._record.files_digest:
+        if (digest := revisions.hash_bytes(packed) if packed else "") == self.record.files_digest:
             return None
         # The files of a new node may be outdated, so they only fill gaps.
-        active, is_new = await self._read(stable), not self._record.files_digest
+        active, is_new = await self._read(stable), not self.record.files_digest
         updated = await asyncio.to_thread(_replace_copies, active, own, only_adds=is_new)
         submitted = self._state.find(self._submitted)
         if updated != active and not (submitted and submitted.was_active):
             return updated
-        await self._remember(self._record._replace(files_digest=digest))
+        await self._remember(self.record._replace(files_digest=digest))
         return None
 
     async def _begin(
-        self, version: int, state: State, revision: Revision, file_digest: str | None
+        self, version: int, state: State, revision: Revision, *, is_import: bool
     ) -> None:
-        packed = await asyncio.to_thread(revision.to_bytes)
-        source = self._loaded.file or "a start without a file"
-        entry = Entry(
-            digest=revisions.hash_bytes(packed),
-            size_bytes=len(packed),
-            at_s=int(time.time()),
-            node=self._node.id,
-            note=f"new content of files in {source}" if file_digest is None else f"from {source}",
-            before=state.stable,
-            file_digest=file_digest,
-        )
-        begun = state_machine.begin(state, entry)
-        if await self._store.swap(version, begun):
-            self._submitted = begun.next
-            await self._store.write_packed(begun.next, packed)
+        file = self._loaded.file
+        note = f"from {file}" if is_import else f"new content of files in {file}"
+        try:
+            entry, packed = await pack_revision(revision, self._node.id)
+            entry = replace(entry, note=note, before=state.stable, is_import=is_import)
+            self._submitted = await self._store.begin(version, state, entry, packed)
+        except ConfigError as error:
+            self._aborted = state.stable
+            self._fail(f"{file} cannot become a revision: {error.message}")
 
     async def _resume(self, rollout: Entry) -> None:
         """Write the data of this node's import if a crash or an election has interrupted that."""
-        if rollout.node != self._node.id or rollout.file_digest != self._loaded.own.digest:
+        if rollout.node != self._node.id or rollout.settings_digest != self._loaded.own.digest:
             return
         if self._store.read_packed(rollout) is None:
             packed = await asyncio.to_thread((await self._bundle()).to_bytes)
             if revisions.hash_bytes(packed) == rollout.digest:
+                self._submitted = rollout.number
                 await self._store.write_packed(rollout.number, packed)
+
+
+def _digest_file(file: Path) -> str | None:
+    """Hash the file's shared sections, without adding them to the snapshot for crash recovery."""
+    try:
+        with file.open(encoding="utf-8", newline="") as stream:
+            return digest_settings(extract_shared(stream.read(revisions.TEXT_BYTES_MAX))[0])
+    except (OSError, ValueError):
+        return None
 
 
 def _bundle(loaded: LoadedConfig) -> Revision:

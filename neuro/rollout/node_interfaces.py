@@ -36,6 +36,9 @@ class ConfigReloader(Protocol):
     async def confirm_file(self, shared: SharedText) -> bool:
         """Return whether `shared` equals the running file, and if so make it the revision."""
 
+    async def set_revision_missing(self, *, is_missing: bool) -> None:
+        """Make a node that runs no revision respond with 503, or serve its own sites again."""
+
 
 class EdgeSettingsFactory(Protocol):
     """Converter from a node's configuration to the settings of its edge service."""

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.config import revision as revisions
+from neuro.config.file_import import FileState
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary_cache_isolation, state_machine
@@ -122,8 +123,6 @@ class Reconciler:
         self._step: tuple[int, float] = (0, 0.0)  # State version, and when it was first seen.
         self._failed: tuple[int, float] = (0, 0.0)
         self._dropped: tuple[int, float, list[str]] | None = None
-        cluster = parts.reloader.loaded.config.cluster
-        self._is_expected = cluster.join or cluster.managed_ca  # Until the state is known.
         self.is_current = asyncio.Event()
         """Set once the node has applied the cluster's active revision, or has failed to."""
 
@@ -131,14 +130,6 @@ class Reconciler:
     def apply_error(self) -> str:
         """Why this node could not apply the cluster's active configuration; empty if it did."""
         return self._report.apply_error
-
-    @property
-    def is_missing(self) -> bool:
-        """Whether this node has neither the cluster configuration nor sites of its own.
-
-        Also true for a joining node, until it learns whether the cluster has one.
-        """
-        return self._shared is None and self._is_expected and not self._reloader.loaded.config.sites
 
     def describe(self) -> RevisionStatus:
         """Return this node's revision, canary flag and error, for the status document."""
@@ -217,7 +208,6 @@ class Reconciler:
         version, state = self.revision_store.read()
         if version != self._step[0]:
             self._step = version, self._now_s()
-        self._is_expected = bool(state.stable or state.next)
         is_first = self._report.candidate != state.next and not self.is_current.is_set()
         if is_first and state.canary_node == self._node:
             self._report = Report(
@@ -227,6 +217,8 @@ class Reconciler:
         local = self._reloader.loaded.local
         if not await self.importer.evaluate(state) and local is self._reloader.loaded.local:
             await self._apply_stable(state)
+        if self._shared is None:
+            await self._reloader.set_revision_missing(is_missing=self._lacks_revision(state))
         if state.stable or not (state.next or self._shared):
             self.is_current.set()
         await self._pending_purges.purge()
@@ -255,12 +247,21 @@ class Reconciler:
 
     # ------------------------------------------------------------- active revision
 
+    def _lacks_revision(self, state: State) -> bool:
+        """Whether a node that runs no revision must not serve its own sites instead."""
+        loaded = self._reloader.loaded
+        was_missing = loaded.config.lacks_revision
+        if not state.stable:
+            return was_missing and bool(state.next or loaded.revision_error)
+        has_failed = was_missing or bool(self.apply_error)
+        return has_failed and not self.importer.compare(loaded).runs_file
+
     async def _apply_stable(self, state: State) -> None:
         entry, shared = state.find(state.stable), self._shared
         if entry is None or self._canary_run is not None:
             return
         is_applied = shared and (shared.number, shared.digest) == (entry.number, entry.digest)
-        if is_applied and not self._reloader.loaded.is_file_ahead:
+        if is_applied and self._reloader.loaded.file_state is not FileState.AHEAD:
             self._report = replace(self._report, apply_error="")
             return
         if self._failed[0] == entry.number and self._now_s() < self._failed[1] + RETRY_INTERVAL_S:
@@ -353,7 +354,8 @@ class Reconciler:
             # Rollbacks and the first revision have no canary phase, and no origin may block them.
             name, has_canary = f"revision {entry.number}", entry.canary_s > 0
             loaded = self._reloader.loaded
-            if not (loaded.runs_file and entry.file_digest == loaded.own.digest):
+            is_own = entry.is_import and entry.settings_digest == loaded.own.digest
+            if not (is_own and loaded.file_state.runs_file):
                 result = await self.check(revision, name, probes_origins=has_canary)
             self._sampler.select(result.site_titles)
         except ConfigError as error:

@@ -9,24 +9,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 from collections import Counter
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.config.diff import diff_revisions
+from neuro.config.file_import import FileState
 from neuro.config.revision import (
+    FILES_BYTES_MAX,
     Revision,
     complete_files,
     find_referenced_files,
-    hash_bytes,
     make_config_error,
+    read_referenced,
     read_saved_revision,
 )
 from neuro.errors import ConfigError, NeuroCacheError, RevisionRejected
 from neuro.rollout import state_machine
 from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
+from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
 from neuro.tls.service import is_cluster_traffic_private
 from neuro.util.tasks import keep_running
@@ -64,6 +65,8 @@ async def run_reconciler(
     revision, if that may differ from the one that it has loaded.
     """
     commands = RevisionCommands(parts)
+    if commands.reconciler.revision_store.read()[1].stable:  # For example, from a restored backup.
+        await parts.reloader.set_revision_missing(is_missing=True)
     tasks = [
         keep_running(commands.reconciler.run, "revision reconciler"),
         keep_running(commands.restore_saved_revision, "restore saved revision"),
@@ -86,10 +89,14 @@ async def _wait_for_start(
     saved = await asyncio.to_thread(read_saved_revision, loaded.config.node.data_dir)
     # The previous worker may have applied a revision while this one was loading.
     is_outdated = saved is not None and (loaded.shared is None or loaded.shared.number != saved[0])
-    may_be_behind = is_first_worker and parts.has_peers() and saved is not None
-    if is_outdated or may_be_behind or reconciler.is_missing:
+    # A member with a replaced disk looks like the first node of a new cluster.
+    may_have_revision = saved is not None or not reconciler.importer.record.has_peers
+    may_be_behind = is_first_worker and parts.has_peers() and may_have_revision
+    if is_outdated or may_be_behind or loaded.config.lacks_revision:
         await reconciler.is_current.wait()
-    elif not parts.has_peers() and (loaded.is_file_ahead if saved else loaded.own.digest):
+    elif not parts.has_peers() and (
+        loaded.file_state is FileState.AHEAD if saved else loaded.own.digest
+    ):
         await reconciler.importer.is_settled.wait()
 
 
@@ -116,8 +123,9 @@ class RevisionCommands:
             version, state = self._revision_store.read()
             try:
                 if not state.next:
-                    packed = await asyncio.to_thread(self._pack_initial, shared)
-                    entry = self._make_entry(packed, number=shared.number, note="initial revision")
+                    saved = await asyncio.to_thread(self._read_saved, shared)
+                    entry, packed = await self._pack(saved)
+                    entry = replace(entry, number=shared.number, note="initial revision")
                     await self._begin(version, state, entry, packed)
                     return
             except ConfigError as error:
@@ -209,9 +217,9 @@ class RevisionCommands:
         stable = await self._read(state, state.stable)
         if not isinstance(text, str):
             text = await asyncio.to_thread(text, stable.text)
-        own = await asyncio.to_thread(self._parts.reloader.loaded.own.find_permitted_files, text)
-        revision = await asyncio.to_thread(complete_files, text, files, stable, own)
-        packed = await asyncio.to_thread(self._pack, revision)
+        is_alone = self._parts.reloader.loaded.is_single_node and not self._parts.has_peers()
+        revision = await asyncio.to_thread(self._complete, text, files, stable, is_alone=is_alone)
+        entry, packed = await self._pack(revision)
         canary_s = state_machine.CANARY_S if canary_s is None else canary_s
         result = await self.reconciler.check(revision, name, probes_origins=canary_s > 0)
         lines = await asyncio.to_thread(diff_revisions, stable, revision)
@@ -222,7 +230,7 @@ class RevisionCommands:
         }
         if is_dry_run or (state.stable and revision == stable):
             return response
-        entry = self._make_entry(packed, note=note, canary_s=canary_s, before=state.stable)
+        entry = replace(entry, note=note, canary_s=canary_s, before=state.stable)
         number = await self._begin(version, state, entry, packed)
         _log.warning("revision pushed", extra={"by": by, "revision": number})
         return response | {"number": number}
@@ -258,8 +266,8 @@ class RevisionCommands:
                 "instead"
             )
         stable, revision = await self._read(state, state.stable), await self._read(state, number)
-        packed = await asyncio.to_thread(revision.to_bytes)
-        entry = self._make_entry(packed, note=f"rollback to {number}", before=old.before)
+        entry, packed = await pack_revision(revision, self._node)
+        entry = replace(entry, note=f"rollback to {number}", before=old.before)
         made = await self._begin(
             version, state, replace(entry, purges_cache=not keeps_cache), packed
         )
@@ -269,22 +277,31 @@ class RevisionCommands:
 
     # ------------------------------------------------------------- helpers
 
-    def _make_entry(self, packed: bytes, **attributes: Any) -> Entry:
-        digest, at_s = hash_bytes(packed), int(time.time())
-        return Entry(
-            digest=digest, size_bytes=len(packed), at_s=at_s, node=self._node, **attributes
-        )
+    def _complete(
+        self, text: str, files: Mapping[str, bytes], stable: Revision, *, is_alone: bool
+    ) -> Revision:
+        """Build the revision of a push. As in an import, a single node omits its own secrets."""
+        own = self._parts.reloader.loaded.own
+        permitted, is_secret = own.find_permitted_files(text), find_referenced_files(text)
+        kept = dict(complete_files(text, files, stable, permitted).files)
+        for name in filter(is_secret.get, permitted if is_alone and kept else ()):
+            local = read_referenced(name, own.directory, FILES_BYTES_MAX)
+            if local.items() <= kept.items():  # Validation reports a copy that differs.
+                for path in local:
+                    del kept[path]
+        return Revision(text, kept)
 
-    def _pack_initial(self, shared: SharedText) -> bytes:
+    def _read_saved(self, shared: SharedText) -> Revision:
         data_dir = self._parts.reloader.loaded.config.node.data_dir
         if (saved := read_saved_revision(data_dir)) is None:
             raise make_config_error(f"cannot read the saved {shared.name}")
-        return self._pack(Revision.from_bytes(saved[1]))
+        return Revision.from_bytes(saved[1])
 
-    def _pack(self, revision: Revision) -> bytes:
+    async def _pack(self, revision: Revision) -> tuple[Entry, bytes]:
+        referenced = await asyncio.to_thread(find_referenced_files, revision.text)
         secret = [
             name
-            for name, is_secret in find_referenced_files(revision.text).items()
+            for name, is_secret in referenced.items()
             if is_secret and revision.files_under(name)
         ]
         if secret and not is_cluster_traffic_private(self._parts.reloader.loaded.config):
@@ -292,34 +309,18 @@ class RevisionCommands:
                 f"`{secret[0]}` contains a secret, but cluster traffic is not encrypted: issue "
                 "certificates for the nodes with `neurocache ctl ca`"
             )
-        packed = revision.to_bytes()
-        if len(packed) > state_machine.PACKED_BYTES_MAX:
-            raise make_config_error(
-                f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
-                f"files; the limit is {state_machine.PACKED_BYTES_MAX >> 10} KiB: reference "
-                "fewer or "
-                "smaller files"
-            )
-        return packed
+        return await pack_revision(revision, self._node)
 
     async def _begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
-        begun = state_machine.begin(state, entry)
-        if not await self._swap(version, begun):
-            raise await self._explain_conflict(self._revision_store.read()[1], state.stable)
         try:
-            await self._revision_store.write_packed(begun.next, packed)
-        except CommandRejected as error:
-            text = (
-                "no space for the revision in the cluster's secret store, which also holds the "
-                "certificates"
-            )
-            version, state = self._revision_store.read()
-            if state.next == begun.next:
-                await self._swap(version, state_machine.end(state, text))
-            raise make_config_error(text) from error
+            number = await self._revision_store.begin(version, state, entry, packed)
+        except ConfigError:
+            raise
         except NeuroCacheError as error:
             raise _make_unconfirmed_error(error) from error
-        return begun.next
+        if not number:
+            raise await self._explain_conflict(self._revision_store.read()[1], state.stable)
+        return number
 
     async def _swap(self, version: int, state: State) -> bool:
         try:

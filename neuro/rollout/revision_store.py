@@ -9,16 +9,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from dataclasses import asdict, fields, replace
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from neuro.cluster.backends.replicated_log import LogUnavailable
+from neuro.cluster.backends.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.config.revision import Revision, hash_bytes
+from neuro.config.revision import Revision, hash_bytes, make_config_error
+from neuro.config.shared_sections import digest_settings
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
+from neuro.rollout import state_machine
 from neuro.rollout.state_machine import (
     Counts,
     Entry,
@@ -67,6 +70,28 @@ class RevisionStore:
             # If the first attempt was applied, the second finds a newer version with this state.
             is_swapped = await self._secrets.swap(_STATE, data, version)
             return is_swapped or self._secrets.find(_STATE)[1] == data
+
+    async def begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
+        """Begin a rollout. Return its number, or 0 if the state has changed since `version`.
+
+        Raises:
+            ConfigError: The secret store is full.
+        """
+        begun = state_machine.begin(state, entry)
+        try:
+            if not await self.swap(version, begun):
+                return 0
+            await self.write_packed(begun.next, packed)
+        except CommandRejected as error:
+            text = (
+                "no space for the revision in the cluster's secret store, which also holds the "
+                "certificates"
+            )
+            version, state = self.read()
+            if state.next == begun.next:
+                await self.swap(version, state_machine.end(state, text))
+            raise make_config_error(text) from error
+        return begun.next
 
     def read_packed(self, entry: Entry) -> bytes | None:
         """Return a revision's packed data, or None until all of it has been replicated here."""
@@ -138,6 +163,29 @@ class RevisionStore:
             return None
         finally:
             unsubscribe()
+
+
+async def pack_revision(revision: Revision, node: int) -> tuple[Entry, bytes]:
+    """Return the history entry and the data with which `node` submits a revision.
+
+    Raises:
+        ConfigError: The revision is too large.
+    """
+    packed = await asyncio.to_thread(revision.to_bytes)
+    if len(packed) > state_machine.PACKED_BYTES_MAX:
+        raise make_config_error(
+            f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
+            f"files; the limit is {state_machine.PACKED_BYTES_MAX >> 10} KiB: reference fewer or "
+            "smaller files"
+        )
+    entry = Entry(
+        digest=hash_bytes(packed),
+        size_bytes=len(packed),
+        at_s=int(time.time()),
+        node=node,
+        settings_digest=await asyncio.to_thread(digest_settings, revision.text),
+    )
+    return entry, packed
 
 
 def read_stable_revision(secrets: Mapping[str, bytes]) -> Revision | None:

@@ -103,8 +103,10 @@ class Entry:
     """Revision that a rollback from this one returns to."""
     purges_cache: bool = False
     """Whether this is a rollback that purges the objects of the sites it changes."""
-    file_digest: str | None = None
-    """`digest_settings` of the node's file that was imported; None for any other revision."""
+    settings_digest: str | None = None
+    """`digest_settings` of the text; None if an older version has written the state."""
+    is_import: bool = False
+    """Whether the revision is the file of `node`, submitted by a start or a reload."""
     was_active: bool = False
     decision: str = ""
     """Why the revision was aborted, or the result of its canary phase."""

@@ -19,6 +19,8 @@ from neuro.config.cache_sizing import (
 from neuro.config.directories import Directories, collect_directories
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
+from neuro.config.sites.rules import RespondRule
+from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
     BETWEEN_BYTES_MS,
@@ -44,13 +46,13 @@ from neuro.util.fd_limits import (
     cap_connections,
     cap_tunnels,
 )
+from neuro.util.served_directory import CONNECTIONS_MAX as FILE_CONNECTIONS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.config import Config
     from neuro.config.sites.origins import OriginsConfig, RetryConfig, TimeoutsConfig
-    from neuro.config.sites.schema import SiteConfig
     from neuro.config.sites.site_value_types import OriginEntry
 
 _Table = TypeVar("_Table", "RetryConfig", "TimeoutsConfig")
@@ -69,6 +71,10 @@ _ACCESS_TEXT_BYTES = 4 << 20
 """Each thread's queue for the access log: about 6,000 lines. Untouched pages use no memory, so the
 queue is always allocated and the log can be enabled at any time.
 """
+_UNAVAILABLE_SITE = SiteConfig(
+    hosts=(DEFAULT_HOST,),
+    respond=(RespondRule(status=503, body="This node has no usable configuration\n"),),
+)
 
 
 class EdgeSettingsBuilder:
@@ -83,6 +89,8 @@ class EdgeSettingsBuilder:
 
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
         """Build the edge settings for `config` with `make_edge_settings`. Safe in any thread."""
+        if config.lacks_revision:
+            config = replace(config, sites=(_UNAVAILABLE_SITE,))
         https = (config.https.hsts_ms, should_redirect_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
@@ -261,15 +269,18 @@ def _make_origin(
 ) -> OriginSettings:
     url, origin, site_value = entry.url, config.origin, _override(site.timeouts, own.timeouts)
     first_byte_ms = site_value.first_byte_ms or origin.first_byte_timeout_ms
+    connections_max = cap_connections(origin.connections_max, ORIGIN_DIVISOR)
+    if directory := directories.get((url, entry.fallback)):
+        connections_max = min(connections_max, FILE_CONNECTIONS_MAX)
     return OriginSettings(
         url=url,
-        directory=directories.get((url, entry.fallback)),
+        directory=directory,
         host_header=None if is_shield else own.origin_host,
         tls_ca_file=str(own.tls_ca_file) if own.tls_ca_file else None,
         tls_ca_digest=cas.get(own.tls_ca_file, b"") if url.lower().startswith("https:") else b"",
         tls_server_name=None if is_shield else own.tls_server_name,
         bucket=NO_BUCKET if is_shield else own.bucket,
-        connections_max=cap_connections(origin.connections_max, ORIGIN_DIVISOR),
+        connections_max=connections_max,
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
         timeouts=UpstreamTimeouts(
             connect_ms=site_value.connect_ms or CONNECT_MS,

@@ -356,6 +356,14 @@ class Node:
             stack.push_async_callback(self.control.stop)
             self._share(self.control, edge, store, listener, logs)
         revisions = await self._follow_revisions(stack, edge, store)
+        loaded = self.reloader.loaded
+        if self._lacks_sites():
+            faults = loaded.revision_error.faults if loaded.revision_error else ()
+            reason = "; ".join(faults) or "the node has no usable copy of the active revision"
+            _log.warning("sites unavailable", extra={"reason": reason})
+        elif revisions is None and loaded.shared and not loaded.file_state.runs_file:
+            extra = {"revision": loaded.shared.number}
+            _log.warning("saved revision used instead of the file", extra=extra)
         return ClusterServices(MembershipAdmin(self.control), self.control, self.shared, revisions)
 
     def _make_readiness(self, cluster: ClusterServices, edge: EdgeService) -> NodeReadiness:
@@ -367,6 +375,7 @@ class Node:
             self.capacity_monitor,
             edge.purger if has_cache else None,
             lambda: self._monitor is not None and self._monitor.is_unregistered,
+            self._lacks_sites,
         )
 
     def _publish_readiness(
@@ -519,8 +528,7 @@ class Node:
         )
 
     def _lacks_sites(self) -> bool:
-        revisions = None if self.services is None else self.services.cluster.revisions
-        return revisions is not None and revisions.reconciler.is_missing
+        return self._config.lacks_revision
 
     def _make_pattern_recorder(
         self, patterns: Patterns, edge: EdgeService

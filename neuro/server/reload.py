@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.config.file_import import FileState, describe_conflict
+from neuro.config.file_import import FileState, describe_file_error, read_import_record
 from neuro.config.file_snapshot import config_files
 from neuro.config.shared_sections import digest_settings
 from neuro.config.sites.site_loader import hide_credentials
@@ -113,10 +113,18 @@ class Reloader:
         """Return whether `shared` equals the running file, and if so make it the revision."""
         digest = await asyncio.to_thread(digest_settings, shared.text)
         async with self._lock:
-            if not self._loaded.runs_file or digest != self._loaded.own.digest:
+            loaded = self._loaded
+            is_served = loaded.file_state.runs_file and not loaded.config.lacks_revision
+            if not is_served or digest != loaded.own.digest:
                 return False
-            self._loaded = replace(self._loaded, shared=shared, is_file_ahead=False)
+            self._loaded = replace(loaded, shared=shared, file_state=FileState.EQUAL)
             return True
+
+    async def set_revision_missing(self, *, is_missing: bool) -> None:
+        """Make a node that runs no revision respond with 503, or serve its own sites again."""
+        async with self._lock:
+            if self._loaded.shared is None and self._loaded.config.lacks_revision != is_missing:
+                await self._put(self._loaded.with_missing_revision(is_missing=is_missing))
 
     def keep_files(self) -> None:
         """Record the files that were just applied as the ones to use after a crash."""
@@ -151,6 +159,9 @@ class Reloader:
             report = await self._run(is_dry_run=is_dry_run)
         if report.is_applied and self.importer is not None:
             report = await self._await_revision(self.importer, report)
+        if report.is_applied and report.errors:
+            warnings = (*report.warnings, "only the node settings were reloaded")
+            report = replace(report, is_applied=False, warnings=warnings)
         extra = {
             "by": by,
             "warnings": list(report.warnings),
@@ -193,18 +204,24 @@ class Reloader:
 
     def _read(self) -> tuple[LoadedConfig, ReloadReport]:
         old, new = self._loaded, self._load()
-        state, shared = FileState.EQUAL, old.shared
-        if shared is not None:
-            state = self.importer.compare(new) if self.importer else new.compare_file(shared)
+        # A corrected file can make the saved revision usable again.
+        state, shared = new.file_state, old.shared or new.shared
+        if shared is None:
+            new = new.with_missing_revision(is_missing=old.config.lacks_revision)
+        elif self.importer is not None:
+            state = self.importer.compare(new)
+        else:
+            record = read_import_record(old.config.node.data_dir)
+            state = new.compare_file(record, digest_settings(shared.text))
         # The loader has used the saved revision, which is not the running one on a canary node.
-        if (new.shared, new.is_file_ahead) != (shared, state is FileState.AHEAD):
-            new = new.with_shared(shared, is_file_ahead=state is FileState.AHEAD)
+        if (new.shared, new.file_state) != (shared, state):
+            new = new.with_shared(shared, state)
         changes = _compare(_describe_changed(old, new), _describe_changed(new, old))
         changes += find_replaced_files(self._files, digest_named_files(new))
         fixed = tuple(path for path, _, _ in changes if not _is_live(path))
         report = ReloadReport(False, tuple(changes), fixed)
-        if shared and state is FileState.CONFLICT:
-            report = replace(report, errors=(describe_conflict(new.file, shared.number),))
+        if shared and (error := describe_file_error(state, new.file, shared.number)):
+            report = replace(report, errors=(error,))
         elif shared and state is FileState.BEHIND and (new.own.digest or old.own.digest):
             text = (
                 f"{shared.name} differs from the file and stays active; to replace it, run "
@@ -253,6 +270,8 @@ def _merge(old: Config, new: Config) -> Config:
         https=new.https,
         zone=new.zone,
         sites=new.sites,
+        private_files=new.private_files,
+        lacks_revision=new.lacks_revision,
         origin=new.origin,
         cache=cache,
         policy=new.policy,

@@ -22,7 +22,7 @@ from neuro.config.sites.access import (
     PASSWORD_BYTES_MIN,
     STRICT_BURST,
 )
-from neuro.config.sites.conditions import Conditions, RequestRule, ResponseConditions
+from neuro.config.sites.conditions import Conditions, RequestRule, ResponseConditions, ResponseRule
 from neuro.config.sites.rules import RESERVED_HEADERS, STORAGE_HEADERS
 from neuro.config.sites.site_value_types import Rate, StatusRange
 from neuro.config.sites.wildcard_values import CLIENT_ADDRESS_VARIABLE
@@ -229,7 +229,25 @@ def _hsts(max_age_s: int) -> Iterator[Row]:
         yield Row("https.hsts", 0, RequestRule(scheme="https"), action)
 
 
+def _public_path_cookies(site: SiteConfig) -> Iterator[Row]:
+    """Keep an origin that has not received the client's session from replacing it.
+
+    This applies at delivery, so the response does not become cacheable. The waiting page,
+    challenges and forward authentication need their own cookies.
+    """
+    if site.public_paths:
+        codes = (403, 503) if site.challenge else (503,)
+        unless = [ResponseConditions(status=tuple(StatusRange(code, code) for code in codes))]
+        if paths := tuple(path for each in site.forward_auth for path in each.path):
+            unless.append(ResponseConditions(path=paths))
+        rule = ResponseRule(path=site.public_paths, methods=("GET",), unless=tuple(unless))
+        action: Action = ("headers", ["set-cookie"], [], _join(()), False)
+        # The last request header rule is the one that `public_paths` implies.
+        yield Row("request_headers", len(site.request_headers) - 1, rule, action, PathMode.DECODED)
+
+
 def _delivery_headers(site: SiteConfig) -> Iterator[Row]:
+    yield from _public_path_cookies(site)
     for index, rule in enumerate(site.response_headers):
         if not (edit := rule.split()[1]).is_empty:
             names = [name.lower() for name in (*edit.remove, *dict(edit.set))]

@@ -26,6 +26,8 @@ _TABLES: Final = ("/proc/net/tcp", "/proc/net/tcp6")
 _CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: pid, uid, gid
 _PATH_BYTES_MAX: Final = 4_096
 _TIMEOUT_S: Final = 10.0
+_SCANS_MAX: Final = 3
+"""A scan of the kernel's tables can miss a socket while others are being closed."""
 
 
 class LocalNode(NamedTuple):
@@ -67,18 +69,40 @@ def _query(inode: int, uid: int) -> LocalNode | None:
 def _find_listeners(address: Address) -> Iterator[tuple[int, int]]:
     """Yield inode and owner of each socket of this host that could accept a connection there."""
     is_local = address.is_loopback or address.host in ("0.0.0.0", "::")  # noqa: S104
+    for columns in _read_sockets(address.port):
+        bound = _parse_host(columns[1].partition(":")[0])
+        if columns[3] == _LISTEN_STATE and _may_accept(bound, address.host, is_local=is_local):
+            yield int(columns[9]), int(columns[7])
+
+
+def find_socket_owner(local: tuple[str, int], remote: tuple[str, int]) -> int | None:
+    """Return the user who has a TCP socket with these addresses open on this host, if any.
+
+    This blocks for a time that grows with the number of the host's sockets.
+    """
+    wanted = [(parse_ip(end[0]), end[1]) for end in (local, remote)]
+    for _ in range(_SCANS_MAX):
+        for columns in _read_sockets(local[1]):
+            ends = (column.split(":") for column in columns[1:3])
+            is_open = int(columns[9]) != 0  # The kernel lists a closed socket as root's.
+            if is_open and [(_parse_host(host), int(port, 16)) for host, port in ends] == wanted:
+                return int(columns[7])
+    return None
+
+
+def parse_ip(host: str | bytes) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """Parse an IP address, and convert an IPv4-mapped one to IPv4."""
+    address = ipaddress.ip_address(host)
+    return getattr(address, "ipv4_mapped", None) or address
+
+
+def _read_sockets(port: int) -> Iterator[list[str]]:
+    """Yield the columns of /proc/net/tcp for each socket with this local port."""
+    suffix = f":{port:04X}"
     for table in _TABLES:
-        try:
-            with open(table, encoding="ascii") as stream:  # noqa: PTH123  (pathlib is slow to load)
-                rows = [row.split() for row in stream.read().splitlines()[1:]]
-        except OSError:
-            continue
-        for columns in rows:
-            host, _, port = columns[1].partition(":")
-            if columns[3] != _LISTEN_STATE or int(port, 16) != address.port:
-                continue
-            if _may_accept(_parse_host(host), address.host, is_local=is_local):
-                yield int(columns[9]), int(columns[7])
+        with contextlib.suppress(OSError), open(table, encoding="ascii") as stream:  # noqa: PTH123  (pathlib is slow to load)
+            rows = (row.split() for row in stream if suffix in row)
+            yield from (columns for columns in rows if columns[1].endswith(suffix))
 
 
 def _may_accept(
@@ -97,5 +121,4 @@ def _may_accept(
 def _parse_host(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     """Parse an address of /proc/net/tcp: 32-bit words in hexadecimal, in host byte order."""
     words = (int(text[at : at + 8], 16) for at in range(0, len(text), 8))
-    host = ipaddress.ip_address(b"".join(word.to_bytes(4, sys.byteorder) for word in words))
-    return getattr(host, "ipv4_mapped", None) or host
+    return parse_ip(b"".join(word.to_bytes(4, sys.byteorder) for word in words))

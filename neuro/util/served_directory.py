@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 DIRECTORIES_MAX: Final = 32
 """Limit on the directory origins of a node, because each needs a process."""
+CONNECTIONS_MAX: Final = 2_048
+"""Limit on the concurrent requests to a directory origin, because each buffers part of a file."""
 
 
 def is_hidden(names: Iterable[str]) -> bool:

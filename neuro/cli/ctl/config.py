@@ -64,11 +64,7 @@ def reload(
 def _print_report(report: "Reload", *, is_dry_run: bool) -> None:
     print_warnings(report.get("warnings", ()))
     if report["errors"]:
-        print_error(
-            "only the node settings were reloaded"
-            if report["applied"]
-            else "the new configuration was rejected; the old one stays active"
-        )
+        print_error("the new configuration was rejected; the old one stays active")
         for error in report["errors"]:
             print_detail(error)
         return

@@ -251,7 +251,7 @@ def validate(
     if args and not args[0].startswith("-"):
         args = ["--config", *args]
     loaded = _load(args or ())
-    if loaded.own.digest and not loaded.runs_file:
+    if loaded.own.digest and not loaded.file_state.runs_file:
         try:
             loaded = loaded.with_shared(None)
         except ConfigError as error:

@@ -17,7 +17,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import print_warnings
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
-from neuro.config.file_import import FileState, describe_conflict
+from neuro.config.file_import import describe_file_error
 from neuro.config.overrides import SITE_FLAG
 from neuro.errors import AdminError, ConfigError
 from neuro.util.local_node_discovery import find_local_node
@@ -55,8 +55,10 @@ def load(args: Sequence[str]) -> LoadedConfig:
     if loaded.revision_error is not None:
         faults = "; ".join(loaded.revision_error.faults)
         print_warnings([f"the node's saved revision is unusable with these settings: {faults}"])
-    elif loaded.shared and loaded.compare_file(loaded.shared) is FileState.CONFLICT:
-        print_warnings([describe_conflict(loaded.file, loaded.shared.number)])
+    elif loaded.shared and (
+        error := describe_file_error(loaded.file_state, loaded.file, loaded.shared.number)
+    ):
+        print_warnings([error])
     return loaded
 
 

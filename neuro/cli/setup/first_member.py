@@ -81,7 +81,7 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
     if revision is None:
         if not sites:
             raise BackupUnusable(
-                f"`{backup}` has no sites: they were set by flags",
+                f"`{backup}` has no sites: it contains no configuration revision",
                 hint="add `--site HOST=ORIGIN`, then push the full configuration",
             )
         create(home, host, sites, backup)
@@ -95,9 +95,15 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
     if all(map(revision.files_under, find_referenced_files(revision.text))):
         text, config = "", _check_revision(settings, revision)
     else:  # A single node does not copy its secrets, and only the file can permit reading them.
-        local = gather_files(revision.text, home.file.parent).files
+        local = gather_files(revision.text, home.file.parent)
+        for name in find_referenced_files(revision.text):
+            if not (revision.files_under(name) or local.files_under(name)):
+                raise BackupUnusable(
+                    f"`{backup}` lacks the file `{name}`, which its configuration refers to",
+                    hint=f"first restore that file as `{home.file.parent / name}`",
+                )
         for name, data in revision.files.items():
-            if local.get(name) != data:  # An uploaded file must not expose one of this host.
+            if local.files.get(name) != data:  # An uploaded file must not expose one of this host.
                 raise BackupUnusable(
                     f"`{name}` is missing on this host, or differs from its copy in `{backup}`",
                     hint="first restore the files that the configuration refers to",
@@ -128,7 +134,7 @@ def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     settings = home.make_settings(host) | {"node.id": str(config.node.id)}
     # The file is imported again if flags are added to it, so it must include all other changes.
     has_flags = bool(sites) or any(map(is_shared, home.given))
-    newer = None if loaded.runs_file else loaded.shared
+    newer = None if loaded.file_state.runs_file else loaded.shared
     permitted = loaded.own.find_permitted_files(newer.text) if newer else {}
     if newer and has_flags and find_referenced_files(newer.text).keys() - permitted.keys():
         raise StartError(

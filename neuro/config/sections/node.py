@@ -10,7 +10,7 @@ from pathlib import Path
 
 from neuro.config.cache_sizing import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, PATHS, SIZE, TEXT
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, PATH_LIST, SIZE, TEXT
 
 _HOUR_MS = 3_600_000
 NODE_ID_MAX = 255
@@ -105,7 +105,7 @@ class NodeConfig:
         "of site rules. It is reloaded when it changes",
     )
     directories: tuple[Path, ...] = option(
-        PATHS,
+        PATH_LIST,
         "Directories that sites may use as `file://` origins, including their subdirectories. A "
         "directory in `--origin` or `--site` is added to them",
         reason="permission to edit sites must not give access to the host's files",

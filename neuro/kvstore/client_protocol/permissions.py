@@ -1,7 +1,8 @@
 """Role-based authorization for the KV API.
 
 The role comes from the client certificate, which `mtls.certificates` parses. Roles limit the damage
-from a stolen or misused client. There is no per-key access control.
+from a stolen or misused client. There is no per-key access control. On loopback without TLS, root
+and the server's own user are admins, and other users are writers.
 """
 
 from __future__ import annotations
@@ -38,6 +39,11 @@ _WRITER: Final = frozenset(
         *("lease_grant", "lease_keepalive", "lease_revoke", "session_open", "session_close"),
     }
 )
+
+
+def requires_admin(op: str) -> bool:
+    """Whether only the admin role may run `op`."""
+    return op not in _READER and op not in _WRITER
 
 
 def check_allowed(role: ClientRole, op: str) -> None:

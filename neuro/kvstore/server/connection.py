@@ -9,12 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.framing import JSON, Encoding, FrameDecoder
 from neuro.kvstore.client_protocol.errors import InvalidRequest
-from neuro.kvstore.client_protocol.permissions import ClientRole, check_allowed
+from neuro.kvstore.client_protocol.permissions import (
+    ClientRole,
+    Forbidden,
+    check_allowed,
+    requires_admin,
+)
 from neuro.kvstore.client_protocol.request_limits import REQUEST_BYTES_MAX
 from neuro.kvstore.server.backpressure import UNSENT_BYTES_MAX
 from neuro.kvstore.server.extensions import Message
@@ -25,6 +31,7 @@ from neuro.kvstore.server.handlers import (
     parse_number,
 )
 from neuro.kvstore.server.response_writer import ResponseHost, ResponseWriter
+from neuro.util.local_node_discovery import find_socket_owner, parse_ip
 
 if TYPE_CHECKING:
     import ssl
@@ -52,6 +59,8 @@ class Host(ResponseHost, Protocol):
     requests: RequestHandlers
     replica: Replica[CommandResult]
     streams: Streams
+    user_lookup_lock: asyncio.Lock
+    """Keeps rejected clients from occupying all threads."""
 
     def admit(self, connection: ApiConnection) -> bool:
         """Register a new connection. Return False if the connection limit is reached."""
@@ -227,6 +236,8 @@ class ApiConnection(ResponseWriter):
     async def _run(self, op: str, number: int, message: Message, encoding: Encoding) -> None:
         host = self._host
         try:
+            if requires_admin(op):
+                await self._check_local_user(op)
             if op == "cancel":
                 response = self._cancel(parse_number(message, "stream"))
             elif stream := host.streams.handlers.get(op) or host.extensions.streams.get(op):
@@ -240,6 +251,20 @@ class ApiConnection(ResponseWriter):
             self._write(self._make_failure(number, error), encoding)
             return
         self._write({"id": number, "ok": True, **response}, encoding)
+
+    async def _check_local_user(self, op: str) -> None:
+        """On loopback without TLS, admit only the users who can read the server's files anyway."""
+        get_info = cast("asyncio.Transport", self._transport).get_extra_info
+        if get_info("ssl_object") is not None:
+            return
+        client, server = get_info("peername"), get_info("sockname")
+        if client and server:
+            if not parse_ip(server[0]).is_loopback:
+                return
+            async with self._host.user_lookup_lock:
+                if await asyncio.to_thread(find_socket_owner, client, server) in (0, os.geteuid()):
+                    return
+        raise Forbidden(f"permission denied: run `{op}` as root or as the node's user")
 
     def _cancel(self, number: int) -> Message:
         task = self._streams.pop(number, None)

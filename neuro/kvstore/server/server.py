@@ -59,6 +59,7 @@ class ClientApi:
         self.requests = RequestHandlers(replica, machine, self.extensions.node_id_max)
         self.streams = Streams(replica, machine)
         self.backpressure = Backpressure()
+        self.user_lookup_lock = asyncio.Lock()
         self.listener: Listener | None = None
         self._connections: set[ApiConnection] = set()
         self._trust: TrustStore | None = None

@@ -53,7 +53,7 @@ _REASONS: Final = {
         "neurocache ctl health",
     ),
     "config_missing": (
-        "the cluster configuration has not arrived yet, so this node has no sites",
+        "the cluster configuration is missing or unusable, so this node responds with 503",
         "neurocache ctl config history",
     ),
     "purges_failing": (

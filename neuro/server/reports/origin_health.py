@@ -4,7 +4,7 @@ Circuit breakers and health checks (`neuro.origins`) decide where requests go, a
 has neither by default. This module therefore watches the request counters. If requests fail without
 any response, it opens test connections until one succeeds, so that the result stays correct after
 the traffic has stopped. An origin without failures is probed only in a cluster: once when it is
-new, and whenever another member reports it down.
+new, and whenever another member reports it down. A new directory is always probed.
 """
 
 from __future__ import annotations
@@ -112,7 +112,10 @@ class OriginHealth:
 
     def sample(self, origins: Mapping[str, OriginStats]) -> None:
         """Record the counters of all origins, by URL. Call once per second."""
-        self._origins = {url: self._origins.get(url) or _Origin() for url in origins}
+        self._origins = {
+            url: self._origins.get(url) or _Origin(is_suspect=url.startswith("file:"))
+            for url in origins
+        }
         for url, origin in self._origins.items():
             counts = _Counts.read(origins[url])
             added = counts.since(origin.samples[-1])

@@ -48,12 +48,14 @@ class NodeReadiness:
         capacity: CapacityMonitor,
         purger: Purger | None,
         is_unregistered: Callable[[], bool],
+        lacks_revision: Callable[[], bool],
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
         self._capacity = capacity
         self._purger = purger
         self._is_unregistered = is_unregistered
+        self._lacks_revision = lacks_revision
         self.is_edge_listening = False
         self.is_draining = False
         self.is_engine_stalled = False
@@ -78,7 +80,7 @@ class NodeReadiness:
             reasons.append("store_cannot_vote")
         if self._is_unregistered():
             reasons.append("unregistered")
-        if self._cluster.revisions is not None and self._cluster.revisions.reconciler.is_missing:
+        if self._lacks_revision():
             reasons.append("config_missing")
         if self._purger is not None and self._purger.is_disk_failing:
             reasons.append("purges_failing")

@@ -61,7 +61,7 @@ def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) 
         origin = stack.enter_context(start_tagging_origin())
         cluster = stack.enter_context(make_sharing_cluster(tmp_path, origin, count=1))
         cluster.spawn(1)
-        cluster.spawn(2, "--join", "--set", "cluster.purge_lag_max=0s", members=(1, 2))
+        cluster.spawn(2, "--no-cluster")  # With `--join`, it serves nothing until it is a member.
         cluster.nodes[1].wait_until_ready()
         cluster.nodes[2].wait_until_listening()
         get_body(
@@ -78,7 +78,11 @@ def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) 
         assert get_body(cluster, 1, "/page") not in purged
         assert get_body(cluster, 2, "/page") in purged
 
+        cluster.stop(2)
+        cluster.spawn(2, "--join", "--set", "cluster.purge_lag_max=0s", members=(1, 2))
+        cluster.nodes[2].wait_until_listening()
         add_member(cluster, 2)
+        cluster.wait_until_ready()
         purge_everywhere(cluster.nodes[1], [1, 2], urls=["http://example.org/other"])
         assert get_body(cluster, 2, "/page") not in purged
         assert get_body(cluster, 1, "/kept") == kept

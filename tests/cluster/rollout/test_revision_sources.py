@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -91,6 +92,16 @@ def restart(cluster: Cluster, *args: str) -> None:
     cluster.spawn(1, *args).wait_until_ready()
 
 
+def assert_unavailable(cluster: Cluster, node: int = 1) -> None:
+    cluster.nodes[node].wait_until_listening()
+    assert get_page(cluster, node, "/v")[0] == 503
+    assert "config_missing" in cluster.nodes[node].get_json("/readyz")[1]["reasons"]
+
+
+def push_file(cluster: Cluster, file: Path) -> int:
+    return run_ctl_config(cluster, 1, "push", str(file), "--canary", "0s", "--yes")
+
+
 @ON_ONE_AND_THREE
 def test_node_without_a_file_adds_edits_and_keeps_a_site(cluster: Cluster) -> None:
     cluster.start()
@@ -134,6 +145,7 @@ def test_neither_the_file_nor_an_edit_overwrites_the_other(cluster: Cluster) -> 
     file = write_version(cluster, 1, "3")
     status, report = post(cluster, "reload")
     assert status == 422 and f"neurocache ctl config push {file}" in report["errors"][0]
+    assert not report["applied"]
     restart(cluster)
     assert read_versions(cluster) == {"edited"} and "conflict" in read_file_error(cluster)
     assert "config_file_not_applied" in cluster.nodes[1].get_json("/readyz")[1]["warnings"]
@@ -191,10 +203,15 @@ def test_flags_combine_with_revisions_and_a_clash_can_be_repaired(cluster: Clust
     assert [get_page(cluster, 1, "/v", host)[1] for host in (HOST, "b.test")] == ["default", "/v"]
     _, preview = post(cluster, "push", text='origin.url = "http://other"', dry_run=True)
     assert "`origin.url` has no effect on node 1, where `--origin` sets it" in preview["replay"]
-    restart(cluster, "--origin", url, "--site", f"b.test={url}")
+    cluster.kill(1)
+    cluster.spawn(1, "--origin", url, "--site", f"b.test={url}")
+    assert_unavailable(cluster)
+    post(cluster, "reload")
+    assert_unavailable(cluster)
     wait_until(lambda: cluster.read_status(1)["revision"]["error"], "the clash is reported")
     submit(cluster, name="b.test", remove=True)
     assert read_versions(cluster) == {"default"}
+    cluster.wait_until_ready()
 
 
 @pytest.mark.slow
@@ -219,6 +236,9 @@ def test_revision_reads_a_host_file_only_for_the_use_in_the_node_file(cluster: C
         status, error = post(cluster, "site", base=2, site={**site, "error_page": pages})
         assert status == 400 and "file not found" in str(error)
 
+    assert push_file(cluster, file) == exit_codes.OK
+    assert not call_config_api(cluster, 1, "revision")["files"]
+
     written = str(file.with_name("new.toml"))
     args = ("--for", "php", "--origin", cluster.origin.url, "--admin", "127.0.0.1:1")
     assert main(["config", "init", written, *args]) == exit_codes.OK
@@ -242,3 +262,84 @@ def test_blocking_a_client_covers_the_default_site_and_precedes_other_rules(
     assert block('bot"] # action = "allow') == [403, 403]
     assert post(cluster, "block")[0] == 400
     assert "# The version." in call_config_api(cluster, 1, "revision")["text"]
+
+
+@pytest.mark.slow
+def test_no_restart_undoes_the_rollback_of_a_pushed_file(cluster: Cluster) -> None:
+    write_version(cluster, 1, "1")
+    cluster.start()
+    assert push_file(cluster, write_version(cluster, 1, "2")) == exit_codes.OK
+    write_version(cluster, 1, "3")
+    assert post(cluster, "reload")[0] == 200
+    wait_for_revision(cluster, 3)
+    file = write_version(cluster, 1, "4")
+    assert push_file(cluster, file) == exit_codes.OK
+    assert run_ctl_config(cluster, 1, "rollback") == exit_codes.OK
+    for args in (["--no-cluster"], []):
+        restart(cluster, *args)
+        assert read_versions(cluster) == {"3"}
+    file.unlink()
+    restart(cluster)
+    assert read_versions(cluster) == {"3"} and read_history(cluster, 1)["stable"] == 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["raft"], indirect=True)
+def test_member_serves_neither_an_aborted_file_nor_without_its_revision(cluster: Cluster) -> None:
+    url = cluster.origin.url
+    for node in (1, 2, 4):
+        write_version(cluster, node, "1")
+    cluster.spawn(1)
+    cluster.spawn(2, "--site", f"taken.test={url}")
+    cluster.spawn(3)
+    cluster.spawn(4, "--join", members=(1, 2, 3, 4))
+    assert_unavailable(cluster, 4)
+    cluster.kill(4)
+    cluster.wait_until_joined()
+    wait_for_revision(cluster, 1)
+
+    cluster.kill(3)
+    cluster.spawn(3, "--site", f"{HOST}={url}")
+    assert_unavailable(cluster, 3)
+    wait_until(lambda: read_history(cluster, 1)["nodes"][-1]["error"], "the report of node 3")
+    assert {get_page(cluster, 1, f"/{number}")[0] for number in range(30)} == {200}
+
+    file = write_version(cluster, 1, "2", site_table(cluster.origin, host="taken.test"))
+    assert push_file(cluster, file) == exit_codes.FAILED
+    assert "has not become active" in post(cluster, "reload")[1]["errors"][0]
+    cluster.kill(1, 2, 3)
+    (cluster.make_directory(2) / "data/config/revision").write_bytes(b"1\ncorrupt")
+    cluster.spawn(2)
+    assert_unavailable(cluster, 2)
+    cluster.spawn(1)
+    cluster.wait_until_ready()
+    assert read_versions(cluster) == {"1"} and read_file_error(cluster)
+
+
+@pytest.mark.slow
+def test_restored_node_is_unavailable_until_it_has_its_secret_files(
+    cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = write_version(cluster, 1, "1", '[site.access]\npassword_file = "users"\n')
+    file.with_name("users").write_text("user:first-password")
+    file.with_name("users").chmod(0o600)
+    cluster.start()
+    wait_for_revision(cluster, 1)
+    backup, data, new = str(tmp_path / "backup"), file.with_name("data"), tmp_path / "new"
+    assert not main(["ctl", "cluster", "backup", backup, "--endpoints", cluster.get_kv_address(1)])
+    cluster.kill(1)
+    home = ("--config", str(new / "node.toml"), "--data", str(new), "--address", "127.0.0.1")
+    assert main(["up", "--restore", backup, *home]) == exit_codes.FAILED
+    assert "lacks the file `users`" in capsys.readouterr().err and not new.exists()
+
+    shutil.rmtree(data)
+    away = file.rename(tmp_path / "away")
+    member = ("--cluster-id", "new", "--node", "1")
+    assert not main(["ctl", "cluster", "restore", backup, str(data / "raft"), *member])
+    cluster.spawn(1, "--set", "cluster.name=new", "--origin", cluster.origin.url)
+    assert_unavailable(cluster)
+    wait_until(lambda: "`users`" in str(cluster.read_status(1)["revision"]), "the reason")
+    away.rename(file)
+    post(cluster, "reload")
+    cluster.wait_until_ready()
+    assert get_page(cluster, 1, "/v")[0] == 401

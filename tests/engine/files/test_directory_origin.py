@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import http.client
 import os
 import random
@@ -15,8 +17,10 @@ from pathlib import Path
 import pytest
 
 from neuro.cli.main import main
+from neuro.files import servers
 from neuro.files.responses import HASHED_BYTES_MAX
 from neuro.util.linux_process import list_children
+from neuro.util.served_directory import ServedDirectory
 from tests.engine.files.trees import point, write
 from tests.support.cluster import Cluster
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
@@ -144,6 +148,52 @@ def test_large_file_is_sliced_and_its_download_survives_a_deployment(
     connection.close()
 
 
+def test_overwriting_a_file_aborts_its_download(node: ServedNode, www: Path) -> None:
+    os.truncate(
+        file := write(www / "uncached.bin", ""), 4 << 30
+    )  # Sparse, and exceeds all buffers.
+    connection = http.client.HTTPConnection(*node.edge, timeout=DEADLINE_S)
+    connection.request("GET", "/uncached.bin")
+    with connection.getresponse() as download, file.open("r+b") as stream:
+        os.pwrite(stream.fileno(), b"new", 3 << 30)
+        with contextlib.suppress(ConnectionResetError):
+            while data := download.read(1 << 20):
+                assert b"n" not in data
+        assert download.status == 200 and download.length
+    connection.close()
+    file.unlink()
+
+
+async def test_hung_server_is_replaced_for_the_waiting_request(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    www = str(write(tmp_path / "index.html", "page").parent)
+    pool, others = servers.FileServers(), set(list_children(os.getpid()))
+    server = pool.acquire(ServedDirectory(www, "", (www,), ()), lambda: None)
+    try:
+        address = (await server.get_address())[2:]
+        (pid,) = set(list_children(os.getpid())) - others
+        os.kill(pid, signal.SIGSTOP)
+        async with asyncio.timeout(DEADLINE_S):
+            with monkeypatch.context() as patch:
+                patch.setattr(servers, "HUNG_S", 0)
+                (client := socket.socket(socket.AF_UNIX)).connect(address)
+                while pid in list_children(os.getpid()):
+                    await asyncio.sleep(0.01)
+            reader, writer = await asyncio.open_unix_connection(sock=client)
+            writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert (await reader.read()).endswith(b"page")
+            writer.close()
+    finally:
+        await pool.stop()
+
+
+@pytest.mark.slow
+def test_missing_directory_is_reported_without_a_request(tmp_path: Path) -> None:
+    with served(tmp_path, "--origin", f"file://{tmp_path}/www") as node:
+        wait_until(lambda: "no_origin" in str(node.get_json("/readyz")), "a warning", poll_s=0.2)
+
+
 def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
     def poll() -> None:
         while (response := node.get("/uncached"))[2] != b"third":
@@ -185,6 +235,7 @@ def test_other_processes_get_no_response(node: ServedNode) -> None:
 
 @pytest.mark.usefixtures("crashes_expected")
 def test_killed_server_and_replaced_worker_keep_serving(node: ServedNode) -> None:
+    assert node.get("/uncached")[0] == 200
     os.kill(list_servers(node)[-1], signal.SIGKILL)
     assert node.get("/uncached")[0] == 200
     for number in (signal.SIGUSR2, signal.SIGKILL):

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from neuro.config.directories import collect_directories, find_directory_errors
 from neuro.config.load import load_config
+from neuro.config.revision import Revision
 from neuro.errors import ConfigError
 from tests.engine.files.trees import point, write
 from tests.support.revisions import (
@@ -113,3 +115,14 @@ def test_revision_needs_an_existing_directory_that_the_node_permits(
             assert error in "".join(capsys.readouterr())
         assert push_config(cluster, 1, site(www), "--canary", "0s") == 0
         assert get_page(cluster, 1, "/") == (200, "public")
+
+
+def test_revision_cannot_publish_a_secret_by_dropping_its_site(tmp_path: Path) -> None:
+    write(tmp_path / "www/users", "user:long-password").chmod(0o600)
+    site = '[[site]]\nhosts = ["*"]\norigins = ["%s"]\n'
+    own = f'node.directories = ["www"]\n{site % "http://a"}access.password_file = "www/users"'
+    flags = {"--data": str(tmp_path / "data")}
+    loaded = load_config(flags, {}, config_file=write(tmp_path / "node.toml", own))
+    shared = Revision(site % f"file://{tmp_path}/www").to_shared_text(tmp_path, "revision 2")
+    directories = collect_directories(loaded.with_shared(shared).config)
+    assert "would publish" in str(find_directory_errors(directories.values()))

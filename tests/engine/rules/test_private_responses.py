@@ -320,3 +320,13 @@ async def test_public_paths_are_shared_but_never_fetched_with_a_session(
             assert (await edge.get(b"/lib/css.php", cookie)).body == b"a {}"
         assert [request.get(b"cookie") for request in origin.requests] == [None]
         assert (await edge.get(b"/lib/a.jpg", SESSION)).status == 401
+
+
+async def test_public_paths_do_not_replace_a_session(origin: ScriptedOrigin) -> None:
+    for path in (b"/lib/css.php", b"/login"):
+        origin.gives(path, b"", b"Set-Cookie: session=new", b"Cache-Control: max-age=60")
+    async with run_edge(origin.url, rules=read_site('public_paths = ["/lib/*"]')) as edge:
+        for _ in range(2):
+            assert (await edge.get(b"/lib/css.php", SESSION)).get(b"set-cookie") is None
+        assert len(origin.requests) == 2
+        assert (await edge.get(b"/login", SESSION)).get(b"set-cookie")

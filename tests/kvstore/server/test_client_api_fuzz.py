@@ -103,8 +103,9 @@ class Wire(asyncio.Transport):
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Ignore the limits."""
 
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return default
+    def get_extra_info(self, name: str, default: object = None) -> object:
+        # Outside loopback, a client without TLS reaches the admin operations too.
+        return ("192.0.2.1", 1) if name in ("peername", "sockname") else default
 
 
 def make_value(chance: random.Random, depth: int = 0) -> Any:

@@ -205,3 +205,24 @@ def test_unusable_backup_is_rejected_before_anything_is_written(
     (target.place / "data").mkdir(parents=True)
     (target.place / "data/arena").touch()
     assert "not empty" in target.run(*restore, str(good), code=1)
+
+
+def test_adoption_with_flags_keeps_a_pushed_site(new_host: Callable[[], Host]) -> None:
+    (host := new_host()).place.mkdir()
+    with RecordingOrigin() as origin:
+        serve_page(origin)
+        site = f'[[site]]\nhosts = ["%s"]\norigins = ["{origin.url}"]\n'
+        host.file.write_text(site % "old.test")
+        at, flags = host.words.index("--port"), ("--site", f"flag.test={origin.url}")
+        node = ServedNode(host.place, *host.words[:at], *host.words[at + 2 :], *flags)
+        try:
+            node.wait_until_ready()
+            pushed = write(host.place / "site.toml", (site % HOST).encode())
+            host.run("ctl", "config", "push", str(pushed), "--yes", "--admin", str(host.admin))
+        finally:
+            node.signal(signal.SIGTERM)
+            node.wait()
+        host.run("up", "--adopt", "--address", "127.0.0.1", *flags)
+        wait_until(lambda: "flag.test" in host.run("ctl", "config", "get"), "the import")
+        assert "old.test" not in host.run("ctl", "config", "get")
+        host.get("/page")

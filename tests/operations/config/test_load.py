@@ -386,3 +386,13 @@ def test_every_option_says_why_its_default_is_what_it_is() -> None:
         assert f"`{option.environment_name}`" in text
         assert option.help
         assert option.reason or option.default is None, option.path
+
+
+@pytest.mark.parametrize(
+    "key", ["cluster.shared_config", "cluster.initial_config", "origin.connect_timeout"]
+)
+def test_common_section_name_does_not_cause_a_suggestion(tmp_path: Path, key: str) -> None:
+    variable = f"NEUROCACHE_{key.upper().replace('.', '_')}"
+    with pytest.raises(ConfigError) as raised:
+        load_config({key: "1"}, {variable: "1"}, directory=tmp_path)
+    assert len(raised.value.faults) == 2 and "did you mean" not in str(raised.value.faults)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import tomllib
 from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from neuro.config.shared_sections import digest_settings, extract_shared
 from neuro.config.site_edits import add_site, read_site, replace_site
@@ -119,3 +122,49 @@ def test_digest_ignores_comments_and_empty_sections_but_not_strings() -> None:
     assert digest_settings("[origin]\n# url = ''\n\n[https]\n") == ""
     assert digest_settings(f"[https]\n# New.\n{SHOP}") == digest_settings(SHOP)
     assert digest_settings(REST.replace("# '''", "# a'''")) != digest_settings(REST)
+
+
+TEXTS = st.text(max_size=3) | st.sampled_from(
+    ['"' * 3, "'" * 3, "\n[[site]]\n", "# a", "\\", "\x1b", "\x7f", "\u2028", "a.b", "]"]
+)
+VALUES = st.recursive(
+    TEXTS | st.booleans() | st.integers(0, 2),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(TEXTS, inner, max_size=2),
+    max_leaves=3,
+)
+RULES = st.dictionaries(st.sampled_from(["ttl", "path", "set"]), VALUES, max_size=2)
+CHANGES = st.dictionaries(
+    st.sampled_from(["origins", "ttl", "key", "respond", "route"]),
+    st.none() | VALUES | RULES | st.lists(RULES, max_size=3),
+    max_size=3,
+)
+LAYOUTS = [
+    "",
+    "key.path = [1]\nrespond = [\n  # One.\n  { ttl = 1 },\n  { set.a = 2 },\n]\nkey.ttl = 1\n",
+    "[[site.ttl]]\nttl = 1\n[site.key]\n# Two.\n[[site.ttl]]\n[site.ttl.set]\na = 1\n",
+    '  [[ site.respond ]]  # Three.\n  path = """\n# Four.\n[[site]]\n""""\n',
+    "[site.key.set]\na = 1\n[policy]\ngoal = 1\n[[site.route]]\n",
+]
+
+
+@settings(max_examples=60)
+@given(st.sampled_from(LAYOUTS), st.sampled_from(["\n", "\r\n"]), st.lists(CHANGES, max_size=2))
+def test_random_edits_change_nothing_else(
+    layout: str, newline: str, edits: list[dict[str, Any]]
+) -> None:
+    kept = '# Kept.\n[[site.bypass]]\npath = ["/a"]  # Also kept.\n'
+    own = f'# Mine.\n[[site]]\nhosts = ["a"]\n{layout}{kept}\n'
+    before, own, after = (each.replace("\n", newline) for each in (SHOP, own, REST))
+    expected = tomllib.loads(text := before + own + after)
+    for changes in edits:
+        merged = expected["site"][1] | changes
+        table = expected["site"][1] = {k: v for k, v in merged.items() if v is not None}
+        text = replace_site(text, "a", table)
+        assert json.dumps(tomllib.loads(text), sort_keys=True) == json.dumps(
+            expected, sort_keys=True
+        )
+        assert text.startswith(f"{before}# Mine.") and text.endswith(after)
+        assert kept in text.replace("\r", "")
+        assert tomllib.loads(add_site(before, table))["site"][1] == table
+    del expected["site"][1]
+    assert tomllib.loads(replace_site(text, "a", None)) == expected
