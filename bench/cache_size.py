@@ -32,8 +32,8 @@ SMALL_MIB: Final = {"wordpress-2016": (16, 64, 128), "web07": (16, 64), "cran": 
 OBJECT_COUNT: Final = 5_000_000
 
 
-def measure_small(traces: Path) -> None:
-    """Store every miss of a log, and print the mean share of bodies after the first third."""
+def measure_small(traces: Path, *, has_admission: bool) -> None:
+    """Store the misses of a log, and print the mean share of bodies after the first third."""
     for name, sizes in SMALL_MIB.items():
         requests = load_workload(name, traces).requests.tolist()
         for mib in sizes:
@@ -43,7 +43,11 @@ def measure_small(traces: Path) -> None:
                 misses.append((found := slab.acquire(key := b"/%d" % number)) is None)
                 if found is not None:
                     found.release()
-                elif size <= mib * MIB // 4:
+                elif size <= mib * MIB // 4 and (
+                    not has_admission
+                    or slab.admit(key, size, fetch_time_us=2_000, lifetime_s=1 << 30)
+                    in ("ordinary", "popular")
+                ):
                     store_fetched(slab, key, size)
                 if at % 200 == 0 and at > len(requests) // 3:
                     shares.append(slab.stats()["body_bytes_live"] / MIB / mib)
@@ -125,10 +129,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.cache_size", description=__doc__)
     parser.add_argument("part", choices=("small", "grow", "objects", "pages"))
     parser.add_argument("--traces", type=Path, default=Path(), help="directory with the traces")
+    parser.add_argument("--admission", action="store_true", help="store only admitted misses")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         if options.part == "small":
-            measure_small(options.traces)
+            measure_small(options.traces, has_admission=options.admission)
         elif options.part == "grow":
             for memory_bytes in (4 * GIB, 2 * GIB):
                 measure_growth(f"{folder}/arena", memory_bytes)

@@ -49,6 +49,9 @@ writes.
 SIZE_PER_TABLE_BYTE: Final = 4096
 """A cache that is full of large files has 1 byte of tables in memory per this many on disk."""
 
+SIZE_PER_CHECKSUM_BYTE: Final = 2048
+"""The checksum file has 8 bytes per granule of 16 KiB: zig/src/disk/granule_checksums.zig."""
+
 _LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
 

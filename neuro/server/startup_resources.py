@@ -6,20 +6,25 @@ Also logs the progress of restoring the cache from the previous run.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import fcntl
 import importlib
 import logging
 import os
 import re
+import resource
 import secrets
 import socket
+import threading
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro import native
 from neuro.config.cache_sizing import (
     ARENA_FILE_NAME,
+    FREE_BYTES_MIN,
+    SIZE_PER_CHECKSUM_BYTE,
     choose_memory_bytes,
     estimate_slab_table_bytes,
     read_memory_limit_bytes,
@@ -40,6 +45,8 @@ from neuro.util.tasks import wait_until
 from neuro.util.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.config import Config
     from neuro.server.supervisor.inherited_sockets import InheritedSockets
 
@@ -49,6 +56,8 @@ RESTORE_POLL_S = 0.05
 RESTORE_FIRST_US = 1_000_000
 RESTORE_AGAIN_US = 5_000_000
 """Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
+PROGRESS_INTERVAL_S = 5.0
+"""How often a worker reports that it is still opening the cache."""
 UNLOCK_WAIT_S = 3.0
 """How long the worker of a killed node may take to exit, and to free its lock and ports."""
 _CLUSTER_MODULES = (
@@ -271,13 +280,39 @@ def _check_cache_size(config: Config) -> int:
         return 0
     try:
         if 0 < old_bytes <= size_bytes - native.PAGE_BYTES:
-            check_free_space(path, size_bytes)
+            checksum_bytes = (size_bytes - old_bytes) // SIZE_PER_CHECKSUM_BYTE
+            check_free_space(path, size_bytes + checksum_bytes + FREE_BYTES_MIN)
     except OSError as error:
         raise StartError(
             f"cannot grow the cache in `{path.parent}` to {size}: {error.strerror}",
-            hint=f"free up disk space, or keep `--cache-size {format_size_bytes(old_bytes)}`",
+            hint=f"free up disk space, so that {format_size_bytes(FREE_BYTES_MIN)} remain after "
+            f"the change, or keep `--cache-size {format_size_bytes(old_bytes)}`",
         ) from error
     return old_bytes
+
+
+@contextlib.contextmanager
+def report_disk_progress(supervisor: Channel | None) -> Iterator[None]:
+    """Keep extending the time limits of the start, as long as this process uses the disk."""
+
+    def count_blocks() -> int:
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        return usage.ru_inblock + usage.ru_oublock
+
+    def report(reported: int) -> None:
+        while supervisor is not None and not done.wait(PROGRESS_INTERVAL_S):
+            if (count := count_blocks()) != reported:
+                supervisor.send(Kind.RESIZING)
+                reported = count
+
+    done = threading.Event()
+    thread = threading.Thread(target=report, args=(count_blocks(),), name="nc-progress")
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
 
 
 def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore:
@@ -294,14 +329,15 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
         if supervisor is not None:
             supervisor.send(Kind.RESIZING)
     try:
-        return ObjectStore.open(
-            node.cache_size_bytes,
-            path=str(path),
-            memory_bytes=memory,
-            object_bytes_max=config.cache.object_bytes_max,
-            scrub_bytes_per_s=SCRUB_BYTES_PER_S,
-            identity=make_arena_identity(config),
-        )
+        with report_disk_progress(supervisor):
+            return ObjectStore.open(
+                node.cache_size_bytes,
+                path=str(path),
+                memory_bytes=memory,
+                object_bytes_max=config.cache.object_bytes_max,
+                scrub_bytes_per_s=SCRUB_BYTES_PER_S,
+                identity=make_arena_identity(config),
+            )
     except SlabFull as error:
         raise StartError(
             f"cannot shrink the cache in `{node.data_dir}` to {size}: {error}",
@@ -399,6 +435,19 @@ class RestoreLogger:
                 "superseded": attachment.superseded,
             },
         )
+        self._warn_of_excess_heads()
+
+    def _warn_of_excess_heads(self) -> None:
+        stats = self._store.stats()
+        wanted_bytes = min(2 * stats["head_bytes"], stats["arena_bytes"])
+        budget_bytes = stats["memory_bytes_max"] // 2
+        # Each size class may exceed the budget by a page: `Arena.headPagesCeiling`.
+        budget_bytes += min(budget_bytes // 2, len(stats["size_classes"]) * native.PAGE_BYTES)
+        if wanted_bytes > stats["memory_bytes_max"] and stats["head_bytes"] > budget_bytes:
+            _log.warning(
+                "cache has outgrown its memory, small objects will be moved to disk or evicted",
+                extra={"fix": f"set `--memory` to at least {format_size_bytes(wanted_bytes)}"},
+            )
 
 
 def get_admin_names(config: Config) -> frozenset[str]:

@@ -95,6 +95,8 @@ fn open(path: ?[*:0]const u8) !*Slab {
 fn moveAll(slab: *Slab) void {
     for (1..slab.arena.pageCount()) |index| {
         slab.lock();
+        // A slot in a magazine would keep its page from moving; see `reclaim.freeSpace`.
+        _ = slab.pages.emptyMagazines();
         if (slab.pages.table.items[index].class.load(.monotonic) != slab_api.size_class.none) {
             _ = relocation.begin(slab, @intCast(index));
         }

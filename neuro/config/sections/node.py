@@ -72,7 +72,8 @@ class NodeConfig:
         SIZE,
         "Size of the cache file in the data directory, including object headers. It can be much "
         "larger than memory. A full cache evicts objects and never grows. A larger size keeps the "
-        "cached objects, and a smaller one keeps at least the uploads",
+        "cached objects if `node.memory` is enough for them, and a smaller one keeps at least the "
+        "uploads",
         reason="the default fits in memory and does not fill the disk",
         default_text="`node.memory` if set, otherwise the size of the existing cache, otherwise "
         "1/8 of the host's memory, from `64MiB` to `2GiB`",

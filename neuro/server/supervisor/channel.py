@@ -48,7 +48,7 @@ class Kind(enum.StrEnum):
     RESTART_FAILED = "restart_failed"  # reason
     # From a worker.
     PREPARED = "prepared"  # It needs only the data directory.
-    RESIZING = "resizing"  # It is changing the size of the cache file, which can take minutes.
+    RESIZING = "resizing"  # It is working on the cache file. Repeated while it makes progress.
     SERVING = "serving"  # The first configuration snapshot.
     HEARTBEAT = "heartbeat"  # stalled_thread
     RELOADING = "reloading"

@@ -56,7 +56,7 @@ RELEASE_S: Final = 60.0
 CLOSE_S: Final = 600.0
 """Time limit for a stopping worker to write its cache to disk."""
 RESIZE_S: Final = 600.0
-"""Additional time for a start that changes the size of the cache."""
+"""Time limit for a start that is resizing the cache, from its last report of progress."""
 STABLE_S: Final = 10.0
 """A worker that has served this long resets the backoff."""
 CRASH_DELAYS_S: Final = (0.0, 0.05, 0.1, 0.2)
@@ -406,7 +406,8 @@ class Supervisor:
             case Kind.FORKED | Kind.PREPARED:
                 child.deadline_s = math.inf
             case Kind.RESIZING:
-                child.deadline_s += RESIZE_S
+                child.deadline_s = self._children.now_s + RESIZE_S
+                self._notifier.extend_timeout(RESIZE_S)
             case Kind.CLOSING:
                 child.deadline_s = self._children.now_s + CLOSE_S
             case Kind.SERVING | Kind.HEARTBEAT if Kind.CLOSING not in child.received:

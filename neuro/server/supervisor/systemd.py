@@ -66,6 +66,10 @@ class SystemdNotifier:
         """Set the line that `systemctl status` shows."""
         self._notify(f"STATUS={status}")
 
+    def extend_timeout(self, duration_s: float) -> None:
+        """Ask systemd to wait at least `duration_s` from now for the start to finish."""
+        self._notify(f"EXTEND_TIMEOUT_USEC={round(duration_s * 1e6)}")
+
     def notify_reloading(self) -> None:
         """Notify systemd that a reload has begun. `notify_ready` reports its end."""
         self._notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1_000}")

@@ -136,6 +136,10 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
 def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: str) -> None:
     with EngineDriver(slab=open_scarce(path, memory_bytes=8 * MIB)) as driver:
         body = driver.put("/clip", noise("clip", 6 * MIB))
+        while count(driver.slab, "head_bytes") < 4 * MIB:
+            begin(
+                driver.slab, b"%d" % count(driver.slab, "fills"), 0, bytes(950)
+            ).publish().release()
         for number in range(9):  # Use as many size classes as may have a slab page.
             driver.put("/" + "x" * (60 << number), b"")
         begin(driver.slab, b"long", 0, meta=bytes(30_000)).publish().release()

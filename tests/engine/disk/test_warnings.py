@@ -19,17 +19,19 @@ from neuro.cli.local.doctor_checks import CheckResult, check_cache
 from neuro.cli.main import main
 from neuro.config import cache_sizing, load_config
 from neuro.engine.storage import ObjectStore, RestoreStatus
+from neuro.errors import StartError
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.capacity_monitor import STEPS, CapacityMonitor, check_counters
 from neuro.server.reports.node_status import describe_status
-from neuro.server.startup_resources import RestoreLogger
+from neuro.server.startup_resources import RestoreLogger, open_store, report_disk_progress
+from neuro.server.supervisor.channel import Channel, Kind
 from neuro.telemetry.stat_declarations import add_stats
 from neuro.util.units import Address
-from tests.engine.slab.slab_driver import MIB
+from tests.engine.slab.slab_driver import MIB, put
 from tests.operations.config.flags import make_flags
 from tests.operations.telemetry.samples import slab_stats
 from tests.support.admin_node import run_admin
-from tests.support.node_process import served
+from tests.support.node_process import served, wait_until
 from tests.support.ports import reserve_port
 
 
@@ -174,3 +176,37 @@ async def test_a_long_scan_says_how_much_it_has_found_so_far(
         await until(lambda: "cache restored" in caplog.messages)
         assert [vars(record)["objects"] for record in caplog.records] == [7, 8, 9]
         assert watch.describe()["restoring"] is None
+
+
+async def test_a_cache_that_outgrows_its_memory_names_the_size_that_it_needs(
+    path: str, caplog: pytest.LogCaptureFixture, until: Any
+) -> None:
+    with contextlib.closing(ObjectStore.open(16 * MIB, path=path)) as store:
+        for number in range(9_000):
+            put(store.slab, b"%d" % number, bytes(1_700)).release()
+    with contextlib.closing(ObjectStore.open(64 * MIB, path=path, memory_bytes=16 * MIB)) as store:
+        RestoreLogger(store).start()
+        await until(lambda: "outgrown its memory" in caplog.text)
+    assert vars(caplog.records[-1])["fix"] == "set `--memory` to at least 30MiB"
+
+
+@pytest.mark.root
+def test_growing_leaves_space_for_checksums_and_logs(small_disk: Path) -> None:
+    def resize(size: str) -> None:
+        open_store(load_config({"--data": str(small_disk), "--memory": size}, {}).config).close()
+
+    resize("8MiB")
+    with pytest.raises(StartError, match="cannot grow the cache"):
+        resize("16MiB")
+    resize("15MiB")
+
+
+def test_a_start_that_uses_the_disk_keeps_asking_for_time(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.server.startup_resources.PROGRESS_INTERVAL_S", 0.001)
+    worker, supervisor = Channel.open_pair()
+    with worker.socket, supervisor.socket, report_disk_progress(worker):
+        for name in "ab":
+            (folder / name).write_bytes(bytes(4_096))
+            wait_until(lambda: (got := supervisor.receive()) and got.kind == Kind.RESIZING, name)

@@ -115,6 +115,25 @@ def test_objects_of_many_sizes_fill_most_of_a_small_cache() -> None:
     assert sum(shares) / len(shares) >= 0.8
 
 
+def test_a_few_small_objects_share_a_page_and_many_get_their_own_class() -> None:
+    slab = Slab(64 * MIB)
+    for length in (10, 700, 2_000):
+        put(slab, b"few-%d" % length, bytes(length)).release()
+    assert slab.stats()["head_bytes"] == MIB
+    for number in range(10_000):
+        put(slab, b"%d" % number, bytes(10)).release()
+    assert slab.stats()["head_bytes"] <= 7 * MIB
+    slab.close()
+
+
+def test_the_smallest_cache_does_not_move_pages_constantly() -> None:
+    slab, rng = Slab(8 * MIB), random.Random(1)
+    for number in range(2_000):
+        put(slab, b"%d" % number, bytes(int(2 ** rng.uniform(6, 19)))).release()
+    assert slab.stats()["pages_moved"] < 200
+    slab.close()
+
+
 def test_fully_pinned_arena_reports_full_and_recovers() -> None:
     slab = Slab(8 * MIB)
     held: list[Object] = []

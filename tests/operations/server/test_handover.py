@@ -19,6 +19,7 @@ from typing import Any
 import httpx
 import pytest
 
+from neuro._core.slab import Slab
 from neuro.util.units import Address
 from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
@@ -352,7 +353,10 @@ def test_systemd_sees_one_main_process_across_a_restart(
         systemd.bind(str(tmp_path / "notify"))
         systemd.settimeout(DEADLINE_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        (tmp_path / "data").mkdir(mode=0o700)
+        Slab(9 << 20, path=str(tmp_path / "data" / "arena")).close()  # The start must resize it.
         with restartable(tmp_path) as node:
+            assert systemd.recv(4_096).split() == [b"EXTEND_TIMEOUT_USEC=600000000"]
             node.replace_worker()
             heard = [systemd.recv(4_096).decode().split()[0] for _ in range(2)]
             node.signal(signal.SIGTERM)

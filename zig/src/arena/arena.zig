@@ -152,7 +152,7 @@ pub const Arena = struct {
     /// Give up the pages from `page_end` on, which must hold no indexed object. The arena must be
     /// closed next. The file is truncated when it is opened again.
     pub fn shrink(self: *Arena, page_end: u32, errno: *i32) error{System}!void {
-        // The copies must be durable before the originals become unreachable.
+        // No head on disk may still refer to these pages when their classes are erased.
         self.sync() catch return fail(errno);
         const map_end = std.mem.alignForward(u32, page_end, segment_pages);
         if (map_end != page_end) {
@@ -311,6 +311,11 @@ pub const Arena = struct {
             return @intCast(self.residency.bytes_max / page_bytes / 2);
         }
         return self.pageCount();
+    }
+
+    /// Return `headPagesMax` plus the allowance for the first page of each class.
+    pub fn headPagesCeiling(self: *const Arena) u32 {
+        return self.headPagesMax() + @min(self.headPagesMax() / 2, size_class.head_count);
     }
 
     /// Mark every resident part of the arena dirty. The rest has nothing to write back.

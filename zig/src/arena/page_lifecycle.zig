@@ -62,8 +62,26 @@ pub fn excludeFrom(self: *Pages, first: u32) void {
     for (stacked) |index| {
         if (index < first) returnToPool(self, index);
     }
-    for (self.table.items[@min(used_end, first)..used_end]) |*page| {
-        if (page.class.load(.monotonic) != size_class.none) page.draining.store(true, .seq_cst);
+    for (@min(used_end, first)..used_end) |index| exclude(self, @intCast(index));
+}
+
+/// Stop allocating from a page, and keep it in its class even if it becomes empty.
+pub fn exclude(self: *Pages, index: u32) void {
+    if (self.classAt(index) == size_class.none) return;
+    self.table.items[index].draining.store(true, .seq_cst);
+}
+
+/// Undo `exclude` for the pages before `end`. No other thread may use the allocator.
+pub fn includeBefore(self: *Pages, end: u32) void {
+    for (0..@min(end, self.arena.usedEnd())) |at| {
+        const index: u32 = @intCast(at);
+        const class = self.classAt(index);
+        if (class == size_class.none) continue;
+        if (self.freeCount(index, class) == geometry[class].slots) {
+            beginDrain(self, index);
+        } else {
+            endDrain(self, index);
+        }
     }
 }
 
@@ -77,7 +95,7 @@ pub fn isAtBound(self: *const Pages, class: u8) bool {
     const bound = self.arena.headPagesMax();
     const is_first_page = self.page_counts[class].load(.monotonic) == 0;
     if (is_first_page and self.head_budget == .exceeded) return false;
-    return headPageCount(self) >= if (is_first_page) bound + bound / 2 else bound;
+    return headPageCount(self) >= if (is_first_page) self.arena.headPagesCeiling() else bound;
 }
 
 pub fn headPageCount(self: *const Pages) u32 {

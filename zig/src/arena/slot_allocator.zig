@@ -137,7 +137,7 @@ pub const Pages = struct {
     counters: AccessCounters,
     far: anonymous_mappings.Table([far_word_count]Atomic(u64)),
     heads: head_pages.HeadPages,
-    /// After a start with more heads than their budget (slab/maintenance/resize.zig), the budget is
+    /// After a start with more heads than their budget (see head_reduction.zig), the budget is
     /// `lifted` while they are copied, and then `exceeded` until enough of them are evicted.
     head_budget: enum { kept, lifted, exceeded } = .kept,
     /// Stack of the free pages below `Arena.usedEnd`.

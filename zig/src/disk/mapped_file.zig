@@ -103,14 +103,20 @@ pub const File = struct {
 
     /// Map a range again, which frees its page tables. Other threads may access it meanwhile.
     pub fn remap(self: *const File, offset: u64, length: u64) void {
-        _ = std.c.mmap(
-            @ptrCast(@alignCast(self.bytes.ptr + offset)),
+        const start: [*]align(std.heap.page_size_min) u8 = @alignCast(self.bytes.ptr + offset);
+        const address = std.c.mmap(
+            start,
             length,
             .{ .READ = true, .WRITE = true },
             .{ .TYPE = .SHARED, .FIXED = true },
             self.mapped_descriptor,
             @intCast(offset),
         );
+        // A failure is harmless if the old mapping remains. A hole cannot be repaired, because
+        // another thread may have mapped something there.
+        if (address == std.c.MAP_FAILED and std.c.msync(start, length, std.c.MSF.ASYNC) != 0) {
+            @panic("out of kernel memory: part of the cache file is no longer mapped");
+        }
     }
 
     /// Return the mask of a slab page's granules that are in the page cache.

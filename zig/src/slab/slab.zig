@@ -92,7 +92,7 @@ pub const Slab = struct {
     rebalancing: page_rebalance.State = .{},
     mover: relocation.Mover = .{},
     memory_pages: u32,
-    /// False while the file is shrinking, when an allocation must not displace an upload.
+    /// False while uploads move (maintenance/resize.zig), so that none is displaced.
     may_evict: bool = true,
     grain: size_class.Grain,
     failpoint: anonymous_mappings.Failpoint,
@@ -115,29 +115,43 @@ pub const Slab = struct {
 
     /// Create a slab or reopen its cache file. On error.System, `errno` receives the cause.
     pub fn open(options: Options, errno: *i32) OpenError!*Slab {
-        const self = try create(options, errno);
+        var self = try create(options, errno);
         const page_end: u32 = @intCast(options.arena_bytes / size_class.page_bytes);
+        // Each step needs its own recovery scan, and so opens the file again.
         if (page_end < self.arena.pageCount()) {
-            try self.shrinkAndClose(page_end, errno);
-            return open(options, errno);
+            try self.finishStep(resize.checkShrink(self, page_end), errno);
+            self = try create(options, errno);
+            try self.finishStep(self.shrink(page_end, errno), errno);
+            self = try create(options, errno);
+        }
+        // If this fails, the cache still works, but with more heads in memory.
+        if (self.pages.head_budget == .lifted) {
+            if (self.finishStep(resize.areUploadsSpread(self), errno) catch false) {
+                self = try create(options, errno);
+                self.finishStep(resize.reduceUploadHeads(self), errno) catch {};
+            }
+            self = try create(options, errno);
         }
         errdefer self.destroy();
         maintenance_thread.start(self) catch return error.NoMemory;
         return self;
     }
 
-    /// The superblock keeps the record of a host crash, so that the purges are still replayed.
-    fn shrinkAndClose(self: *Slab, page_end: u32, errno: *i32) OpenError!void {
-        defer self.destroy();
-        defer self.leaveFile();
-        recovery_scan.run(self);
-        // Interruptions from here on must not count as failed scans, which discard the file.
-        self.arena.block.attempts = 0;
-        self.arena.heartbeat(self.generation.load(.monotonic));
-        errno.* = @backingInt(std.c.E.IO);
+    fn shrink(self: *Slab, page_end: u32, errno: *i32) OpenError!void {
         try resize.vacate(self, page_end);
-        if (self.journal.has_failed.load(.acquire)) return error.System;
         try self.arena.shrink(page_end, errno);
+    }
+
+    /// Close the slab after a step of a resize, and return the step's result. The superblock keeps
+    /// the record of a host crash, so that the purges are still replayed.
+    fn finishStep(self: *Slab, result: anytype, errno: *i32) @TypeOf(result) {
+        self.leaveFile();
+        self.destroy();
+        return result catch |reason| {
+            // Failed reads and writes of objects do not report their cause.
+            if (reason == error.System and errno.* == 0) errno.* = @backingInt(std.c.E.IO);
+            return reason;
+        };
     }
 
     /// Set up a slab without its maintenance thread. An existing file may be larger than requested.
@@ -237,16 +251,15 @@ pub const Slab = struct {
     /// a reader is registered.
     pub fn close(self: *Slab) error{Busy}!void {
         deferred_removals.apply(self);
-        if (self.epochs.registeredCount() != 0 or self.fills_open.load(.acquire) != 0) {
-            return error.Busy;
-        }
+        if (self.epochs.registeredCount() != 0) return error.Busy;
+        // The thread has fills and pins of its own.
         maintenance_thread.stop(self);
         self.lock();
         // No readers remain, so free all retired objects, which also unpins their relocated copies.
         _ = reclaim.reclaim(self, self.retired.pinned.count);
-        const pinned = reclaim.anyPinned(self);
+        const is_busy = self.fills_open.load(.acquire) != 0 or reclaim.anyPinned(self);
         self.unlock();
-        if (pinned) {
+        if (is_busy) {
             // If the thread cannot restart, the slab still serves, but without maintenance.
             maintenance_thread.resumeWork(self);
             return error.Busy;

@@ -110,6 +110,17 @@ pub fn reclaim(slab: *Slab, pinned_max: u32) u64 {
     return freed;
 }
 
+/// Return the pages that have become empty to the pool, unless a reader delays that. Blocking.
+pub fn collectPages(slab: *Slab) void {
+    slab.arena.probe.awaitThaw();
+    slab.lock();
+    defer slab.unlock();
+    _ = reclaim(slab, slab.retired.pinned.count);
+    _ = slab.pages.emptyMagazines();
+    _ = slab.pages.retireIdle(slab.epochs.now());
+    for (0..2) |_| _ = reclaim(slab, 0);
+}
+
 fn release(slab: *Slab, object: *Object) u64 {
     if (!slab.pinsOf(object).tryClose()) {
         slab.retired.pinned.push(slab, object);

@@ -40,7 +40,16 @@ const pages_per_lock = 4096;
 /// A surplus page does not fit in memory, and only its uploads are recovered.
 const HeadPage = struct { index: u32, is_surplus: bool };
 
+pub const Mode = enum {
+    serving,
+    /// For resize.zig. A read error ends the scan, and an interruption is not a failed attempt.
+    offline,
+    /// Like `offline`, but indexes only the uploads, and leaves the responses in the file.
+    survey,
+};
+
 pub const RecoveryScan = struct {
+    mode: Mode = .serving,
     /// Per extent page, the bitmap of slots claimed by recovered objects (at most 64 per page).
     claimed: anonymous_mappings.Table(u64) = .{},
     /// The class of every page at open, so that pages assigned by new fills are not scanned.
@@ -89,7 +98,7 @@ pub fn prepare(
     self.is_scanning = true;
     self.is_done.store(false, .release);
     self.started_us = sys.monotonicMicroseconds();
-    if (self.heads.items.len > slab.arena.headPagesMax()) slab.pages.head_budget = .lifted;
+    if (self.heads.items.len > slab.arena.headPagesCeiling()) slab.pages.head_budget = .lifted;
     // The objects that are dropped from surplus pages stay valid on disk for a while.
     if (self.heads.items.len > slab.memory_pages) slab.journal.removed.recordAll();
     try slab.index.reserve(failpoint, listHeads(slab));
@@ -115,10 +124,22 @@ fn listHeads(slab: *Slab) u64 {
     return slots;
 }
 
+/// Scan all pages of a slab that is not serving. Fails if a page is unreadable.
+pub fn runOffline(slab: *Slab, mode: Mode) error{System}!void {
+    // The scan drops one of two copies, so the other must be durable.
+    slab.arena.sync() catch {
+        slab.journal.has_failed.store(true, .release);
+        return error.System;
+    };
+    slab.recovery.mode = mode;
+    run(slab);
+    if (slab.recovery.stop.load(.acquire)) return error.System;
+}
+
 /// Scan all pages, with helper threads if CPUs are available. Returns early if the slab is closed.
 pub fn run(slab: *Slab) void {
     const self = &slab.recovery;
-    slab.arena.block.attempts +|= 1;
+    if (self.mode == .serving) slab.arena.block.attempts +|= 1;
     slab.arena.heartbeat(slab.generation.load(.monotonic));
     var helpers: [helpers_max]?std.Thread = @splat(null);
     const cpu_count = std.Thread.getCpuCount() catch 1;
@@ -131,6 +152,7 @@ pub fn run(slab: *Slab) void {
     for (helpers) |helper| {
         if (helper) |thread| thread.join();
     }
+    if (self.mode == .survey) return;
     // This takes a system call per page, so the objects do not wait for it.
     for (self.classes.items, 0..) |class, page| {
         if (self.stop.load(.acquire)) return;
@@ -167,7 +189,13 @@ fn readPages(slab: *Slab) void {
         slab.arena.residency.adopt(page.index);
         // An unreadable page gets no class and stays out of the pool.
         if (slab.arena.residency.hold(slab.arena.pageBytes(page.index))) {
-            readPage(slab, page.index, self.classes.items[page.index], page.is_surplus);
+            const is_surplus = page.is_surplus and self.mode != .survey;
+            readPage(slab, page.index, self.classes.items[page.index], is_surplus);
+            if (page.is_surplus and self.mode != .serving) {
+                slab.arena.residency.releaseHold(slab.arena.pageBytes(page.index));
+            }
+        } else if (self.mode != .serving) {
+            self.stop.store(true, .release);
         }
     }
 }
@@ -214,6 +242,7 @@ fn readPage(slab: *Slab, index: u32, class: u8, is_surplus: bool) void {
         if (intact[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
         const location = slot_allocator.locate(index, class, @intCast(slot));
         const object = slab.pages.objectAt(location);
+        if (slab.recovery.mode == .survey and !object.isUpload()) continue;
         if (restore(slab, object)) continue;
         object.close();
         slab.pages.freeSlot(location);

@@ -27,6 +27,7 @@ const Index = @import("../index.zig").Index;
 const revalidation_rounds = @import("../revalidation_rounds.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = object_layout.Object;
+const Extent = object_layout.Extent;
 const Location = object_layout.Location;
 const none = slot_allocator.none;
 
@@ -56,6 +57,20 @@ pub const Mover = struct {
 /// Start emptying a page. Returns false if another move is active, or if the page holds a pinned,
 /// filling or quarantined object. Requires the slab lock.
 pub fn begin(slab: *Slab, index: u32) bool {
+    if (!claim(slab, index)) return false;
+    if (mayCopy(slab)) evictForRelocation(slab);
+    advance(slab);
+    return true;
+}
+
+/// Like `begin`, but evicts the objects of the page, and no others.
+pub fn evictPage(slab: *Slab, index: u32) bool {
+    if (!claim(slab, index)) return false;
+    abandon(slab);
+    return true;
+}
+
+fn claim(slab: *Slab, index: u32) bool {
     const page = &slab.pages.table.items[index];
     if (slab.mover.isActive() or page.draining.load(.monotonic)) return false;
     const class = page.class.load(.monotonic);
@@ -70,8 +85,6 @@ pub fn begin(slab: *Slab, index: u32) bool {
     slab.mover.page = index;
     slab.mover.class = class;
     slab.mover.first = 0;
-    if (mayCopy(slab)) evictForRelocation(slab);
-    advance(slab);
     return true;
 }
 
@@ -329,14 +342,14 @@ pub fn unpinCopy(slab: *Slab, object: *Object) void {
 
 /// Copy a head, except for the state and generation, which would expose the copy. Fields are
 /// copied individually because concurrent hits modify some of them.
-fn copyHead(slab: *Slab, from: *Object, location: Location) *Object {
+pub fn copyHead(slab: *Slab, from: *Object, location: Location) *Object {
     const to = slab.pages.objectAt(location);
     revalidation_rounds.copyMark(slab, from, to);
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
     slab.usageOf(to).copyFrom(slab.usageOf(from));
     const lasting = object_layout.mark_extents | object_layout.mark_any_cookie |
-        object_layout.mark_retained;
+        object_layout.mark_retained | object_layout.mark_unverified;
     to.marks.store(from.marks.load(.monotonic) & lasting, .monotonic);
     to.body_crc32c = from.body_crc32c;
     to.hash = from.hash;
@@ -370,32 +383,37 @@ pub fn copyFreshness(from: *const Object, to: *Object) void {
     to.code_word.store(from.code_word.load(.monotonic), .monotonic);
 }
 
-/// Build the copy's extent table, which shares all extents except those on the page.
-fn copyExtents(slab: *Slab, from: *Object, to: *Object, slots: *const Slots) void {
+/// Give a copied head the same extents, and return its entries. `external` is the slot for the
+/// table, if the original has one.
+pub fn copyTable(slab: *Slab, from: *Object, to: *Object, external: ?Location) []Extent {
     const owner = slab.refOf(to);
     const old = slab.extentHeader(from);
     const new = slab.extentHeader(to);
-    new.table.store(if (slots.table) |table| table.granule() else 0, .monotonic);
+    new.table.store(if (external) |table| table.granule() else 0, .monotonic);
     new.count.store(old.count.load(.monotonic), .monotonic);
     new.capacity = old.capacity;
     new.inline_capacity = old.inline_capacity;
     new.filled.store(old.filled.load(.monotonic), .monotonic);
-    if (slots.table) |table| {
+    if (external) |table| {
         // The copy has no readers yet, so it needs no chain of older tables.
         const capacity = slab.tableAt(old.table.load(.monotonic)).capacity;
         slab.tableAt(table.granule()).* = .{ .previous = 0, .capacity = capacity };
         reclaim.ownerOf(slab, table).store(owner, .release);
     }
-    const entries = slab.extentTable(new);
+    @memcpy(slab.extents(to), slab.extents(from));
+    return slab.extents(to);
+}
+
+/// Build the copy's extent table, which shares all extents except those on the page.
+fn copyExtents(slab: *Slab, from: *Object, to: *Object, slots: *const Slots) void {
     var used: u32 = 0;
-    for (slab.extents(from), 0..) |extent, at| {
-        entries[at] = extent;
+    for (copyTable(slab, from, to, slots.table)) |*extent| {
         if (extent.location().page == slab.mover.page) {
-            entries[at].granule = slots.extents[used].granule();
+            copyExtent(slab, extent.location(), slots.extents[used]);
+            extent.granule = slots.extents[used].granule();
             used += 1;
-            copyExtent(slab, extent.location(), entries[at].location());
         }
-        reclaim.ownerOf(slab, entries[at].location()).store(owner, .release);
+        reclaim.ownerOf(slab, extent.location()).store(slab.refOf(to), .release);
     }
 }
 
@@ -404,10 +422,16 @@ fn copyExtent(slab: *Slab, from: Location, to: Location) void {
     const source: [*]const u8 = @ptrCast(slab.pages.objectAt(from));
     const target: [*]u8 = @ptrCast(slab.pages.objectAt(to));
     @memcpy(target[0..bytes], source[0..bytes]);
+    copyChecksums(slab, from, to);
+    slab.arena.residency.markVerified(target[0..bytes]);
+}
+
+/// Copy the checksums of an extent's granules.
+pub fn copyChecksums(slab: *Slab, from: Location, to: Location) void {
+    const bytes = size_class.slotBytes(slab.pages.classOf(from));
     const checksums = &slab.arena.checksums;
     var at: u64 = 0;
     while (at < bytes) : (at += size_class.granule_bytes) {
         checksums.set(to.offset() + at, checksums.get(from.offset() + at));
     }
-    slab.arena.residency.markVerified(target[0..bytes]);
 }

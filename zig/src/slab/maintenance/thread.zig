@@ -15,7 +15,7 @@ const deferred_removals = @import("../deferred_removals.zig");
 const corruption_check = @import("corruption_check.zig");
 const size_class = @import("../../size_class.zig");
 const reclaim = @import("reclaim.zig");
-const resize = @import("resize.zig");
+const HeadReduction = @import("head_reduction.zig").HeadReduction;
 const threads = @import("../../threads.zig");
 const wall_clock_offset = @import("../../wall_clock_offset.zig");
 const sys = @import("../../sys.zig");
@@ -49,7 +49,7 @@ pub const Maintenance = struct {
     thread: ?std.Thread = null,
     stop: Atomic(bool) = .init(false),
     activity: threads.Activity = .{},
-    head_reduction: resize.HeadReduction = .{},
+    head_reduction: HeadReduction = .{},
     scrub_bytes_per_s: u64 = 0,
     skip_residency_audit: bool = false,
     /// Position of the scrubber, which visits objects in slot order.
