@@ -169,7 +169,7 @@ async def compare_revisions(
 )
 async def push_revision(body: PushRequest, services: Services, by: Actor) -> Json[Pushed]:
     """Roll out a new revision to all nodes, like `neurocache ctl config push`."""
-    return await _push(body, body.text, body.name, services, by)
+    return Json(await _push(body, body.text, body.name, services, by))
 
 
 @router.route("GET", "/api/v1/config/recipes", Access.READ)
@@ -220,22 +220,27 @@ async def edit_site(body: SiteEditRequest, services: Services, by: Actor) -> Jso
     if body.remove == (body.site is not None) or (body.remove and body.name is None):
         raise ApiError(400, "invalid request body: give either `site`, or `name` and `remove`")
     edit = functools.partial(_edit_text, body, services.reloader.loaded)
-    return await _push(body, edit, "new revision", services, by)
+    return Json(await _push(body, edit, "new revision", services, by))
 
 
 @router.route("POST", "/api/v1/config/block", Access.OPERATE, errors=_ERRORS)
 async def block_client(body: BlockRequest, services: Services, by: Actor) -> Json[Pushed]:
     """Roll out a revision that puts a deny rule before the client rules of one or all sites."""
-    edit = functools.partial(_add_deny_rule, body, services.reloader.loaded)
-    return await _push(body, edit, "new revision", services, by)
+    loaded = services.reloader.loaded
+    edit = functools.partial(_add_deny_rule, body, loaded)
+    pushed = await _push(body, edit, "new revision", services, by)
+    if body.name is None:
+        pushed["replay"] += [
+            f"the client is not blocked on `{site.title}`, which comes from `--site`"
+            for site in loaded.local.argument_sites
+        ]
+    return Json(pushed)
 
 
 def _add_deny_rule(body: BlockRequest, loaded: LoadedConfig, text: str) -> str:
-    implied = [site.title for site in loaded.local.argument_sites]
-    implied += [DEFAULT_TITLE] if loaded.config.origin.url is not None else []
-    for name in implied:
-        if body.name in (None, name) and site_edits.read_site(text, name) is None:
-            text = site_edits.add_site(text, _make_implied_table(loaded, name))
+    name = body.name or (DEFAULT_TITLE if loaded.config.origin.url is not None else None)
+    if name is not None and site_edits.read_site(text, name) is None:
+        text = site_edits.add_site(text, _make_implied_table(loaded, name))
     conditions = body.model_dump(include={"networks", "user_agents"}, exclude_defaults=True)
     return site_edits.prepend_rule(text, body.name, "client", conditions | {"action": "deny"})
 
@@ -267,14 +272,14 @@ async def _push(
     name: str,
     services: NodeServices,
     by: str,
-) -> Json[Pushed]:
+) -> Pushed:
     try:
         files = await asyncio.to_thread(_decode_files, body.files)
     except ValueError:
         text = "invalid field `files`: expected the content of each file in Base64"
         raise ApiError(400, text) from None
     with _use_revisions(services) as revisions:
-        pushed = await revisions.push(
+        return await revisions.push(
             content,
             files,
             name=name,
@@ -284,7 +289,6 @@ async def _push(
             is_dry_run=body.dry_run,
             by=by,
         )
-    return Json(pushed)
 
 
 @router.route("POST", "/api/v1/config/rollback", Access.OPERATE, errors=_ERRORS)

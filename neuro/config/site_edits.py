@@ -81,6 +81,8 @@ def prepend_rule(text: str, name: str | None, kind: str, rule: Table) -> str:
         ConfigError: As for `replace_site`, or there are too many sites to edit all of them.
     """
     pieces = _split(text)
+    if len(pieces) == 1:
+        raise make_config_error("the configuration has no site that can be edited")
     if name is None and len(pieces) - 1 > _SITES_EDITED_MAX:
         raise make_config_error(f"cannot edit more than {_SITES_EDITED_MAX} sites: select one")
     for index in range(1, len(pieces)) if name is None else [_find(pieces, name)]:

@@ -147,7 +147,7 @@ class FileImporter:
                 return
         elif self._is_ahead:
             # After the loss of the log, the saved revision comes first.
-            if stable or not (self._loaded.shared or self._loaded.revision_error):
+            if stable or not (self._loaded.shared or self.has_unusable_revision):
                 await self._begin(version, state, await self._bundle(), is_import=True)
             return
         elif stable and self._must_copy and not self.error:
@@ -157,6 +157,13 @@ class FileImporter:
             self._must_copy = False
         if not self._is_reloaded:
             self.is_settled.set()
+
+    @property
+    def has_unusable_revision(self) -> bool:
+        """Whether the node has run a revision, and its saved copy is invalid or damaged."""
+        loaded = self._reloader.loaded
+        had_revision = self.record.has_revision or loaded.revision_error is not None
+        return had_revision and loaded.config.lacks_revision
 
     @property
     def _is_reloaded(self) -> bool:
@@ -187,7 +194,7 @@ class FileImporter:
         return record._replace(
             later=tuple(sorted(later.items())),
             has_peers=self._has_peers(),
-            has_revision=bool(state.stable),
+            has_revision=record.has_revision or bool(state.stable),
         )
 
     async def _remember(self, record: ImportRecord) -> None:

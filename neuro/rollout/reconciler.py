@@ -252,7 +252,7 @@ class Reconciler:
         loaded = self._reloader.loaded
         was_missing = loaded.config.lacks_revision
         if not state.stable:
-            return was_missing and bool(state.next or loaded.revision_error)
+            return was_missing and (bool(state.next) or self.importer.has_unusable_revision)
         has_failed = was_missing or bool(self.apply_error)
         return has_failed and not self.importer.compare(loaded).runs_file
 

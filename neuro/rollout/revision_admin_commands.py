@@ -35,7 +35,6 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 
-    from neuro.config.revision import SharedText
     from neuro.telemetry.schemas.revisions import (
         Difference,
         Pushed,
@@ -115,15 +114,16 @@ class RevisionCommands:
 
     async def restore_saved_revision(self) -> None:
         """Submit the revision that is saved on this node if the cluster has lost its log."""
-        loaded = self._parts.reloader.loaded
-        if (shared := loaded.shared) is None:
+        while self.reconciler.importer.has_unusable_revision:  # A reload may make it usable.
+            await asyncio.sleep(RETRY_INTERVAL_S)
+        if (shared := self._parts.reloader.loaded.shared) is None:
             return
         await self._parts.plane.secrets.wait_current()
         while not self._revision_store.read()[1].stable:
             version, state = self._revision_store.read()
             try:
                 if not state.next:
-                    saved = await asyncio.to_thread(self._read_saved, shared)
+                    saved = await asyncio.to_thread(self._read_saved)
                     entry, packed = await self._pack(saved)
                     entry = replace(entry, number=shared.number, note="initial revision")
                     await self._begin(version, state, entry, packed)
@@ -165,7 +165,7 @@ class RevisionCommands:
     async def show(self, number: int) -> RevisionText:
         """Return the TOML text and bundled file names of revision `number` (0: the active one)."""
         state = self._revision_store.read()[1]
-        revision = await self._read(state, number or state.stable)
+        revision = await (self._read(state, number) if number else self._read_active(state))
         files = sorted(revision.files)
         return {"number": number or state.stable, "text": revision.text, "files": files}
 
@@ -214,7 +214,7 @@ class RevisionCommands:
         base = state.stable if base is None else base
         if state.next or base != state.stable:
             raise await self._explain_conflict(state, base)
-        stable = await self._read(state, state.stable)
+        stable = await self._read_active(state)
         if not isinstance(text, str):
             text = await asyncio.to_thread(text, stable.text)
         is_alone = self._parts.reloader.loaded.is_single_node and not self._parts.has_peers()
@@ -291,10 +291,10 @@ class RevisionCommands:
                     del kept[path]
         return Revision(text, kept)
 
-    def _read_saved(self, shared: SharedText) -> Revision:
+    def _read_saved(self) -> Revision:
         data_dir = self._parts.reloader.loaded.config.node.data_dir
         if (saved := read_saved_revision(data_dir)) is None:
-            raise make_config_error(f"cannot read the saved {shared.name}")
+            raise make_config_error("cannot read the saved revision")
         return Revision.from_bytes(saved[1])
 
     async def _pack(self, revision: Revision) -> tuple[Entry, bytes]:
@@ -358,6 +358,13 @@ class RevisionCommands:
             text = f"revision {number} not found: see `neurocache ctl config history`"
             raise RevisionRejected(text, status=404)
         return entry
+
+    async def _read_active(self, state: State) -> Revision:
+        """Load the active revision, which is this node's saved copy if the log has been lost."""
+        if not state.stable:
+            with contextlib.suppress(ConfigError):
+                return await asyncio.to_thread(self._read_saved)
+        return await self._read(state, state.stable)
 
     async def _read(self, state: State, number: int) -> Revision:
         """Load a revision. Number 0 is the empty revision that precedes the first."""

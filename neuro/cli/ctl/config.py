@@ -64,7 +64,9 @@ def reload(
 def _print_report(report: "Reload", *, is_dry_run: bool) -> None:
     print_warnings(report.get("warnings", ()))
     if report["errors"]:
-        print_error("the new configuration was rejected; the old one stays active")
+        # Errors come with a warning only if the node settings were reloaded.
+        rejected = "shared configuration" if report.get("warnings") else "configuration"
+        print_error(f"the new {rejected} was rejected; the old one stays active")
         for error in report["errors"]:
             print_detail(error)
         return

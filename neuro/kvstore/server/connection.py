@@ -86,6 +86,7 @@ class ApiConnection(ResponseWriter):
         self._is_ending = False
         self._role = ClientRole.ADMIN
         self._is_admin = True
+        self._is_privileged_user: bool | None = None
         self.used_s = 0.0
         """Event loop time at which data was last received."""
 
@@ -262,8 +263,11 @@ class ApiConnection(ResponseWriter):
             if not parse_ip(server[0]).is_loopback:
                 return
             async with self._host.user_lookup_lock:
-                if await asyncio.to_thread(find_socket_owner, client, server) in (0, os.geteuid()):
-                    return
+                if self._is_privileged_user is None:
+                    user = await asyncio.to_thread(find_socket_owner, client, server)
+                    self._is_privileged_user = user in (0, os.geteuid())
+            if self._is_privileged_user:
+                return
         raise Forbidden(f"permission denied: run `{op}` as root or as the node's user")
 
     def _cancel(self, number: int) -> Message:

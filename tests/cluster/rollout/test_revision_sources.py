@@ -256,12 +256,38 @@ def test_blocking_a_client_covers_the_default_site_and_precedes_other_rules(
         return [request(cluster.nodes[1].edge, "GET", "/", None, each)[0] for each in headers]
 
     write_version(cluster, 1, "1", '[[site.client]]\nuser_agents = ["bot"]\naction = "allow"\n')
-    cluster.spawn(1, "--origin", cluster.origin.url).wait_until_ready()
+    url = cluster.origin.url
+    cluster.spawn(1, "--origin", url, "--site", f"flag.test={url}").wait_until_ready()
     wait_for_revision(cluster, 1)
+    assert "`flag.test`" in post(cluster, "block", user_agents=["a"], dry_run=True)[1]["replay"][-1]
     assert block("first bot", name=HOST) == [403, 200]
     assert block('bot"] # action = "allow') == [403, 403]
     assert post(cluster, "block")[0] == 400
     assert "# The version." in call_config_api(cluster, 1, "revision")["text"]
+
+
+@pytest.mark.slow
+def test_lost_log_with_an_unusable_saved_revision_drops_no_rule(cluster: Cluster) -> None:
+    def restart_without_log(*args: str) -> None:
+        cluster.kill(1)
+        shutil.rmtree(data / "raft")
+        cluster.spawn(1, *args).wait_until_listening()
+        wait_until(lambda: read_history(cluster, 1)["nodes"], "the node's first report")
+        assert_unavailable(cluster)
+
+    file, url = write_version(cluster, 1, "1"), cluster.origin.url
+    data = file.with_name("data")
+    cluster.start()
+    edit_version(cluster, "edited")
+    submit(cluster, site={"hosts": ["b.test"], "origins": [url]})
+    restart_without_log("--site", f"b.test={url}")
+    submit(cluster, name="b.test", remove=True)
+    assert read_versions(cluster) == {"edited"}
+
+    (data / "config/revision").write_bytes(b"1\ncorrupt")
+    restart_without_log()
+    assert push_file(cluster, file) == exit_codes.OK
+    assert read_versions(cluster) == {"1"}
 
 
 @pytest.mark.slow

@@ -19,12 +19,14 @@ test("a form keeps unknown keys, explicit empty lists and single tables, and add
   assert.deepEqual(fromForm(SITE, { ...form, limits: { allow: undefined } }, written), written);
   assert.deepEqual(fromForm(SITE, { access: [{ allow: ["x"] }] }, written), { access: { allow: ["x"] } });
   assert.deepEqual(fromForm(SITE, { access: [] }, written), {});
+  assert.deepEqual(fromForm(SITE, { limits: { allow: [] } }, {}), { limits: { allow: [] } });
 });
 
 test("edits of different rules or keys are both kept", () => {
-  assert.deepEqual(mergeRules(undefined, ["mine"], ["theirs"]), [["theirs", "mine"]]);
-  assert.deepEqual(mergeRules(["a", "b"], ["A", "b"], ["new", "a", "b"]), [["new", "A", "b"]]);
-  assert.deepEqual(mergeRules(["a"], undefined, ["a", "b"]), [["b"]]);
+  const [a, b, c, d] = [{ a: 1 }, { b: 1 }, { c: 1 }, { d: 1 }];
+  assert.deepEqual(mergeRules(undefined, [a], [b]), [[b, a]]);
+  assert.deepEqual(mergeRules([a, b], [c, b], [d, a, b]), [[d, c, b]]);
+  assert.deepEqual(mergeRules([a], undefined, [a, b]), [[b]]);
   assert.deepEqual(mergeRules([{ a: 1, b: 1 }], [{ a: 2, b: 1 }], [{ a: 1, b: 2 }]), [[{ a: 2, b: 2 }]]);
 });
 
@@ -34,9 +36,14 @@ test("an edit of a value that was changed, moved or removed is a clash", () => {
   assert.deepEqual(mergeRules([{ a: 1 }], [{ a: 2 }], undefined), [undefined, "ttl"]);
 });
 
+test("two edits of one list of values are a clash, because their combination may match more", () => {
+  assert.deepEqual(mergeRules(["a", "b"], ["a"], ["b"]), [["b"], "ttl"]);
+  assert.deepEqual(mergeRules(["a"], undefined, ["a", "b"]), [["a", "b"], "ttl"]);
+});
+
 test("the text of a setting has the same value when it is parsed", () => {
   const cases: [Schema, unknown][] = [
-    [LIST, [404, "a, b", { url: "http://a", weight: 2 }]], [LIST, undefined], [{ type: "boolean" }, false],
+    [LIST, [404, "a, b", { url: "http://a", weight: 2 }]], [LIST, undefined], [LIST, []], [{ type: "boolean" }, false],
     [{ type: "object" }, { Link: "<https://a>" }], [{ type: "string" }, "12"], [{ type: "string" }, "a\n b\n"],
   ];
   for (const [schema, value] of cases) assert.deepEqual(parseSetting(schema, formatSetting(schema, value)), value);

@@ -25,6 +25,7 @@ export interface Clash {
 }
 
 const isTable = (value: unknown): value is Table => typeof value === "object" && value !== null && !Array.isArray(value);
+const isRuleList = (value: unknown): value is unknown[] => Array.isArray(value) && value.every(isTable);
 const isEmpty = (value: unknown) => typeof value === "object" && Object.keys(value ?? {}).length === 0;
 
 /** Whether a schema is that of one setting, and not of a table or of an array of tables. */
@@ -60,7 +61,8 @@ export function fromForm<T>(schema: Schema | undefined, value: T, written: unkno
   }
   const before = isTable(written) ? written : {};
   const entries = Object.entries(value as Table).map(([key, item]) => [key, fromForm(schema.properties![key], item, before[key])] as const);
-  return Object.fromEntries(entries.filter(([key, item]) => item !== undefined && (!isEmpty(item) || isEqual(item, before[key])))) as T;
+  const isEmptiedTable = (key: string, item: unknown) => isEmpty(item) && !isEqual(item, before[key]) && !isSetting(schema.properties![key] ?? schema);
+  return Object.fromEntries(entries.filter(([key, item]) => item !== undefined && !isEmptiedTable(key, item))) as T;
 }
 
 /** Apply the changes from `base` to `mine` to `theirs`. `resolve` returns the value for a clash. */
@@ -72,7 +74,8 @@ export function merge(base: unknown, mine: unknown, theirs: unknown, resolve: (c
     const keys = Object.keys({ ...other, ...own });
     return Object.fromEntries(keys.map((key) => [key, merge(old[key], own[key], other[key], resolve, path ? `${path}.${key}` : key)]));
   }
-  if (Array.isArray(old) && Array.isArray(own) && Array.isArray(other)) {
+  // A list of values is never combined: without its entries, a condition matches every request.
+  if (isRuleList(old) && isRuleList(own) && isRuleList(other)) {
     const [first, second] = [findChange(old, other), findChange(old, own)].sort((a, b) => a.start - b.start || a.end - b.end) as [Change, Change];
     const at = first.start;
     if (first.end <= second.start) {
@@ -104,7 +107,7 @@ function findChange(old: unknown[], changed: unknown[]): Change {
 /** Return the text of a setting's input. A list or a table of headers has one line per entry. */
 export function formatSetting(schema: Schema, value: unknown): string {
   if (value === undefined) return "";
-  if (Array.isArray(value)) return value.map((item) => formatSetting(schema.items ?? schema, item)).join("\n");
+  if (Array.isArray(value)) return value.map((item) => formatSetting(schema.items ?? schema, item)).join("\n") || "[]";
   if (!isTable(value)) return String(value);
   return schema.type === "object" ? Object.entries(value).map(([name, item]) => `${name}: ${item}`).join("\n") : JSON.stringify(value);
 }
@@ -113,7 +116,7 @@ export function formatSetting(schema: Schema, value: unknown): string {
 export function parseSetting(schema: Schema, text: string): unknown {
   const lines = text.split("\n").map((line) => line.trim()).filter(Boolean);
   if (lines.length === 0) return undefined;
-  if (schema.items) return lines.map((line) => parseSetting(schema.items!, line));
+  if (schema.items) return text.trim() === "[]" ? [] : lines.map((line) => parseSetting(schema.items!, line));
   if (schema.type === "object") return Object.fromEntries(lines.map((line) => /^([^:]*):?\s*(.*)$/s.exec(line)!.slice(1)));
   if (schema.type === "boolean") return text === "true";
   if (schema.type.includes("integer") && /^\s*\d{1,15}\s*$/.test(text)) return Number(text);

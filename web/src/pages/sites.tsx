@@ -23,6 +23,14 @@ import type { PageProps } from "./index.ts";
 export function Sites({ live: { status }, query, scope, site }: PageProps) {
   const { can_operate } = useSession();
   const fileError = <ErrorNotice text={capitalize(status.revision?.file_error ?? "")} />;
+  if (status.reasons.includes("config_missing")) {
+    return (
+      <>
+        <ErrorNotice text={`This node has no usable configuration, so it responds with 503. ${capitalize(status.revision?.error ?? "")}`} />
+        <p><a href={makeHref("configuration")}>Edit the configuration, or roll back</a></p>
+      </>
+    );
+  }
   if (!site && !query.has("add")) {
     return <>{fileError}{status.site_count || !status.revision ? <SiteList status={status} scope={scope} search={query.get("find") ?? ""} /> : <FirstSite />}</>;
   }

@@ -7,7 +7,7 @@ import { useSession } from "../../logic/session.ts";
 import { Command, LoginHint } from "../cli_command.tsx";
 import { Diff } from "../config_diff.tsx";
 import { ActionForm, Dialog } from "../confirm_action.tsx";
-import { ErrorNotice } from "../prose.tsx";
+import { ErrorNotice, Prose } from "../prose.tsx";
 
 const NOTE_LENGTH_MAX = 200;
 
@@ -49,7 +49,7 @@ function BlockForm({ target, site, onEnd }: Props) {
   if (!plan) return errorText ? <ErrorNotice text={errorText} /> : <p className="muted">Checking…</p>;
   const action = {
     text: `Matching requests to ${site || "any site"} get status 403 on all nodes. The change is a new revision without a canary phase, and you can roll it back on the Configuration page.`,
-    details: <Diff lines={plan.preview.lines} />,
+    details: <><Diff lines={plan.preview.lines} />{plan.preview.replay.map((line) => <p key={line}><Prose text={line} /></p>)}</>,
     command: "neurocache ctl config push FILE --canary 0s",
     button: "Block on all nodes", path: "config/block", body: plan.request,
   };
