@@ -223,8 +223,8 @@ cdef class Navigation:
 
     def list_views(self, Session session not None, uint32_t first):
         first = max(first, session.view_count - min(session.view_count, <uint32_t>PAGES_MAX))
-        return [(self.urls.get(session.pages[i % PAGES_MAX]),
-                 session.page_times_s[i % PAGES_MAX] / self.time_scale)
+        return [(self.urls.get(session.pages[i % PAGES_MAX].id),
+                 session.pages[i % PAGES_MAX].at_s / self.time_scale)
                 for i in range(first, session.view_count)]
 
     def forget_client(self, uint64_t client):
@@ -353,9 +353,7 @@ cdef class Navigation:
             for i in range(TOP_COUNT):
                 self.model_hits += session.model_top[i] == page.id
                 self.rule_hits += session.rule_top[i] == page.id
-        session.pages[session.view_count % PAGES_MAX] = page.id
-        session.page_times_s[session.view_count % PAGES_MAX] = now_s
-        session.view_count += 1
+        session.add_view(page.id, now_s)
         if session.is_bot:
             return 0
         if session.view_count <= COUNTED_VIEWS_MAX and not session.is_crawler:

@@ -46,6 +46,10 @@ eviction) # compare PPO with the eviction formula on public logs, in the simulat
 cache-size) # measure small, growing and 8 TiB caches (1 minute each); BENCH_ARGS="small --traces DIR", grow, objects or pages
     $python -m bench.cache_size ${BENCH_ARGS:-grow}
     ;;
+footprint) # measure an idle node's memory and CPU time (3 minutes); BENCH_ARGS="load --seconds 1800" loads it in 512 MiB and needs root
+    make --no-print-directory program
+    $python -m bench.footprint ${BENCH_ARGS:-idle} --program dist/neurocache
+    ;;
 full-cache) # compare waiting times with a full cache with nginx and Varnish (5 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.eviction.live ${BENCH_ARGS:-}
     ;;

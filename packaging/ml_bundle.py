@@ -1,7 +1,7 @@
 """Collects trimmed copies of torch, onnxruntime and numpy for the binary, package and image.
 
 The packages come from requirements.lock, for the interpreter that runtime.py provides.
-`neuro.util.ml_runtime_loader` makes them importable. They need a copy of the standard library,
+`neuro.util.ml_runtime_loader` loads them. Those for training need a copy of the standard library,
 because the frozen program contains only the modules that it uses itself.
 """
 
@@ -27,8 +27,8 @@ import python_packages  # noqa: E402
 
 FOLDER = ROOT / "build" / "out" / "ml-bundle" / "learning"
 PARTS: Final = {
-    "inference": ("onnxruntime", "numpy", "protobuf", "flatbuffers"),
-    "training": ("torch", "typing-extensions", "sympy", "mpmath"),
+    "inference": ("onnxruntime",),
+    "training": ("torch", "numpy", "typing-extensions", "sympy", "mpmath"),
 }
 """`torch.optim` imports `torch._dynamo`, which needs sympy and mpmath. torch loads its other
 dependencies (networkx, Jinja2) only to compile models."""
@@ -36,7 +36,7 @@ PACKAGES: Final = tuple(name for names in PARTS.values() for name in names)
 UNUSED: Final = (
     *("torch/test", "torch/include", "torch/share", "torch/lib/*.a"),
     *("torch/bin/[!t]*", "torch/bin/test_*"),
-    *("onnxruntime/capi/libonnxruntime.so*", "onnxruntime/transformers", "onnxruntime/tools"),
+    *("onnxruntime/capi/*pybind11*", "onnxruntime/transformers", "onnxruntime/tools"),
     *("onnxruntime/quantization", "numpy/*/tests", "numpy/tests", "numpy/_core/include"),
     *("sympy/**/tests", "mpmath/tests", "bin", "share", ".lock"),
     *("library/test", "library/idlelib", "library/lib2to3", "library/ensurepip", "library/tkinter"),
@@ -46,10 +46,10 @@ UNUSED: Final = (
     # These link libraries that are under the GPL.
     *("library/lib-dynload/readline.*", "library/lib-dynload/_*dbm.*"),
 )
-"""Excludes tests, headers, tools and a second copy of onnxruntime's engine. torch's Python files
+"""Excludes tests, headers, tools and onnxruntime's Python binding. torch's Python files
 are all kept, because `import torch` loads even modules such as `torch.testing`.
 """
-STRIPPED: Final = ("torch/lib/*.so*", "onnxruntime/capi/*.so")
+STRIPPED: Final = ("torch/lib/*.so*", "onnxruntime/capi/*.so*")
 """numpy is excluded, because `strip` breaks its linear algebra (pyinstaller/pyinstaller#9463)."""
 
 
@@ -76,7 +76,7 @@ def _fill(entry: Path, runtime: Runtime) -> None:
         runtime.install({name: pins[name] for name in names}, f"--target={folder / part}/packages")
     shutil.copytree(
         runtime.evaluate("sysconfig.get_path('stdlib')"),
-        folder / "inference" / "library",
+        folder / "training" / "library",
         ignore=shutil.ignore_patterns("__pycache__", "site-packages", "test", "*.a"),
         symlinks=True,
     )

@@ -41,6 +41,7 @@ UNUSED = ("pyi_rth_inspect", "pyi_rth_multiprocessing", "pyi_rth_pkgutil")
 program = EXE(
     PYZ(analysis.pure),
     [script for script in analysis.scripts if script[0] not in UNUSED],
+    [("X no_debug_ranges", None, "OPTION")],  # Column numbers take memory, and tracebacks have no source to mark.
     exclude_binaries=True,
     name="neurocache",
     console=True,

@@ -27,11 +27,12 @@ cdef class ClientQuota:
 
 # -- Per-object request counts, computed from access records in C.
 #
-# The table has a fixed size, so hits cost Python nothing. neuro/learning/actions reads an object's
+# The table has a size limit, so hits cost Python nothing. neuro/learning/actions reads an object's
 # count when the object is about to expire.
 
 cdef enum:
     BUCKET_SLOTS = 8 # slots per bucket: three cache lines
+    FIRST_BUCKETS_MAX = 8192
     NEW_HANDLES_MAX = 4096 # new handles per batch; each costs the event loop about 10 microseconds
 
 cdef enum CounterState:
@@ -47,17 +48,19 @@ ctypedef struct CounterSlot:
 @cython.final
 cdef class RequestCountTable:
     cdef CounterSlot *slots
-    cdef size_t bucket_count
+    cdef size_t bucket_count, bucket_count_max, used_count
     cdef nc_object fresh[NEW_HANDLES_MAX]
     cdef uint32_t fresh_count
     cdef uint64_t requests, sent_bytes
     cdef public uint32_t requests_min
 
     def __cinit__(self, Py_ssize_t slot_count=65536):
-        self.bucket_count = max(1, slot_count // BUCKET_SLOTS)
+        self.bucket_count = self.bucket_count_max = max(1, slot_count // BUCKET_SLOTS)
         self.slots = <CounterSlot *>calloc(self.bucket_count * BUCKET_SLOTS, sizeof(CounterSlot))
         if self.slots == NULL:
             raise MemoryError()
+        while self.bucket_count > FIRST_BUCKETS_MAX:  # Untouched buckets use no memory.
+            self.bucket_count //= 2
         self.fresh_count = 0
         self.requests_min = 1
         self.requests = self.sent_bytes = 0
@@ -156,14 +159,27 @@ cdef class RequestCountTable:
                 return &slot[i]
         return NULL
 
+    cdef void grow(self) noexcept:
+        """Double the table in place. An object keeps its position within its old or new bucket."""
+        cdef size_t i, count = self.bucket_count * BUCKET_SLOTS
+        self.bucket_count *= 2
+        for i in range(count):
+            if self.bucket(self.slots[i].object) >= self.slots + count:
+                self.slots[count + i] = self.slots[i]
+                self.slots[i].state = COUNTER_FREE
+
     cdef CounterSlot *insert(self, nc_object handle) noexcept:
         """Insert an object into a free slot, or evict the least requested untracked one."""
+        if (2 * self.used_count > self.bucket_count * BUCKET_SLOTS
+                and 2 * self.bucket_count <= self.bucket_count_max):
+            self.grow()
         cdef CounterSlot *slot = self.bucket(handle)
         cdef CounterSlot *best = NULL
         cdef int i
         for i in range(BUCKET_SLOTS):
             if slot[i].state == COUNTER_FREE:
                 best = &slot[i]
+                self.used_count += 1
                 break
             if slot[i].state == COUNTER_TRACKED:
                 continue

@@ -7,6 +7,7 @@ cdef enum:
     WINDOW = 12  # requests within which one URL follows another "soon"
     SEEN_MAX = 64
     PAGES_MAX = 64
+    GROWTH_STEP = 8
     LATER_PAGES = 5
     TOP_COUNT = 4
     SESSION_BYTES = 2048
@@ -25,6 +26,22 @@ ctypedef struct Step:
     uint32_t id, position
     double at_s
     bint is_counted, is_expected
+
+ctypedef struct SeenUrl:
+    uint32_t id, position
+
+ctypedef packed struct ViewedPage:
+    uint32_t id
+    double at_s
+
+
+cdef void *grow_array(void *items, uint32_t count, size_t item_bytes) except NULL:
+    """Make room for one more item in an array of `count`."""
+    if count % GROWTH_STEP == 0:
+        items = PyMem_Realloc(items, (count + GROWTH_STEP) * item_bytes)
+        if items == NULL:
+            raise MemoryError()
+    return items
 
 
 @cython.final
@@ -45,10 +62,10 @@ cdef class Session:
     cdef Step steps[WINDOW]  # newest first
     cdef Step page_step
     cdef uint32_t position  # requests so far
-    cdef uint32_t seen[SEEN_MAX]
-    cdef uint32_t seen_positions[SEEN_MAX]
-    cdef uint32_t pages[PAGES_MAX]  # a ring, indexed by the number of the view
-    cdef double page_times_s[PAGES_MAX]
+    # Most sessions are short, so these arrays grow as needed, up to SEEN_MAX and PAGES_MAX.
+    cdef int seen_count
+    cdef SeenUrl *seen
+    cdef ViewedPage *pages  # a ring, indexed by the number of the view
 
     # Moving averages of how often a request was for a document, was in the previous URL's SOON
     # and PATHS, and continued an alphabetical scan.
@@ -59,6 +76,10 @@ cdef class Session:
     cdef uint32_t model_top[TOP_COUNT]
     cdef uint32_t rule_top[TOP_COUNT]
 
+    def __dealloc__(self):
+        PyMem_Free(self.seen)
+        PyMem_Free(self.pages)
+
     @property
     def is_human(self):
         return not (self.is_bot or self.is_crawler)
@@ -66,22 +87,34 @@ cdef class Session:
     cdef inline uint32_t find_seen(self, uint32_t url_id) noexcept:
         """Return the position of the last request for a URL, or 0."""
         cdef int i
-        for i in range(SEEN_MAX):
-            if self.seen[i] == url_id:
-                return self.seen_positions[i]
+        for i in range(self.seen_count):
+            if self.seen[i].id == url_id:
+                return self.seen[i].position
         return 0
 
-    cdef void add_step(self, const Step *step) noexcept:
+    cdef int add_step(self, const Step *step) except -1:
         cdef int i, oldest = 0
         memmove(&self.steps[1], &self.steps[0], (WINDOW - 1) * sizeof(Step))
         self.steps[0] = step[0]
-        for i in range(SEEN_MAX):
-            if self.seen[i] == step.id:
+        for i in range(self.seen_count):
+            if self.seen[i].id == step.id:
+                self.seen[i].position = step.position
+                return 0
+            if self.seen[i].position < self.seen[oldest].position:
                 oldest = i
-                break
-            if self.seen_positions[i] < self.seen_positions[oldest]:
-                oldest = i
-        self.seen[oldest], self.seen_positions[oldest] = step.id, step.position
+        if self.seen_count < SEEN_MAX:
+            self.seen = <SeenUrl *>grow_array(self.seen, self.seen_count, sizeof(SeenUrl))
+            oldest = self.seen_count
+            self.seen_count += 1
+        self.seen[oldest] = SeenUrl(step.id, step.position)
+        return 0
+
+    cdef int add_view(self, uint32_t url_id, double now_s) except -1:
+        if self.view_count < PAGES_MAX:
+            self.pages = <ViewedPage *>grow_array(self.pages, self.view_count, sizeof(ViewedPage))
+        self.pages[self.view_count % PAGES_MAX] = ViewedPage(url_id, now_s)
+        self.view_count += 1
+        return 0
 
     cdef inline void begin_minute(self, double now_s) noexcept:
         if fabs(now_s - self.minute_s) >= 60:
@@ -93,7 +126,7 @@ cdef class Session:
         cdef Url url
         cdef uint32_t i
         for i in range(min(self.view_count, <uint32_t>PAGES_MAX)):
-            url = urls.get(self.pages[(self.view_count - 1 - i) % PAGES_MAX])
+            url = urls.get(self.pages[(self.view_count - 1 - i) % PAGES_MAX].id)
             if url is not None and url.host == host:
                 history.append(url)
         return history

@@ -79,14 +79,19 @@ class Run:
     memory_bytes: int
 
 
+def make_client_context() -> ssl.SSLContext:
+    """Return a TLS context that accepts any certificate."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 class Editor:
     """Changes and purges pages, then compares each page and one image with the origin's bytes."""
 
     def __init__(self, cache: Cache, site: Site) -> None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         self._client = http.client.HTTPSConnection(
-            "127.0.0.1", cache.port, timeout=60, context=context
+            "127.0.0.1", cache.port, timeout=60, context=make_client_context()
         )
         self._cache, self._site = cache, site
         self.counts = Counter(purges=0, failed_purges=0)

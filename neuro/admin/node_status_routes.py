@@ -5,10 +5,9 @@ from typing import Annotated
 from fastapi import Query
 from fastapi.responses import PlainTextResponse
 
+from neuro.admin import monitoring
 from neuro.admin.routing import Access, Actor, ApiError, Json, Router, Services
 from neuro.errors import RestartFailed
-from neuro.server.reports.node_status import describe_status
-from neuro.telemetry.metrics import CONTENT_TYPE
 from neuro.telemetry.schemas.overload import Overload
 from neuro.telemetry.schemas.stats import Readiness, Reload, Restart
 from neuro.telemetry.schemas.status import Status
@@ -19,16 +18,13 @@ router = Router()
 @router.route("GET", "/healthz", Access.PUBLIC, errors={503: "An engine thread is stalled"})
 async def check_health(services: Services) -> PlainTextResponse:
     """Liveness check: the control plane and every engine thread are responsive."""
-    if services.readiness.is_engine_stalled:
-        raise ApiError(503, "an engine thread is not responding", "engine_stalled")
-    return PlainTextResponse("ok\n")
+    return monitoring.check_health(services)
 
 
 @router.route("GET", "/readyz", Access.PUBLIC, errors={503: Readiness})
 async def check_readiness(services: Services) -> Json[Readiness]:
     """Readiness check: whether the node should receive traffic."""
-    warnings = services.readiness.get_warnings(services.monitors.members.list_members())
-    return _report_readiness(services.readiness.get_unready_reasons(), warnings)
+    return monitoring.check_readiness(services)
 
 
 @router.route(
@@ -36,23 +32,19 @@ async def check_readiness(services: Services) -> Json[Readiness]:
 )
 async def check_store_readiness(services: Services) -> Json[Readiness]:
     """Readiness check of this node's member of the KV store."""
-    if (reasons := services.readiness.get_store_unready_reasons()) is None:
-        raise ApiError(404, "the KV store is disabled on this node", "no_store")
-    return _report_readiness(reasons, [])
+    return monitoring.check_store_readiness(services)
 
 
 @router.route("GET", "/metrics", Access.PUBLIC)
 async def get_metrics(services: Services) -> PlainTextResponse:
     """Get the Prometheus metrics."""
-    return PlainTextResponse(
-        services.monitors.metrics.render(), headers={"content-type": CONTENT_TYPE}
-    )
+    return monitoring.get_metrics(services)
 
 
 @router.route("GET", "/api/v1/status", Access.PUBLIC)
 async def get_status(services: Services) -> Json[Status]:
     """Get the status of the node."""
-    return Json(describe_status(services))
+    return monitoring.get_status(services)
 
 
 @router.route("GET", "/api/v1/overload", Access.PUBLIC)
@@ -100,10 +92,3 @@ async def restart(services: Services, by: Actor) -> Json[Restart]:
         return Json({"pid": await services.restart(by)})
     except RestartFailed as error:
         raise ApiError(409, error.message, error.code) from error
-
-
-def _report_readiness(reasons: list[str], warnings: list[str]) -> Json[Readiness]:
-    body: Readiness = {"ready": not reasons, "reasons": reasons}
-    if warnings:
-        body["warnings"] = warnings
-    return Json(body, 503 if reasons else 200)

@@ -22,7 +22,7 @@ from typing import Annotated, Any, Final, Generic, Literal, TypeVar
 
 from fastapi import Body, Depends, Request, Response
 from fastapi.exceptions import RequestValidationError
-from fastapi.responses import JSONResponse, StreamingResponse
+from fastapi.responses import StreamingResponse
 from fastapi.routing import APIRoute
 from pydantic import BaseModel, ConfigDict, field_validator
 from pydantic_core import ErrorDetails, from_json
@@ -37,6 +37,8 @@ from neuro.admin.authorization import (
     require_read_access,
     require_token,
 )
+from neuro.admin.responses import ApiError as ApiError  # noqa: PLC0414
+from neuro.admin.responses import Json as Json  # noqa: PLC0414
 from neuro.server.reports.services import NodeServices
 
 EVENT_STREAM_TYPE: Final = "text/event-stream"
@@ -66,14 +68,6 @@ class Access(Enum):
     LOCAL = "local"
 
 
-class ApiError(Exception):
-    """An error response. Without a `code`, it has the endpoint's code for invalid requests."""
-
-    def __init__(self, status: int, message: str, code: str = "") -> None:
-        super().__init__(message)
-        self.status, self.code = status, code
-
-
 class RequestModel(BaseModel):
     """A JSON request body. Unknown fields, null and implicit conversions are errors."""
 
@@ -86,13 +80,6 @@ class RequestModel(BaseModel):
         if value is None:
             raise ValueError("expected a value or no such field")
         return value
-
-
-class Json(JSONResponse, Generic[_Document]):
-    """A JSON response, with the type of its body for mypy and OpenAPI."""
-
-    def __init__(self, document: _Document, status_code: int = 200) -> None:
-        super().__init__(document, status_code)
 
 
 class EventStream(StreamingResponse, Generic[_Document]):

@@ -17,7 +17,8 @@ import h11
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from neuro.admin.app import SecurityMiddleware, make_app
+from neuro.admin.lazy_app import LazyApp
+from neuro.admin.security_middleware import SecurityMiddleware
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.util.fd_limits import cap_connections
 from neuro.util.listener import bind_listener
@@ -106,12 +107,8 @@ class _EmbeddedServer(uvicorn.Server):
         self.stopping = asyncio.Event()
 
     async def main_loop(self) -> None:
-        """Update the Date header each second. uvicorn's own loop wakes up 10 times as often."""
-        while not self.stopping.is_set():
-            await self.on_tick(0)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(1):
-                    await self.stopping.wait()
+        """Wait for the stop. uvicorn's own loop wakes up 10 times per second."""
+        await self.stopping.wait()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         await super().startup(sockets)
@@ -127,7 +124,7 @@ class AdminServer:
     """The HTTP server of the admin port. Call `bind` before `start` to fail early."""
 
     def __init__(self) -> None:
-        self.app = make_app()
+        self.app = LazyApp()
         self._socket: socket.socket | None = None
         self._server: _EmbeddedServer | None = None
         self._task: asyncio.Task[None] | None = None
@@ -187,6 +184,7 @@ class AdminServer:
             log_config=None,
             access_log=False,
             server_header=False,
+            date_header=False,  # It needs uvicorn's loop, so the middleware adds it.
             forwarded_allow_ips=_TRUSTED_PROXIES,
             backlog=_BACKLOG,
             limit_concurrency=_CONNECTIONS_MAX + 1,

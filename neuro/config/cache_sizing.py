@@ -18,16 +18,20 @@ from neuro.util.units import format_size_bytes, format_size_rounded
 
 _MIB: Final = 1 << 20
 
-RESERVED_BYTES: Final = 256 * _MIB
-"""Memory reserved for everything except the cache, including kernel socket buffers. 25% of the
-host's memory is reserved instead if that is more.
-"""
+TRAFFIC_BYTES: Final = 96 * _MIB
+"""Memory that the cache leaves for connection buffers, queues and compression dictionaries."""
 
 MEMORY_BYTES_MIN: Final = 32 * _MIB
 """Lower bound for the memory available to the cache, however small the host is."""
 
-PROCESS_BYTES: Final = 128 * _MIB
-"""Memory that a node needs without cache and clients: the interpreter, code and tables."""
+PROCESS_BYTES: Final = 144 * _MIB
+"""Memory of a node's processes with GPT-2 and the admin API, but without cache, tables and clients.
+
+Source: docs/benchmarks/footprint.md.
+"""
+
+LEARNING_TABLE_FACTOR: Final = 2
+"""The memory of all learning tables when they are full, relative to `choose_table_bytes`."""
 
 BUFFER_BYTES_MIN: Final = 16 * _MIB
 """The smallest default for the buffer budget."""
@@ -87,6 +91,12 @@ def estimate_slab_table_bytes(size_bytes: int) -> int:
     return size_bytes // SIZE_PER_TABLE_BYTE // _MIB * _MIB
 
 
+def estimate_overhead_bytes(size_bytes: int, host_bytes: int) -> int:
+    """Return the memory of a node with full tables, without its cache and its connections."""
+    learning_bytes = LEARNING_TABLE_FACTOR * choose_table_bytes(host_bytes)
+    return PROCESS_BYTES + learning_bytes + estimate_slab_table_bytes(size_bytes)
+
+
 def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: int) -> int:
     """Return how many bytes of the cache are kept in memory.
 
@@ -95,7 +105,7 @@ def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
         memory_bytes: Configured memory size, or None for as much of the cache as fits.
         host_bytes: Memory limit of the host or cgroup.
     """
-    reserved = RESERVED_BYTES + estimate_slab_table_bytes(size_bytes)
+    reserved = estimate_overhead_bytes(size_bytes, host_bytes) + TRAFFIC_BYTES
     available = host_bytes - max(reserved, host_bytes // 4)
     return min(
         size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, available // _MIB * _MIB)
@@ -110,8 +120,8 @@ def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
     are those of `choose_memory_bytes`.
     """
     cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, host_bytes)
-    cache_bytes += estimate_slab_table_bytes(size_bytes)
-    return max(BUFFER_BYTES_MIN, (host_bytes - cache_bytes - PROCESS_BYTES) // 2)
+    free_bytes = host_bytes - cache_bytes - estimate_overhead_bytes(size_bytes, host_bytes)
+    return max(BUFFER_BYTES_MIN, free_bytes // 2)
 
 
 def choose_table_bytes(host_bytes: int) -> int:

@@ -148,7 +148,7 @@ class EdgeConfig:
         "above all of it, fetches without a client are cancelled, and then the connections of "
         "the largest or slowest clients are closed",
         reason="slow clients must not exhaust the memory of the node",
-        default_text="half of the memory limit that remains after `node.memory` and 128 MiB",
+        default_text="half of the memory that the cache, the processes and their tables leave",
         minimum=4 << 20,
         maximum=1 << 40,
     )

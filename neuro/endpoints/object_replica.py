@@ -29,7 +29,7 @@ from neuro.engine.cache.key import OBJECT_PREFIX, is_blob_key
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_rules
 from neuro.engine.storage import StoredObject
 from neuro.errors import ObjectCorrupt, SlabFull
-from neuro.util.tasks import finish_in_thread, sleep_until_tick
+from neuro.util.tasks import Changes, Watcher, finish_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -90,6 +90,7 @@ class ObjectReplica:
         self._copies = copies
         self._staged: dict[bytes, _Staged] = {}  # By version.
         self._committed: asyncio.Queue[bytes] = asyncio.Queue()  # Staged versions to move.
+        self._log_changes, self._write_changes = Changes(), Changes()
         self._abandoned: set[bytes] = set()
         self._staged_bytes_max = store.arena_bytes // STAGED_SHARE_DIVISOR
         self._identity = b""
@@ -136,9 +137,10 @@ class ObjectReplica:
             self.position, self._identity = self._log.table.last_sequence, self._log.identity
             self.is_current = True
             self._notify()
-        while self.is_standalone or self._store.restore_status().is_scanning:
+        watcher = Watcher(self._log_changes, RETRY_S)
+        while (is_scanning := self._store.restore_status().is_scanning) or self.is_standalone:
             self._publish_standalone()
-            await sleep_until_tick(RETRY_S)
+            await watcher.wait(is_busy=is_scanning)
         self._publish_standalone()
         while True:
             gap_count = self._gap_count
@@ -225,6 +227,7 @@ class ObjectReplica:
         self._discard(version)
         if len(self._abandoned) < ABANDONED_MAX:
             self._abandoned.add(version)
+            self._write_changes.notify()
 
     async def run_cancellations(self) -> None:
         """Cancel the writes that were abandoned or have not arrived in time, until canceled.
@@ -232,8 +235,9 @@ class ObjectReplica:
         A staged version cannot simply be freed: a write that arrived later would replace an object
         with one that no node has.
         """
+        watcher = Watcher(self._write_changes, CANCEL_POLL_S)
         while True:
-            await sleep_until_tick(CANCEL_POLL_S)
+            await watcher.wait(is_busy=bool(self._staged or self._abandoned))
             now_s = time.monotonic()
             overdue = {version for version, each in self._staged.items() if each.deadline_s < now_s}
             versions = overdue | self._abandoned
@@ -281,6 +285,7 @@ class ObjectReplica:
         if (previous := self._staged.get(version)) is not None:
             previous.pinned.release()
         self._staged[version] = _Staged(key, pinned, time.monotonic() + STAGED_S_MAX)
+        self._write_changes.notify()
         self._settle(version)
 
     def _settle(self, version: bytes) -> None:
@@ -300,6 +305,7 @@ class ObjectReplica:
     # ------------------------------------------------------------- following the table
 
     def _follow(self) -> None:
+        self._log_changes.notify()
         self._publish_standalone()
         table, identity = self._log.table, self._log.identity
         is_new = table.last_sequence != self.position or identity != self._identity

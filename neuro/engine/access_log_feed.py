@@ -2,7 +2,7 @@
 
 `AccessFeed` is the only reader of the engine's ring buffer. It polls the ring on a timer and copies
 the records, unparsed, into a bounded queue per subscriber. It never waits: a slow subscriber loses
-its oldest records and can see how many.
+its oldest records and can see how many. Without traffic, it sleeps until the engine wakes it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cpu_budget import CpuBudget
-from neuro.util.tasks import find_tick_delay_s
+from neuro.util.tasks import IDLE_S, Changes, find_tick_delay_s
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -86,7 +86,10 @@ class AccessFeed:
     def __init__(self, poll: Callable[[int], bytes]) -> None:
         self.cpu = CpuBudget()
         """The budget of all subscribers that learn."""
+        self.activity = Changes()
+        """Notified of access records, of all other events of the engine, and of purges."""
         self._poll = poll
+        self._was_quiet = self._is_sleeping = False
         self._subscriptions: list[AccessSubscription] = []
         self._timer: asyncio.TimerHandle | None = None
         self.budgets: dict[str, WorkBudget] = {}
@@ -127,6 +130,7 @@ class AccessFeed:
         """Poll the engine's ring buffer once and deliver its records to all subscribers."""
         block = self._poll(DRAIN_RECORDS_MAX)
         if block:
+            self.wake()
             for subscription in self._subscriptions:
                 subscription.push(block)
         if (
@@ -134,8 +138,14 @@ class AccessFeed:
             and 0 < len(block) <= SAMPLING_RECORDS_MAX * RECORD_BYTES
             and self.is_sampling
         ):
-            self._timer.cancel()
             self._arm(SAMPLING_INTERVAL_S)
+
+    def wake(self) -> None:
+        """Report activity, and resume polling. Call it whenever the engine signals an event."""
+        self.activity.notify()
+        self._was_quiet = False
+        if self._is_sleeping and self._timer is not None:
+            self._arm()
 
     def stop(self) -> None:
         """Stop polling. Subscribers can still read the records that they have received."""
@@ -144,11 +154,15 @@ class AccessFeed:
             self._timer = None
 
     def _arm(self, interval_s: float = DRAIN_INTERVAL_S) -> None:
+        self.stop()
+        self._is_sleeping = interval_s == IDLE_S
         delay_s = find_tick_delay_s(interval_s)
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)
 
     def _tick(self) -> None:
         self._timer = None
         if self._subscriptions:
-            self._arm()
+            # An empty poll requests a wake-up. The second one finds a record that has missed that.
+            self._arm(IDLE_S if self._was_quiet else DRAIN_INTERVAL_S)
+            self._was_quiet = True
             self.drain()

@@ -10,6 +10,8 @@ import logging
 import math
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.tasks import Changes, Watcher, keep_running
+
 if TYPE_CHECKING:
     from neuro.native import Engine
 
@@ -25,22 +27,27 @@ class BufferMonitor:
     def __init__(self, engine: Engine, budget_bytes: int) -> None:
         self._engine = engine
         self.budget_bytes = budget_bytes
-        self._timer: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None
         self._logged_drops = 0
         self._logged_s = -math.inf
 
-    def start(self) -> None:
-        """Start checking."""
-        self._check()
+    def start(self, activity: Changes) -> None:
+        """Start checking after the engine's activity."""
+        self._task = keep_running(lambda: self._run(activity), "buffer budget")
 
     def stop(self) -> None:
         """Stop checking. Idempotent."""
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self, activity: Changes) -> None:
+        watcher = Watcher(activity, CHECK_INTERVAL_S)
+        while True:
+            await watcher.wait()
+            self._check()
 
     def _check(self) -> None:
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(CHECK_INTERVAL_S, self._check)
         drops = self._engine.stats()["buffer_drops"]
         if drops > self._logged_drops and loop.time() - self._logged_s >= WARNING_INTERVAL_S:
             _log.warning(

@@ -51,12 +51,14 @@ class Dispatcher:
         queries: Queries,
         *,
         on_fetch_event: Callable[[FetchEvent], None],
+        on_wake: Callable[[], None],
         error_headers: Headers,
     ) -> None:
         self._engine = engine
         self._handler = handler
         self._queries = queries
         self._on_fetch_event = on_fetch_event
+        self._on_wake = on_wake
         self._error_headers = error_headers
         self._request_type = native.RequestEvent
         self._fetch_event_type = native.FetchEvent
@@ -118,6 +120,7 @@ class Dispatcher:
             _log.exception("cannot read events from the edge engine")
             asyncio.get_running_loop().remove_reader(self._engine.event_fd)
             return 0
+        self._on_wake()
         for event in events:
             self._dispatch(event)
         if not self._is_batch_scheduled:

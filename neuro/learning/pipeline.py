@@ -18,7 +18,7 @@ from neuro.learning.predictor import Predictor
 from neuro.learning.sessions.variants import BROWSER_HEADERS
 from neuro.telemetry.schemas.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.tasks import Watcher, keep_running
 
 if TYPE_CHECKING:
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
@@ -102,6 +102,7 @@ class Pipeline:
         self._navigation.prefetch.reconsider_all()
         self.speculation.forget_pages()
         self._purged.record_purge(purge, self._now_s())
+        self._feed.activity.notify()
 
     def describe(self) -> Prediction:
         """Return the counters, budgets and state of all stages as JSON data."""
@@ -191,8 +192,9 @@ class Pipeline:
 
     async def _run(self) -> None:
         await self.predictor.file.load()
+        watcher = Watcher(self._feed.activity, self._tick_s)
         while True:
-            await sleep_until_tick(self._tick_s)
+            await watcher.wait(is_busy=self._purged.is_pending, due_in_s=self.scheduler.due_in_s)
             self._feed.drain()
             while self._predict():
                 await asyncio.sleep(0)

@@ -28,7 +28,7 @@ from neuro.peers.object_announcement_policy import (
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.tasks import Changes, Watcher, keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 POLL_S: Final = 0.25
+IDLE_POLL_S: Final = 1.0
+"""Interval without requests, when only background work changes the cache."""
 RING_COUNT: Final = 65_536
 """Entries in the change ring (2 MiB): more than a node stores or evicts between two polls."""
 BUSY_COUNT: Final = 512
@@ -61,7 +63,11 @@ Listing = tuple[bytes, int, bool]
 class Announcer:
     """Background service that publishes this node's cached objects in the object directory."""
 
-    def __init__(self, store: ObjectStore, metadata: Metadata, membership: Membership) -> None:
+    def __init__(
+        self, store: ObjectStore, metadata: Metadata, membership: Membership, activity: Changes
+    ) -> None:
+        self._watcher = Watcher(activity, POLL_S, IDLE_POLL_S)
+        self._has_epoch = asyncio.Event()
         self._store = store
         self._metadata = metadata
         self._membership = membership
@@ -127,6 +133,7 @@ class Announcer:
         if self._unsubscribe is not None:
             self._unsubscribe()  # Unsubscribe the watcher of an earlier, failed run.
         self._unsubscribe = self._membership.watch_epoch(self._on_epoch)
+        await self._has_epoch.wait()
         sent_s = time.monotonic()
         while True:
             changes, dropped = native.poll_changes(self._store.slab)
@@ -146,11 +153,16 @@ class Announcer:
                 sent_s = time.monotonic()
                 self._send_batch()
             # Batch changes: polling and waking the hash thread costs more than one change.
-            await (sleep_until_tick(POLL_S) if len(changes) < BUSY_COUNT else asyncio.sleep(0))
+            if len(changes) < BUSY_COUNT:
+                pending = changes or self._gone or self._refreshed or self._unhashed
+                await self._watcher.wait(is_busy=bool(pending))
+            else:
+                await asyncio.sleep(0)
 
     def _on_epoch(self, _epoch: int) -> None:
         if not self.scans:  # A node without peers has no epoch, and needs no record of changes.
             native.watch_changes(self._store.slab, RING_COUNT)
+        self._has_epoch.set()
         self._wakes_scan.set()
 
     def _handle_change(self, kind: int, key: bytes, handle: int) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.peers.round_trips import measure_round_trips
-from neuro.util.tasks import sleep_until_tick
+from neuro.util.tasks import Changes, Watcher
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
@@ -126,7 +126,9 @@ class _Target:
 class Topology:
     """Tracker of a node's distance to its peers and origins, and of who reaches the origins."""
 
-    def __init__(self, own: int, metadata: Metadata) -> None:
+    def __init__(self, own: int, metadata: Metadata, activity: Changes) -> None:
+        self._activity = activity  # Only requests can overload an origin.
+        self._changes = Changes()
         self._metadata = metadata
         self._targets: dict[str, _Target] = {}  # By HOST:PORT.
         self._origin_addresses: dict[str, str] = {}
@@ -148,16 +150,18 @@ class Topology:
         return {node: not self._get(at).has_failed for node, at in self._list_peers().items()}
 
     def refresh(self) -> None:
-        """Read the membership and the health reports now, instead of at the next poll."""
-        reports = self.read_reports()
+        """Read the membership and the health reports again. Call it when they change."""
+        reports, peers = self.read_reports(), self._list_peers()
         view = NetworkView(
             self._view.own,
-            {node: self._get(at).round_trip_s for node, at in self._list_peers().items()},
+            {node: self._get(at).round_trip_s for node, at in peers.items()},
             {url: self._get(at).round_trip_s for url, at in self._origin_addresses.items()},
             {node: report.origins_down for node, report in reports.items()},
             {node: report.origins_up for node, report in reports.items()},
             self.list_overloaded(),
         )
+        if view != self._view or peers.values() - self._targets.keys():
+            self._changes.notify()
         if view != self._view:
             self._view = view
             self.on_change()
@@ -166,9 +170,10 @@ class Topology:
         """Keep the view current until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._measure_forever())
+            watcher = Watcher(self._activity, POLL_S)
             while True:
                 self.refresh()
-                await sleep_until_tick(POLL_S)
+                await watcher.wait()
 
     def _get(self, address: str) -> _Target:
         return self._targets.get(address) or _Target()
@@ -190,6 +195,7 @@ class Topology:
         }
 
     async def _measure_forever(self) -> None:
+        watcher = Watcher(self._changes, POLL_S)
         while True:
             peers = self._list_peers().values()
             self._origin_addresses = self._list_origin_addresses()
@@ -204,4 +210,7 @@ class Topology:
                     target.samples_s.append(round_trip_s)
                 peer_interval_s = RETRY_INTERVAL_S if target.has_failed else PEER_INTERVAL_S
                 target.due_s = now_s + (peer_interval_s if address in peers else ORIGIN_INTERVAL_S)
-            await sleep_until_tick(POLL_S)
+            if results:
+                self.refresh()
+            due_s = min((target.due_s for target in self._targets.values()), default=math.inf)
+            await watcher.wait(due_in_s=due_s - asyncio.get_running_loop().time())

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 POLL_S: Final = 0.25
+SLOW_POLL_S: Final = 2.0
+"""Interval while the limit is more than two such intervals away."""
 
 
 class PurgeLogProgress(Protocol):
@@ -70,9 +72,10 @@ class PurgeLagMonitor:
 
     async def run(self) -> None:
         """Check the lag periodically until canceled."""
-        while True:
-            self.check(asyncio.get_running_loop().time())
-            await sleep_until_tick(POLL_S)
+        while self._lag_max_s:
+            self.check(now_s := asyncio.get_running_loop().time())
+            left_s = self._current_at_s + self._lag_max_s - now_s
+            await sleep_until_tick(SLOW_POLL_S if left_s > 2 * SLOW_POLL_S else POLL_S)
 
     def check(self, now_s: float) -> None:
         """Begin or end revalidation rounds according to the lag at `now_s`."""

@@ -177,10 +177,19 @@ def check_quorum(core: Core) -> None:
 
     Source: dissertation section 6.2.
     """
-    heard = core.heard_times()
-    silent_since = quorum.quorum_value(core.log.configuration, heard)
-    if core.now - silent_since > core.options.election_timeout_ms_min:
+    if core.now > _find_quorum_deadline_ms(core):
         become_follower(core, core.term, NO_NODE)
+
+
+def schedule_quorum_check(core: Core) -> None:
+    """Advance the next heartbeat if necessary, so that its interval does not delay a step-down."""
+    if core.now <= (deadline_ms := _find_quorum_deadline_ms(core)) < core.heartbeat_due_ms:
+        core.heartbeat_due_ms = deadline_ms + 1
+
+
+def _find_quorum_deadline_ms(core: Core) -> int:
+    silent_since = quorum.quorum_value(core.log.configuration, core.heard_times())
+    return silent_since + core.options.election_timeout_ms_min
 
 
 def _request_pre_votes(core: Core) -> None:

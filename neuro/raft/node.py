@@ -37,6 +37,7 @@ _LEADER_TICK_STEPS: Final = (
     leadership_transfer.resign_if_disk_stalled,
     leadership_transfer.on_tick,
     replication.on_tick,
+    election.schedule_quorum_check,
     membership.promote_caught_up,
 )
 """Steps that a leader runs on each tick, for as long as it remains leader."""

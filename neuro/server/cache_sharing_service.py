@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S
 from neuro.peers.object_directory_announcer import Announcer
 from neuro.purge.lag_monitor import PurgeLagMonitor
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import Changes, keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -61,6 +61,7 @@ class SharedCache:
         pattern_recorder: PatternPublisher | None = None,
         warmer: WarmupGate | None = None,
         *,
+        activity: Changes,
         purge_lag_max_ms: int,
     ) -> None:
         self._warmer = warmer
@@ -77,7 +78,7 @@ class SharedCache:
             now_s=asyncio.get_running_loop().time(),
         )
         self._lag_task: asyncio.Task[None] | None = None
-        self._announcer = Announcer(store, plane.metadata, plane.membership)
+        self._announcer = Announcer(store, plane.metadata, plane.membership, activity)
 
     def start(self) -> None:
         """Start announcing cached objects to peers, cache warming and access pattern recording.

@@ -220,7 +220,7 @@ class EdgeService:
 
     def enable_peer_sharing(self, parts: PeerServiceParts) -> None:
         """Enable fetching misses from peers and serving objects to them. Call before `start`."""
-        self.topology = Topology(parts.node, parts.control.metadata)
+        self.topology = Topology(parts.node, parts.control.metadata, self.access.activity)
         self.topology.list_origins = self._origins.keys
         self.topology.list_overloaded = self.overload.list_overloaded
         self.peers = PeerService(
@@ -298,10 +298,11 @@ class EdgeService:
             self._handler,
             self._engine_fetches.queries,
             on_fetch_event=self._engine_fetches.handle_event,
+            on_wake=self.access.wake,
             error_headers=error_headers.without(b"date"),
         )
         self._bridge.start()
-        self._buffer_monitor.start()
+        self._buffer_monitor.start(self.access.activity)
         self.agent.start()
         if self.peers is not None:
             self.stale_budget.pool.start(self.peers)

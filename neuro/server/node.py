@@ -282,7 +282,7 @@ class Node:
         edge.overload.start(edge.access, config.node.data_dir)
         await self._start_access_log(edge, access_log)
         await edge.start(partial(self._wait_for_cache, store))
-        self.policy.start()
+        self.policy.start(edge.access.activity)
         stack.push_async_callback(self.policy.stop)
         monitors.sampler.start(edge)
         stack.push_async_callback(monitors.sampler.stop)
@@ -524,7 +524,14 @@ class Node:
             )
         lag_ms = self._config.cluster.purge_lag_max_ms
         self.shared = SharedCache(
-            plane, shared, store, control, pattern_recorder, warmer, purge_lag_max_ms=lag_ms
+            plane,
+            shared,
+            store,
+            control,
+            pattern_recorder,
+            warmer,
+            activity=edge.access.activity,
+            purge_lag_max_ms=lag_ms,
         )
 
     def _lacks_sites(self) -> bool:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 
-INTERVAL_MS = 250
+from neuro.util.tasks import find_tick_delay_s
+
+INTERVAL_S = 0.5
+"""The interval of the worker's heartbeat, whose wake-ups this timer shares."""
 BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 
 
 class LoopLag:
-    """Histogram of event loop lag, sampled by a timer that fires four times per second."""
+    """Histogram of event loop lag, sampled by a timer that fires twice per second."""
 
     def __init__(self) -> None:
         self.bucket_counts = [0] * (len(BUCKETS_S) + 1)
@@ -21,7 +24,7 @@ class LoopLag:
     def start(self) -> None:
         """Start sampling the lag of the running event loop."""
         loop = asyncio.get_running_loop()
-        self._due_s = loop.time() + INTERVAL_MS / 1_000
+        self._due_s = loop.time() + find_tick_delay_s(INTERVAL_S)
         self._handle = loop.call_at(self._due_s, self._on_due)
 
     def stop(self) -> None:

@@ -1,7 +1,7 @@
 """Lazy loading of numpy, onnxruntime and torch in the single binary.
 
-The binary carries these packages in two separate archives, which are unpacked on first use and
-added to the import system. A node that only runs models never unpacks the one with torch. The
+The binary carries two archives, which are unpacked on first use: ONNX Runtime's library, and the
+packages for training. A node that only runs models never unpacks the one with torch. The
 Debian package and the image install them unpacked. An installation by pip imports them from its
 environment.
 """
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 Part = Literal["inference", "training"]
 """The subdirectory of each archive. The launcher unpacks it with `unpack-PART`; see
-zig/launcher/main.zig. Training also needs the packages for inference.
+zig/launcher/main.zig.
 """
 DIRECTORY_NAME: Final = "learning"
 """Directory next to the executable. In the single binary, it has only the licenses of the packages.
 The slim binary lacks it."""
 SEARCH_PATHS: Final = ("packages", "library", "library/lib-dynload")
-"""Subdirectories of a part: packages, and the standard library that they need."""
+"""Subdirectories for training: packages, and the standard library that they need."""
 _ENVIRONMENT: Final = {
     # Otherwise, onnxruntime stores a device ID and sends usage data to Microsoft.
     "ORT_DISABLE_TELEMETRY": "1",
@@ -69,8 +69,8 @@ def explain_missing(*packages: str) -> str | None:
 
 
 @functools.cache
-def enable_ml_packages(part: Part) -> bool:
-    """Make the bundled ML packages importable; return False if this build does not include them.
+def enable_training_packages() -> bool:
+    """Make the bundled torch and numpy importable; return False if this build lacks them.
 
     Call this before importing them in any installation, because it also configures them.
     The first call on a host takes seconds to unpack them, so never call this on an event loop.
@@ -81,12 +81,25 @@ def enable_ml_packages(part: Part) -> bool:
     os.environ.update(_ENVIRONMENT)
     if (directory := _find_bundle()) is None:
         return False
-    if part == "training":
-        enable_ml_packages("inference")
-    directory = directory / part if (directory / part).is_dir() else _unpack(part)
     sys.dont_write_bytecode = False  # Speeds up later imports of torch's many modules.
-    sys.meta_path.append(_BundleFinder(directory))
+    sys.meta_path.append(_BundleFinder(_open_part(directory, "training")))
     return True
+
+
+def find_onnx_runtime() -> Path:
+    """Return ONNX Runtime's shared library. This may unpack it, so do not call it on an event loop.
+
+    Raises:
+        MlUnavailable: It is not installed, or unpacking failed.
+    """
+    if reason := explain_missing("onnxruntime"):
+        raise MlUnavailable(reason)
+    os.environ.update(_ENVIRONMENT)
+    bundle = _find_bundle()
+    for directory in [_open_part(bundle, "inference") / "packages"] if bundle else sys.path:
+        for library in Path(directory).glob("onnxruntime/capi/libonnxruntime.so*"):
+            return library
+    raise MlUnavailable("the package onnxruntime does not contain `libonnxruntime.so`")
 
 
 def _find_bundle() -> Path | None:
@@ -94,14 +107,18 @@ def _find_bundle() -> Path | None:
     return directory if getattr(sys, "frozen", False) and directory.is_dir() else None
 
 
-def _unpack(part: Part) -> Path:
+@functools.cache
+def _open_part(bundle: Path, part: Part) -> Path:
     """Have the launcher unpack the packages unless it has done so, and return their directory."""
+    if (bundle / part).is_dir():
+        return bundle / part
     command = [os.environ.get("NEUROCACHE_PROGRAM", ""), f"unpack-{part}"]
     try:
         result = subprocess.run(command, capture_output=True, check=True)  # noqa: S603
         directory = Path(os.fsdecode(result.stdout))
         # Hold a shared lock until exit, so that a newer build does not delete the directory.
         fcntl.flock(os.open(directory, os.O_RDONLY | os.O_DIRECTORY), fcntl.LOCK_SH)
+        directory.stat()  # A cleanup may have had the lock first.
     except (OSError, subprocess.CalledProcessError) as error:
         output = getattr(error, "stderr", b"").decode(errors="replace")
         reason = output.partition("\n")[0].removeprefix("neurocache: ") or error

@@ -1,4 +1,4 @@
-"""Helpers for long-running asyncio tasks: restart after a failure, and safe waiting for a thread.
+"""Helpers for long-running asyncio tasks: restart after a failure, and waiting without polling.
 
 A loop that died silently would leave a node that looks healthy but has stopped part of its work.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 if TYPE_CHECKING:
@@ -18,6 +19,8 @@ _T = TypeVar("_T")
 
 _POLL_S: Final = 0.02
 _ROUNDING_S: Final = 0.002
+IDLE_S: Final = 5.0
+"""Longest sleep of a task that waits for changes. It covers the inputs that nothing announces."""
 RESTART_DELAY_S: Final = 1.0
 """Delay before a failed loop restarts, so that a persistent error does not flood the log."""
 
@@ -80,3 +83,52 @@ def find_tick_delay_s(interval_s: float) -> float:
     # uvloop rounds to milliseconds, so the previous sleep may have ended just before its tick.
     now_s = asyncio.get_running_loop().time()
     return interval_s - (now_s + _ROUNDING_S) % interval_s + _ROUNDING_S
+
+
+class Changes:
+    """A source of notifications for tasks that work in ticks, and sleep while nothing happens."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sleepers: set[asyncio.Future[bool]] = set()
+
+    def notify(self) -> None:
+        """Give every `Watcher` another tick, including one whose task is not waiting right now."""
+        self.count += 1
+        while self.sleepers:
+            _resolve(self.sleepers.pop(), True)
+
+
+class Watcher:
+    """One task's wait for `Changes`. The first wait always ends at the next tick."""
+
+    def __init__(self, changes: Changes, tick_s: float, idle_s: float = IDLE_S) -> None:
+        self._changes, self._tick_s, self._idle_s = changes, tick_s, idle_s
+        self._seen_count = -1
+
+    async def wait(self, *, is_busy: bool = False, due_in_s: float = math.inf) -> None:
+        """Sleep until the first tick after a change or after `due_in_s`, but at most for `idle_s`.
+
+        Args:
+            is_busy: Whether the task needs the next tick even without a change.
+        """
+        if is_busy or self._seen_count != self._changes.count or await self._sleep(due_in_s):
+            await sleep_until_tick(self._tick_s)
+        self._seen_count = self._changes.count
+
+    async def _sleep(self, due_in_s: float) -> bool:
+        """Return True at a change or at the deadline, and False at the end of `idle_s`."""
+        loop, idle_s = asyncio.get_running_loop(), find_tick_delay_s(self._idle_s)
+        woken: asyncio.Future[bool] = loop.create_future()
+        timer = loop.call_later(min(due_in_s, idle_s), _resolve, woken, due_in_s < idle_s)
+        self._changes.sleepers.add(woken)
+        try:
+            return await woken
+        finally:
+            timer.cancel()
+            self._changes.sleepers.discard(woken)
+
+
+def _resolve(future: asyncio.Future[bool], result: bool) -> None:
+    if not future.done():
+        future.set_result(result)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -12,6 +13,8 @@ from pathlib import Path
 
 import pytest
 import single_binary
+
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -131,7 +134,7 @@ def test_killed_start_is_repaired_by_the_next(program: Path, tmp_path: Path) -> 
 def test_builds_live_side_by_side_and_old_ones_go(
     program: Path, folder: Path, tmp_path: Path
 ) -> None:
-    """Running builds are kept, and so is the most recently used of the others."""
+    """Running builds are kept until they have exited. All others are removed."""
     cache = tmp_path / "cache"
     running = start(program, cache, "wait")
     assert running.stdout is not None
@@ -147,7 +150,11 @@ def test_builds_live_side_by_side_and_old_ones_go(
             assert run(tmp_path / f"file{number}", cache)[0] == 7
             (new,) = {path.name for path in builds(cache)} - set(names)
             names.append(new)
-        assert {path.name for path in builds(cache)} == {kept.name, names[2], names[3]}
+        assert {path.name for path in builds(cache)} == {kept.name, names[3]}
+        running.kill()
+        running.wait()
+        assert run(tmp_path / "file2", cache, "remove-unused") == (0, "", "")
+        assert [path.name for path in builds(cache)] == [names[3]]
     finally:
         running.kill()
         running.communicate()
@@ -329,4 +336,31 @@ def test_training_packages_are_unpacked_on_demand(
         status, out, _ = run(full, cache, "unpack-training")
         assert status == 0
         assert (Path(out) / "packages" / "torch.py").read_text() == "result = 42"
+    (older := cache / "training" / ("0" * 32)).mkdir()
+    assert run(full, cache, "remove-unused")[0] == 0
+    assert (older.exists(), Path(out).exists()) == (False, True)
     assert run(program, cache, "unpack-training")[:2] == (3, ""), "this one has no such part"
+
+
+@pytest.mark.root
+def test_uninstall_guide_removes_the_files_of_all_users(program: Path) -> None:
+    guide = (ROOT / "docs/getting-started/install.md").read_text().partition("## Uninstall")[2]
+    as_user, as_root = re.findall(r"(?s)```sh\n(.*?)```", guide)[:2]
+    places = "/root /home /var /usr/local"
+    script = f"""set -e
+        exec < {program}
+        for place in {places} /etc; do mount -n -t tmpfs -o mode=755 tmpfs $place; done
+        mkdir -p /usr/local/bin /home/user /var/lib/neurocache /var/tmp
+        cat > /usr/local/bin/neurocache && chmod +x /usr/local/bin/neurocache
+        for home in /root /home/user /var/lib/neurocache /missing; do
+            HOME=$home /usr/local/bin/neurocache > /dev/null || [ $? = 7 ]
+        done
+        systemctl() {{ :; }}; userdel() {{ :; }}
+        HOME=/home/user; {as_user}
+        HOME=/root; {as_root}
+        find {places} -path '*neurocache*'"""
+    command, environment = ["unshare", "--mount", "sh", "-c", script], {"PATH": "/usr/bin:/bin"}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    if "unshare" in done.stderr or "mount:" in done.stderr:
+        pytest.skip("nothing can be mounted here")
+    assert (done.returncode, done.stdout) == (0, ""), done.stderr

@@ -28,7 +28,7 @@ ALLOWED_IMPORTERS = {
     "fastapi": {"admin"},
     "lexicon": {"tls/dns_challenge_worker.py"},
     "onnx": {"learning/gpt/pretraining.py"},
-    "onnxruntime": {"learning/gpt/inference.py"},
+    "onnxruntime": set(),
     "prometheus_client": {
         "admin",
         "overload/metrics.py",
@@ -145,7 +145,7 @@ def test_dependencies_are_declared_and_used() -> None:
     for requirement in (*PROJECT["project"]["dependencies"], *optional):
         name = re.split(r"[<>=!~\[; ]", requirement)[0]
         declared.add(PUBLIC_PACKAGES.get(name, name))
-    used = defaultdict(set)
+    used = defaultdict(set, onnxruntime={"neuro/learning/gpt/onnx_runtime.py"})  # As a C library.
     for file, names in find_product_imports().items():
         for name in names:
             top = name.split(".")[0]

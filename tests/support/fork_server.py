@@ -27,7 +27,13 @@ from pathlib import Path
 from neuro.util.linux_process import Prctl, prctl
 
 _MESSAGE_BYTES_MAX = 1 << 18
-_PRELOADED = ("neuro.cli.main", "neuro.cli.serve", "neuro.admin.server", "neuro.server.lifecycle")
+_PRELOADED = (
+    "neuro.cli.main",
+    "neuro.cli.serve",
+    "neuro.admin.app",
+    "neuro.admin.server",
+    "neuro.server.lifecycle",
+)
 _STARTUP_PREFIXES = ("LD_", "PYTHON", "LC_", "LANG", "TZ", "MALLOC_", "GLIBC_")
 """Environment variables that take effect only when a process is executed."""
 _lock = threading.Lock()

@@ -830,7 +830,8 @@ typedef struct nc_access {   /* access record: 64 bytes per request, however it 
 
 /*
  * Pop up to `count` access records and return their number. Single consumer. Producers never block:
- * when a ring is full, records are dropped and counted.
+ * when a ring is full, records are dropped and counted. After a call that returns 0, the next
+ * record makes the event descriptor readable, unless it is added during that call.
  */
 uint32_t nc_engine_poll_access(nc_engine *engine, nc_access *out, uint32_t count);
 

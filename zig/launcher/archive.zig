@@ -18,7 +18,8 @@ pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!
     const context = c.ZSTD_createDCtx() orelse return Error.Damaged;
     const buffer = struct {
         var packed_bytes: [256 << 10]u8 = undefined;
-        var plain: [1 << 20]u8 = undefined;
+        /// Larger writes create larger folios, of which the kernel may map more than is used.
+        var plain: [64 << 10]u8 = undefined;
     };
     var reader: Reader = .{ .directory = directory };
     var taken: u64 = 0;

@@ -29,8 +29,6 @@ const Trailer = extern struct {
 
 const Part = struct { offset: u64, size: u64, id: [32]u8 };
 
-const starts_max = 3;
-
 pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.c) c_int {
     if (std.mem.eql(u8, std.mem.span(arguments[1] orelse ""), "serve")) blockControlSignals();
     const self_fd = c.open("/proc/self/exe", c.O_RDONLY | c.O_CLOEXEC);
@@ -47,26 +45,36 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
         if (std.mem.eql(u8, word, "unpack-" ++ optional.name))
             return unpackOptional(root, self_fd, part, index);
     }
+    if (std.mem.eql(u8, word, "remove-unused")) {
+        removeUnused(root, self_fd, part);
+        return 0;
+    }
     var path_buffer: libc.Path = undefined;
     const path = libc.join(&path_buffer, "{s}/{s}", .{ root, part.id });
     const program = libc.join(&buffer[1], "{s}/neurocache", .{path});
-    for (0..starts_max) |_| {
-        const held = unpack_dir.hold(path) orelse {
-            unpack_dir.make(root, &part.id, self_fd, part.offset, part.size);
-            continue;
-        };
-        unpack_dir.check(path);
-        _ = c.execv(program, @ptrCast(arguments));
-        const code = libc.errno();
-        _ = c.close(held);
-        if (code == c.ENOENT) continue; // A concurrent cleanup removed it.
-        const cause = if (code == c.EACCES)
-            "programs may not run there (noexec?)"
-        else
-            libc.reason(code);
-        libc.fail("cannot start {s}: {s}", .{ program, cause }, unpack_dir.directory_hint);
+    if (unpack_dir.hold(path) == null) {
+        removeUnused(root, self_fd, part);
+        _ = unpack_dir.make(root, &part.id, self_fd, part.offset, part.size);
     }
-    libc.fail("{s} has no program", .{path}, "Remove that folder, and start again");
+    unpack_dir.check(path);
+    _ = c.execv(program, @ptrCast(arguments));
+    const cause = switch (libc.errno()) {
+        c.ENOENT => libc.fail("{s} has no program", .{path}, "Remove that folder, and start again"),
+        c.EACCES => "programs may not run there (noexec?)",
+        else => |code| libc.reason(code),
+    };
+    libc.fail("cannot start {s}: {s}", .{ program, cause }, unpack_dir.directory_hint);
+}
+
+/// Remove the unpacked parts of other builds, unless a process uses them.
+fn removeUnused(root: [:0]const u8, self_fd: c_int, program: Part) void {
+    unpack_dir.removeUnused(root, &program.id);
+    var part = program;
+    var buffer: libc.Path = undefined;
+    for (optional_parts) |optional| {
+        part = findPart(self_fd, part.offset, optional.magic) orelse return;
+        unpack_dir.removeUnused(libc.join(&buffer, "{s}/{s}", .{ root, optional.name }), &part.id);
+    }
 }
 
 /// Keep the signals that control a node pending until its supervisor handles them, because their
@@ -104,9 +112,9 @@ fn unpackOptional(above: [:0]const u8, self_fd: c_int, program: Part, index: usi
     const root = libc.join(&buffer[0], "{s}/{s}", .{ above, optional_parts[index].name });
     _ = c.mkdir(root, 0o700);
     const path = libc.join(&buffer[1], "{s}/{s}", .{ root, part.id });
-    while (true) {
-        if (unpack_dir.hold(path)) |_| break;
-        unpack_dir.make(root, &part.id, self_fd, part.offset, part.size);
+    if (unpack_dir.hold(path) == null) {
+        removeUnused(above, self_fd, program);
+        _ = unpack_dir.make(root, &part.id, self_fd, part.offset, part.size);
     }
     unpack_dir.check(path);
     return if (libc.writeAll(1, path)) 0 else 1;

@@ -84,22 +84,36 @@ pub fn hold(path: [:0]const u8) ?c_int {
         libc.fail("cannot open {s}: {s}", .{ path, libc.reason(code) }, directory_hint);
     }
     _ = c.flock(fd, c.LOCK_SH);
-    _ = c.futimens(fd, null); // Record the last use. A read-only cache is never cleaned up.
-    return fd;
+    const inode = findInode(c.AT_FDCWD, path);
+    if (inode != 0 and inode == findInode(fd, ".")) return fd;
+    _ = c.close(fd); // A cleanup had the lock first.
+    return null;
 }
 
-/// Unpack a build under an exclusive lock. Concurrent launchers wait and reuse the result.
-pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: u64) void {
-    var buffer: [3]libc.Path = undefined;
-    const lock_path = libc.join(&buffer[0], "{s}/lock", .{root});
+fn findInode(directory: c_int, path: [:0]const u8) u64 {
+    var info: std.os.linux.Statx = undefined;
+    const status = std.os.linux.statx(directory, path, 0, .{ .INO = true }, &info);
+    return if (status == 0) info.ino else 0;
+}
+
+/// Take the exclusive lock for changes of `root`, or return null and set `errno`.
+fn lockRoot(root: [:0]const u8) ?c_int {
+    var buffer: libc.Path = undefined;
     const flags = c.O_RDWR | c.O_CREAT | c.O_CLOEXEC;
-    const lock = c.open(lock_path, flags, @as(c_uint, 0o600));
-    if (lock < 0) failUnpack(root, libc.errno());
+    const lock = c.open(libc.join(&buffer, "{s}/lock", .{root}), flags, @as(c_uint, 0o600));
+    if (lock < 0) return null;
     while (c.flock(lock, c.LOCK_EX) != 0 and libc.errno() == c.EINTR) {}
+    return lock;
+}
+
+/// Unpack a build and `hold` it. Concurrent launchers wait and reuse the result.
+pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: u64) c_int {
+    var buffer: [2]libc.Path = undefined;
+    const lock = lockRoot(root) orelse failUnpack(root, libc.errno());
     defer _ = c.close(lock);
-    const path = libc.join(&buffer[1], "{s}/{s}", .{ root, id });
-    if (c.access(path, c.X_OK) == 0) return;
-    const staging = libc.join(&buffer[2], "{s}/new", .{root});
+    const path = libc.join(&buffer[0], "{s}/{s}", .{ root, id });
+    if (hold(path)) |held| return held;
+    const staging = libc.join(&buffer[1], "{s}/new", .{root});
     removeTree(staging);
     checkFreeSpace(root, size * expansion_max);
     // The user of `node.user` must be able to read the files. The parent directory is private.
@@ -123,7 +137,7 @@ pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: 
         failUnpack(root, code);
     }
     _ = c.close(fd);
-    removeOlder(root, id);
+    return hold(path) orelse failUnpack(root, libc.errno());
 }
 
 /// Exit instead of filling a file system, on which a running node may have its Raft log.
@@ -149,43 +163,27 @@ pub fn check(path: [:0]const u8) void {
     dir_ownership.check(path, .ours) catch |problem| failRoot(path, problem);
 }
 
-/// Remove other builds, except the most recently used one and any that are running.
-fn removeOlder(root: [:0]const u8, id: []const u8) void {
+/// Remove the builds other than `id` that no process holds. Their binaries can unpack them again.
+pub fn removeUnused(root: [:0]const u8, id: []const u8) void {
     var buffer: [2]libc.Path = undefined;
-    var newest: [32]u8 = undefined;
-    var newest_at: i64 = -1;
-    for ([_]bool{ false, true }) |is_second| {
-        const directory = c.opendir(root) orelse return;
-        defer _ = c.closedir(directory);
-        while (c.readdir(directory)) |entry| {
-            const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.*.d_name)), 0);
-            if (name.len != 32 or std.mem.eql(u8, name, id)) continue;
-            const path = libc.join(&buffer[0], "{s}/{s}", .{ root, name });
-            const flags = c.O_RDONLY | c.O_DIRECTORY | c.O_CLOEXEC;
-            const fd = c.open(path, flags);
-            if (fd < 0) continue;
-            defer _ = c.close(fd);
-            if (c.flock(fd, c.LOCK_EX | c.LOCK_NB) != 0) continue;
-            if (!is_second) {
-                const used_at = modifiedAt(path);
-                if (used_at <= newest_at) continue;
-                newest_at = used_at;
-                @memcpy(&newest, name);
-            } else if (!std.mem.eql(u8, name, &newest)) {
-                // Rename first, so that a partly deleted program cannot be started.
-                const old = libc.join(&buffer[1], "{s}/new", .{root});
-                if (c.rename(path, old) == 0) removeTree(old);
-            }
-        }
+    const lock = lockRoot(root) orelse return;
+    defer _ = c.close(lock);
+    const staging = libc.join(&buffer[0], "{s}/new", .{root});
+    removeTree(staging);
+    const directory = c.opendir(root) orelse return;
+    defer _ = c.closedir(directory);
+    while (c.readdir(directory)) |entry| {
+        const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.*.d_name)), 0);
+        const is_build = name.len == 32 and std.mem.trim(u8, name, "0123456789abcdef").len == 0;
+        if (!is_build or std.mem.eql(u8, name, id)) continue;
+        const path = libc.join(&buffer[1], "{s}/{s}", .{ root, name });
+        const fd = c.open(path, c.O_RDONLY | c.O_DIRECTORY | c.O_CLOEXEC);
+        if (fd < 0) continue;
+        defer _ = c.close(fd);
+        if (c.flock(fd, c.LOCK_EX | c.LOCK_NB) != 0) continue;
+        // Rename first, so that a partly deleted program cannot be started.
+        if (c.rename(path, staging) == 0) removeTree(staging);
     }
-}
-
-/// Return the modification time in nanoseconds, since two builds may start within a second.
-fn modifiedAt(path: [:0]const u8) i64 {
-    var info: std.os.linux.Statx = undefined;
-    const linux = std.os.linux;
-    const status = linux.statx(linux.AT.FDCWD, path, 0, .{ .MTIME = true }, &info);
-    return if (status == 0) info.mtime.sec * std.time.ns_per_s + info.mtime.nsec else 0;
 }
 
 fn removeTree(path: [:0]const u8) void {

@@ -1,9 +1,13 @@
 //! Root of the native library: lists the modules that export the C ABI and sets the panic handler.
 
+const std = @import("std");
 const builtin = @import("builtin");
 const crash_report = @import("crash_report.zig");
 
 pub const panic = crash_report.panic;
+/// The signal stack is thread-local data, which glibc zeroes for every thread. A crash report needs
+/// two signal frames of up to 12 KiB and the unwinder.
+pub const std_options: std.Options = .{ .signal_stack_size = 64 << 10 };
 pub const abi_version: u32 = 25;
 
 export fn nc_abi_version() u32 {

@@ -15,7 +15,7 @@ from neuro.cluster.metadata import Op, make_command
 from neuro.cluster.metadata.member_reports import MemberReports
 from neuro.errors import NeuroCacheError
 from neuro.raft import NotLeader
-from neuro.util.tasks import sleep_until_tick
+from neuro.util.tasks import Changes, Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -45,6 +45,7 @@ class RaftLog:
         self._bootstrap_id = ""
         self._reports = MemberReports()
         self._on_applied: Signal[[]] = Signal()
+        self._log_changes, self._leader_changes = Changes(), Changes()
         self._seen: tuple[bytes, NodeRegistry, int] | None = None
         self.close = replica.subscribe(self)
 
@@ -78,8 +79,10 @@ class RaftLog:
 
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""
-        while not self._replica.status().is_removed:
-            await sleep_until_tick(MEMBERSHIP_POLL_S)
+        watcher = Watcher(self._leader_changes, MEMBERSHIP_POLL_S)
+        while not (status := self._replica.status()).is_removed:
+            # A member learns of its removal only while it has no leader.
+            await watcher.wait(is_busy=not status.leader.node)
 
     async def wait_for_peers(self) -> None:
         """Wait until the cluster has a second member.
@@ -87,8 +90,9 @@ class RaftLog:
         The node registers only then, so that a single node does not fill its log with lease
         renewals.
         """
+        watcher = Watcher(self._log_changes, MEMBERSHIP_POLL_S)
         while len(self._replica.configuration().members()) < 2:
-            await sleep_until_tick(MEMBERSHIP_POLL_S)
+            await watcher.wait()
 
     async def wait_current(self) -> None:
         """Wait until a read barrier succeeds, so the local replica is up to date."""
@@ -123,6 +127,7 @@ class RaftLog:
 
     def on_applied(self, _index: int) -> None:
         """Notify listeners if the metadata changed. Most applied entries are KV commands."""
+        self._log_changes.notify()
         machine = self._state.metadata
         registry = machine.registry
         # Every command changes the hash chain, and only the node registry changes with time.
@@ -133,7 +138,9 @@ class RaftLog:
 
     def on_restored(self, _index: int) -> None:
         """Notify listeners that a snapshot has replaced the state."""
+        self._log_changes.notify()
         self._on_applied()
 
-    def on_leadership(self, term: int, leader: int, is_leader: bool) -> None:
-        """Ignore leadership changes."""
+    def on_leadership(self, _term: int, _leader: int, _is_leader: bool) -> None:
+        """Wake the wait for this node's removal."""
+        self._leader_changes.notify()

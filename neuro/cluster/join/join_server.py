@@ -39,6 +39,7 @@ from neuro.kvstore.mtls.certificates import CertificateError, is_witness, read_i
 from neuro.kvstore.mtls.trust_store import has_signed
 from neuro.kvstore.replica.interfaces import format_member_address, split_member_address
 from neuro.kvstore.server.handlers import parse_flag, parse_number
+from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -260,7 +261,7 @@ class JoinServer:
     async def run_admission_loop(self) -> None:
         """While leader, apply the membership changes for redeemed tokens. Runs until canceled."""
         while True:
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
             if self._driver.node.leader == self._driver.node.id:
                 with contextlib.suppress(NeuroCacheError):  # The next poll or leader retries.
                     await self.update_keys()

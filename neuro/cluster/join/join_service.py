@@ -20,7 +20,7 @@ from neuro.cluster.join.removal_check import RemovalCheck
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import RaftError
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 from neuro.util.units import unmap_ipv4
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class JoinService:
     async def _block_abandoned_ids(self, server: JoinServer) -> None:
         while True:
             self._transport.block_nodes(server.list_abandoned_ids())
-            await asyncio.sleep(POLL_S)
+            await sleep_until_tick(POLL_S)
 
     async def _import_ca(self, ca: ManagedCa) -> None:
         while (state := ca.find()) is None or state.key_list is None:

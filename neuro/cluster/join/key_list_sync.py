@@ -35,7 +35,7 @@ from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.kvstore.transport import DialState
-from neuro.util.tasks import finish_in_thread
+from neuro.util.tasks import finish_in_thread, sleep_until_tick
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class KeyListSync:
         pushes: dict[int, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
-                await asyncio.sleep(POLL_S)
+                await sleep_until_tick(POLL_S)
                 node, key_list = self._driver.node, self.current
                 if key_list is None or node.is_removed:
                     continue

@@ -20,6 +20,7 @@ from neuro.errors import UnitError
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.raft.messages import PreVoteReply
+from neuro.util.tasks import Watcher
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -48,12 +49,13 @@ class RemovalCheck:
     async def run(self) -> None:
         """Check periodically, until this member is removed or the task is canceled."""
         node = self._driver.node
+        watcher = Watcher(self._driver.member_changes, POLL_S)
         while not node.is_removed:
             if not node.leader:
                 known = {*(node.configuration.members() or self._driver.seeds)}
                 others = known - {node.id, *node.configuration.witnesses}
                 await asyncio.gather(*map(self._check_at, others))
-            await asyncio.sleep(POLL_S)
+            await watcher.wait(is_busy=not node.leader)
 
     async def _check_at(self, peer: int) -> None:
         driver, node, key_list = self._driver, self._driver.node, get_key_list(self._trust)

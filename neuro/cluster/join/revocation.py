@@ -21,7 +21,7 @@ from neuro.errors import ConfigError, NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.server.handlers import parse_flag
 from neuro.raft import NotLeader
-from neuro.util.tasks import sleep_until_tick
+from neuro.util.tasks import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -45,6 +45,7 @@ class RemovedMemberGuard:
     def __init__(self, driver: Driver[Any], trust: TrustStore, *, is_managed: bool) -> None:
         """With `is_managed`, hosts that have not become members yet are rejected too."""
         self._node = driver.node
+        self._watcher = Watcher(driver.member_changes, POLL_S)
         self._trust = trust
         self._is_managed = is_managed
         trust.is_member = self._is_accepted
@@ -53,7 +54,7 @@ class RemovedMemberGuard:
         """Close the connections of removed members. A removal may take two configurations."""
         configuration = self._node.configuration
         while True:
-            await sleep_until_tick(POLL_S)
+            await self._watcher.wait()
             before, configuration = configuration, self._node.configuration
             if configuration != before:
                 self._trust.recheck_connections()
@@ -81,11 +82,13 @@ class SecretRotation:
 
     async def run(self) -> None:
         """Rotate whenever it is due, until canceled."""
+        watcher, is_busy = Watcher(self._driver.member_changes, POLL_S), False
         while True:
-            await sleep_until_tick(POLL_S)
+            await watcher.wait(is_busy=is_busy or self._driver.node.is_change_pending)
             is_due = self._issuer is not None and self._issuer.ca.is_rotation_due()
             is_leader = self._driver.node.leader == self._driver.node.id
-            if is_leader and (is_due or self._make_generation() != self._read_generation()):
+            is_busy = is_leader and (is_due or self._make_generation() != self._read_generation())
+            if is_busy:
                 with contextlib.suppress(NeuroCacheError):  # The next poll or leader retries.
                     await self._rotate(is_requested=False)
 

@@ -40,7 +40,7 @@ from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import NeuroCacheError, StartError
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.driver.clock_tick_proposer import TickProposer
-from neuro.kvstore.driver.raft_driver import COMMIT_DELAY_MS, Driver
+from neuro.kvstore.driver.raft_driver import COMMIT_DELAY_MS, HEARTBEAT_MS, Driver
 from neuro.kvstore.driver.settings import DriverSettings
 from neuro.kvstore.log.filesystem_interface import DiskFull, RealDisk
 from neuro.kvstore.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
@@ -211,7 +211,7 @@ class RaftControlPlane:
         self, stack: contextlib.AsyncExitStack, driver: Driver[CommandResult]
     ) -> ClusterControlPlane:
         """Start the clock ticks and the cache's control plane, which a witness does not run."""
-        clock = TickProposer(driver, self._state, self._clock)
+        clock = TickProposer(driver, self._state, self._clock, self._state.choose_lease_tick_ms)
         clock.start()
         stack.push_async_callback(clock.close)
         log = RaftLog(driver, self._state)
@@ -304,7 +304,11 @@ class RaftControlPlane:
                 bootstrap,
                 self._state,
                 transport,
-                options=Options(commit_delay_ms=COMMIT_DELAY_MS, lease_reads=has_lease),
+                options=Options(
+                    heartbeat_ms=HEARTBEAT_MS,
+                    commit_delay_ms=COMMIT_DELAY_MS,
+                    lease_reads=has_lease,
+                ),
                 settings=settings,
                 seeds=seeds,
                 # The boot clock includes suspended time, during which a lease may expire.

@@ -21,6 +21,7 @@ from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
 from neuro.cluster.metadata.tables import PatternTable, SecretTable
 from neuro.kvstore.state_machine import CommandResult, KvStateMachine
+from neuro.kvstore.state_machine.clock_tick_scheduler import LEASE_TICK_MS
 
 MAGIC: Final = b"NCS1"
 HEAD_VERSION: Final = 1
@@ -62,6 +63,18 @@ class ReplicatedState:
     def session_count(self) -> int:
         """Number of open KV client sessions."""
         return self.keys.session_count
+
+    def choose_lease_tick_ms(self) -> int:
+        """Return the interval of the clock's ticks, each of which every member writes to disk.
+
+        Ticks are rare while there are only node leases, and none is close to its deadline. A
+        renewal counts from the last tick, so such a lease can end up to 1/4 of its TTL early.
+        """
+        registry = self.metadata.registry
+        if self.keys.lease_count or registry.dirty_mask:
+            return LEASE_TICK_MS
+        left_ms = min((each.deadline_ms - self.time_ms for each in registry.live()), default=0)
+        return max(LEASE_TICK_MS, left_ms // 4)
 
     def apply(self, index: int, term: int, payload: bytes) -> CommandResult:
         """Apply a committed command to the KV store or the metadata, and return its result."""

@@ -7,21 +7,19 @@ Leases and sessions must expire through the log, not by any one member's clock.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.state_machine import Ticker
-from neuro.util.tasks import sleep_until_tick
+from neuro.kvstore.state_machine.clock_tick_scheduler import LEASE_TICK_MS
 
 if TYPE_CHECKING:
     from neuro.kvstore.replica.interfaces import Replica
     from neuro.kvstore.state_machine import CommandResult
     from neuro.util.clock import Clock
-
-POLL_S: Final = 0.1
-"""Polling interval in seconds, which is the precision of the ticks."""
 
 _logger = logging.getLogger(__name__)
 
@@ -49,8 +47,14 @@ class TickProposer:
     """Background task that proposes clock ticks while this member is the leader."""
 
     def __init__(
-        self, replica: Replica[CommandResult], machine: TimedMachine, clock: Clock
+        self,
+        replica: Replica[CommandResult],
+        machine: TimedMachine,
+        clock: Clock,
+        choose_lease_tick_ms: Callable[[], int] = lambda: LEASE_TICK_MS,
     ) -> None:
+        self._choose_lease_tick_ms = choose_lease_tick_ms
+        self._planned_lease_count = -1  # The number for which the task is waiting for a tick.
         self._replica = replica
         self._machine = machine
         self._clock = clock
@@ -82,7 +86,7 @@ class TickProposer:
 
         Waiting for the next poll would leave the time until then uncounted.
         """
-        if self._is_needed:
+        if (self._machine.lease_count if self._is_needed else -1) != self._planned_lease_count:
             self._has_changed.set()
         if self._leads:
             self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
@@ -108,6 +112,18 @@ class TickProposer:
             machine.time_ms, machine.lease_count, machine.session_count, now_ms
         )
 
+    async def _wait_until_due(self) -> None:
+        """Wait for the next tick, or for a change of the leader or of the number of leases."""
+        now_ms, count = self._clock.monotonic_ms(), self._machine.lease_count
+        self._ticker.observe(self._machine.time_ms, now_ms)
+        self._ticker.lease_tick_ms = self._choose_lease_tick_ms()
+        self._planned_lease_count = count
+        self._has_changed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(max(1, self._ticker.find_due_ms(count) - now_ms) / 1_000):
+                await self._has_changed.wait()
+        self._planned_lease_count = -1
+
     async def _run(self) -> None:
         while True:
             while not self._is_needed:
@@ -116,7 +132,7 @@ class TickProposer:
                 # The time without leases must not count toward the first one.
                 self._ticker.stop()
                 self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
-            await sleep_until_tick(POLL_S)
+            await self._wait_until_due()
             payload = self._poll() if self._leads else None
             if payload is None:
                 continue

@@ -72,13 +72,18 @@ from neuro.raft import (
     Term,
 )
 from neuro.util.clock import Clock, SystemClock
+from neuro.util.tasks import Changes
 
 ResultT = TypeVar("ResultT")
 COMMIT_DELAY_MS = 10
 """Delay before a leader sends a commit index on its own. Longer than a write, so that under load
 appends carry it, but too short to be noticed by a watch on a follower.
 """
-SOLE_MEMBER_TICK_MS = 500
+HEARTBEAT_MS = 250
+"""Heartbeats are most of the cost of an idle cluster. The transports retransmit lost messages, and
+the election timeout alone determines how soon a failure is detected.
+"""
+SOLE_MEMBER_TICK_MS = 1_000
 """A leader without peers sends no heartbeats, so its timer shares the wake-ups of other tasks."""
 
 
@@ -109,6 +114,7 @@ class Driver(Generic[ResultT]):
         self.waiters: Waiters[ResultT] = Waiters()
         self.vote_gate = VoteGate(storage.identity, bootstrap.initial_members)
         self.listeners: tuple[ReplicaListener, ...] = ()
+        self.member_changes = Changes()  # Notified when the configuration or the leader changes.
         self.leader_change_count = self.restore_count = 0
         self.client_port = 0  # 0 until the client API is listening.
         self.ended: asyncio.Future[str] = self.loop.create_future()
@@ -187,7 +193,8 @@ class Driver(Generic[ResultT]):
                 bootstrap,
                 machine,
                 transport,
-                options=options or Options(commit_delay_ms=COMMIT_DELAY_MS),
+                options=options
+                or Options(heartbeat_ms=HEARTBEAT_MS, commit_delay_ms=COMMIT_DELAY_MS),
                 settings=settings or DriverSettings(),
                 seeds=seeds or {},
                 clock=clock or SystemClock(),
@@ -452,6 +459,7 @@ class Driver(Generic[ResultT]):
 
     def _on_leadership(self, leadership: Leadership) -> None:
         self.leader_change_count += bool(leadership.leader)
+        self.member_changes.notify()
         if not leadership.is_leader:
             self.conditions.check()
             self.waiters.lose_leadership()
@@ -502,6 +510,7 @@ class Driver(Generic[ResultT]):
         configuration = self.node.configuration
         if configuration is not self._configuration:
             self._configuration = configuration
+            self.member_changes.notify()
             peers = list_peers(configuration, self.seeds, self.node.id)
             self.transport.set_peers(peers, configuration.bootstrap_id)
 
@@ -542,7 +551,7 @@ class Driver(Generic[ResultT]):
         ):
             self.node.campaign(self.now_ms)
             self.wake()
-            pause_ms = self.options.heartbeat_ms
+            pause_ms = self.options.election_timeout_ms_min // 10
             self.loop.call_later(
                 pause_ms / 1_000, self._start_first_election, term, left_ms - pause_ms
             )

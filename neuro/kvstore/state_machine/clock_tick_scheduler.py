@@ -26,10 +26,11 @@ class Ticker:
     Each member has its own. `now_ms` arguments are that member's monotonic time.
     """
 
-    __slots__ = ("_measured_from_ms", "_proposed_at_ms", "_time_ms")
+    __slots__ = ("_measured_from_ms", "_proposed_at_ms", "_time_ms", "lease_tick_ms")
 
     def __init__(self) -> None:
         self._time_ms: int | None = None
+        self.lease_tick_ms = LEASE_TICK_MS
         self._measured_from_ms = 0
         self._proposed_at_ms: int | None = None
 
@@ -48,6 +49,11 @@ class Ticker:
         self._time_ms, self._measured_from_ms, self._proposed_at_ms = time_ms, now_ms, None
         return True
 
+    def find_due_ms(self, lease_count: int) -> int:
+        """Return the time of the next tick, if there are leases or sessions."""
+        since_ms = self._measured_from_ms if self._proposed_at_ms is None else self._proposed_at_ms
+        return since_ms + (self.lease_tick_ms if lease_count else SESSION_TICK_MS)
+
     def poll(self, time_ms: int, lease_count: int, session_count: int, now_ms: int) -> bytes | None:
         """Return the payload of a `TICK` command if one is due, or None.
 
@@ -62,11 +68,7 @@ class Ticker:
         if not lease_count and not session_count:
             self._measured_from_ms = now_ms
             return None
-        interval_ms = LEASE_TICK_MS if lease_count else SESSION_TICK_MS
-        since_ms = self._measured_from_ms
-        if self._proposed_at_ms is not None:
-            since_ms = self._proposed_at_ms
-        if now_ms - since_ms < interval_ms:
+        if now_ms < self.find_due_ms(lease_count):
             return None
         self._proposed_at_ms = now_ms
         elapsed_ms = min(now_ms - self._measured_from_ms, TICK_ELAPSED_MS_MAX)

@@ -248,6 +248,11 @@ class OwnerRelay:
         """Whether this node shares its cache with others."""
         return self._peers is not None and not self._peers.is_alone()
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether anything is waiting for `flush` or `pop_offers`."""
+        return bool(self._requested or self._requests or self._outgoing or self._received)
+
     def _pass_hits(self, handle: int, size_bytes: int) -> None:
         if not handle or (pinned := self._slab.pin(handle)) is None:
             return

@@ -54,6 +54,9 @@ spreads out objects that were stored together.
 LEAD_S_LEAST: Final = 0.2
 """Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
 _EXAMINED_MAX: Final = 8
+_SWEPT_MIN: Final = 1_024
+"""Size of the schedule from which it is cleaned."""
+_SWEPT_PER_OBJECT: Final = 3
 _LATENCY_WEIGHT: Final = 0.02
 HITS_BUCKETS: Final = 8
 ACTIVITY_BOUNDS: Final = (0.5, 1.5, 3.0, 5.0, 8.0, 12.0)
@@ -177,7 +180,7 @@ class RefreshAhead:
         self._histories: OrderedDict[int, RequestHistory] = OrderedDict()
         """By key hash. They outlast the tracking of an object."""
         self._mean_latency_s = 0.0
-        self._entered = 0
+        self._entered = self._swept = 0
         self._random = Random(0)
 
     def __len__(self) -> int:
@@ -204,6 +207,7 @@ class RefreshAhead:
             return
         if not self._objects.track(handle):
             return
+        self._sweep()
         if len(self._tracked) >= self._objects_max:
             self._evict_one()
         self._tracked[state.key] = tracked = TrackedObject(state, handle, now_s, 0)
@@ -244,7 +248,7 @@ class RefreshAhead:
         due: list[DueRefresh] = []
         while self._order and self._order[0][0] <= now_s:
             due_s, _, tracked = heapq.heappop(self._order)
-            if tracked.due_s != due_s or self._tracked.get(tracked.state.key) is not tracked:
+            if not self._is_current(due_s, tracked):
                 continue
             state = self._objects.inspect(tracked.handle)
             if state is not None and state.expires_s > tracked.state.expires_s:
@@ -305,6 +309,24 @@ class RefreshAhead:
         tracked.due_s = due_s
         self._entered += 1
         heapq.heappush(self._order, (due_s, self._entered, tracked))
+        # An outdated entry would otherwise keep its object in memory for up to a day.
+        if len(self._order) > len(self._tracked) * 5 // 4 + _SWEPT_MIN:
+            self._order = [each for each in self._order if self._is_current(each[0], each[2])]
+            self._order = [*{each[2]: each for each in self._order}.values()]  # One per object.
+            heapq.heapify(self._order)
+
+    def _is_current(self, due_s: float, tracked: TrackedObject) -> bool:
+        return tracked.due_s == due_s and self._tracked.get(tracked.state.key) is tracked
+
+    def _sweep(self) -> None:
+        """Drop a few objects that have left the cache, and from which nothing can be learned."""
+        for _ in range(_SWEPT_PER_OBJECT if len(self._order) >= _SWEPT_MIN else 0):
+            self._swept = (self._swept + 1) % len(self._order)
+            due_s, _, tracked = self._order[self._swept]
+            if tracked.forecasts or tracked.record or tracked.would_expire_s:
+                continue
+            if self._is_current(due_s, tracked) and self._objects.inspect(tracked.handle) is None:
+                self._drop(tracked)
 
     def _watch(self, tracked: TrackedObject, now_s: float) -> None:
         """Settle a prefetch at its first hit, which is its full benefit, or check again later."""

@@ -157,6 +157,13 @@ class PrefetchScheduler:
         """Whether a candidate would be sent soon."""
         return len(self._queue) < BACKLOG_MAX
 
+    @property
+    def due_in_s(self) -> float:
+        """Time until `tick` has work even without new requests; may be infinite."""
+        if self._jobs or self.relay.is_pending:
+            return 0
+        return max(0, self._refresh_ahead.next_due_s - self._now_s())
+
     def record_accesses(self, block: bytes) -> None:
         """Count the requests in a block of access records, for refresh-ahead and the budgets."""
         has_spare, _, share = self._cpu.get_allowance()

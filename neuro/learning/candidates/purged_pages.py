@@ -38,6 +38,11 @@ class PurgedPages:
         self._purged_s = 0.0
         self._purged: list[Url] = []  # The most popular page is last.
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether `pop_due` may return a page without a further purge."""
+        return bool(self._selectors or self._purged)
+
     def record_purge(self, purge: Purge, now_s: float) -> None:
         """Record a purge that has taken effect, unless it is from a POST, which anyone can send."""
         if purge.actor != INVALIDATION_ACTOR:

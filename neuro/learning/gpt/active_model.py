@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.learning.gpt.inference import OnnxModel
 from neuro.learning.gpt.model_file import ModelInvalid, decode_model, read_pretrained
+from neuro.util.linux_process import release_loading_memory
 from neuro.util.ml_runtime_loader import MlUnavailable, explain_missing
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ _log = logging.getLogger("neuro.learning")
 PRETRAINED: Final = "pretrained"
 SHORT_NAME_LENGTH: Final = 12
 """Characters of a model's name that are displayed."""
-CHECK_S: Final = 5.0
+CHECK_S: Final = 4.5
+"""Interval of checks for another model. Less than the longest sleep of an idle pipeline."""
 RETRY_S: Final = 60.0
 """Time after which loading is tried again if ONNX Runtime could not be unpacked."""
 
@@ -38,7 +40,7 @@ class ActiveModel:
     def __init__(self, model_store: ModelStore | None) -> None:
         self._model_store = model_store
         self._model: OnnxModel | None = None
-        self._error = explain_missing("numpy", "onnxruntime") or ""
+        self._error = explain_missing("onnxruntime") or ""
         self._is_available = not self._error
         self._name = PRETRAINED if self._is_available else ""
         self._is_needed = False
@@ -124,5 +126,8 @@ class ActiveModel:
 
     def _open(self, name: str) -> OnnxModel:
         if name and self._model_store is not None:
-            return OnnxModel(decode_model(self._model_store.read(name)))
-        return OnnxModel(read_pretrained())
+            model = OnnxModel(decode_model(self._model_store.read(name)))
+        else:
+            model = OnnxModel(read_pretrained())
+        release_loading_memory()
+        return model

@@ -6,7 +6,7 @@ from typing import Final
 
 from neuro import native
 from neuro.learning.gpt.model_file import GRAPH_FILE, WEIGHTS_LOCATION, Model, ModelInvalid
-from neuro.util.ml_runtime_loader import MlUnavailable, enable_ml_packages, explain_missing
+from neuro.learning.gpt.onnx_runtime import OnnxError, Session
 
 BATCH_MAX: Final = 64
 """Page views per run, which bounds the working memory."""
@@ -17,34 +17,15 @@ class OnnxModel:
     """A loaded model. It runs on the calling thread."""
 
     def __init__(self, model: Model) -> None:
-        """Load a model. The first call takes about 0.5 s, so do not make it on an event loop.
+        """Load a model. The first call takes 0.1 to 1 s, so do not make it on an event loop.
 
         Raises:
             ModelInvalid: ONNX Runtime rejects the graph or the weights.
-            MlUnavailable: numpy or onnxruntime is not installed, or could not be unpacked.
+            MlUnavailable: onnxruntime is not installed, or could not be unpacked.
         """
-        if reason := explain_missing("numpy", "onnxruntime"):
-            raise MlUnavailable(reason)
-        enable_ml_packages("inference")
         try:
-            import numpy  # noqa: PLC0415 (a node without visitors needs neither)
-            import onnxruntime  # noqa: PLC0415
-        except ImportError as error:
-            raise MlUnavailable(f"cannot import ONNX Runtime: {error}") from error
-        self._numpy = numpy
-        self._weights = numpy.frombuffer(model.weights, numpy.uint8).copy()
-        options = onnxruntime.SessionOptions()
-        options.intra_op_num_threads = options.inter_op_num_threads = 1
-        options.enable_mem_pattern = False  # It would be planned again for each batch size.
-        options.log_severity_level = 4  # Failures are raised, so do not log them.
-        try:
-            options.add_external_initializers_from_files_in_memory(
-                [WEIGHTS_LOCATION], [self._weights], [len(self._weights)]
-            )
-            self._session = onnxruntime.InferenceSession(
-                GRAPH_FILE.read_bytes(), options, providers=["CPUExecutionProvider"]
-            )
-        except Exception as error:  # ONNX Runtime errors have no common base class.
+            self._session = Session(GRAPH_FILE.read_bytes(), WEIGHTS_LOCATION, model.weights)
+        except OnnxError as error:
             raise _describe_failure(error) from error
 
     def predict(self, predictions: list[native.NextPages]) -> None:
@@ -56,17 +37,15 @@ class OnnxModel:
         described = [each for each in predictions if each.has_inputs]
         for start in range(0, len(described), BATCH_MAX):
             batch = described[start : start + BATCH_MAX]
-            tokens, features = (
-                self._numpy.frombuffer(each, "float32") for each in native.pack_inputs(batch)
-            )
-            feed = {
-                "tokens": tokens.reshape(-1, native.HISTORY_MAX, native.TOKEN_SIZE),
-                "features": features.reshape(-1, native.CANDIDATES_MAX, native.FEATURE_COUNT),
+            (tokens, features), count = native.pack_inputs(batch), len(batch)
+            inputs = {
+                b"tokens": (tokens, (count, native.HISTORY_MAX, native.TOKEN_SIZE)),
+                b"features": (features, (count, native.CANDIDATES_MAX, native.FEATURE_COUNT)),
             }
             try:
-                (output,) = self._session.run(["probabilities"], feed)
-                native.set_probabilities(batch, output.tobytes())
-            except Exception as error:
+                output = self._session.run(inputs, b"probabilities", (count, native.CANDIDATES_MAX))
+                native.set_probabilities(batch, output)
+            except (OnnxError, ValueError) as error:
                 raise _describe_failure(error) from error
 
 

@@ -18,10 +18,10 @@ from neuro.engine.cache import Outcome
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
 from neuro.learning.stale.budget import Balance
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Collection, Coroutine
 
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.cpu_budget import CpuBudget
@@ -32,6 +32,10 @@ PATH: Final = b"/staleness-budget"
 POLL_S: Final = 1.0
 POLLS_PER_S_MAX: Final = 4
 """Requests for balances that a node sends. A large cluster polls each peer less often."""
+IDLE_ROUNDS_MAX: Final = 30
+"""Rounds that are skipped while no node's tokens change."""
+_CHANGED: Final = "\0"
+"""In place of a budget's name: the sender reads all balances, and its own have changed."""
 TRANSFER_WAIT_S: Final = 0.05
 """Time for which a client waits for tokens. Those of a far peer arrive for later clients."""
 RESPONSE_TIMEOUT_S: Final = 2.0
@@ -58,6 +62,7 @@ class BudgetPool:
         self._cpu = cpu
         self._get_now_s = get_now_s
         self._peers: PeerService | None = None
+        self._idle_rounds_left = 0
         self._transfers: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -93,26 +98,37 @@ class BudgetPool:
         return task
 
     async def _run(self) -> None:
-        had_peers = False
+        had_peers, last_state = False, None
         while (peers := self._peers) is not None:
             nodes = peers.list_peers() if self.budgets else {}
+            self._idle_rounds_left -= 1
             if nodes or had_peers:
-                for budget in self.budgets.values():
-                    budget.record_requests(0, self._get_now_s())  # An idle node's income decays.
-                    for node in budget.peer_balances.keys() - nodes:
-                        budget.set_peer_balance(node, None)
+                budgets = self.budgets.values()
+                own = [(b.name, b.tally.requests, b.get_balance().level) for b in budgets]
+                is_changed, last_state = (own, nodes) != last_state, (own, nodes)
+                if is_changed or self._idle_rounds_left < 0:
+                    await self._poll_all(nodes, _CHANGED if is_changed else "")
             had_peers = bool(nodes)
-            await asyncio.gather(*map(self._poll, nodes))
-            await asyncio.sleep(max(POLL_S, len(nodes) / POLLS_PER_S_MAX))
+            await sleep_until_tick(max(POLL_S, len(nodes) / POLLS_PER_S_MAX))
 
-    async def _poll(self, node: int) -> None:
-        balances = await self._request(node, "")
+    async def _poll_all(self, nodes: Collection[int], body: str) -> None:
+        self._idle_rounds_left = IDLE_ROUNDS_MAX
+        for budget in self.budgets.values():
+            budget.record_requests(0, self._get_now_s())  # An idle node's income decays.
+            for node in budget.peer_balances.keys() - nodes:
+                budget.set_peer_balance(node, None)
+        await asyncio.gather(*(self._poll(node, body) for node in nodes))
+
+    async def _poll(self, node: int, body: str) -> None:
+        if not (balances := await self._request(node, body)):
+            self._idle_rounds_left = 0
         with self._cpu:
             for name, budget in self.budgets.items():
                 budget.set_peer_balance(node, balances.get(name))
 
     async def _transfer(self, budget: StalenessBudget) -> None:
         """Take tokens from the peers that have most, until one stale response is covered."""
+        self._idle_rounds_left = 0
         name, known = budget.name, budget.peer_balances
         for node, last in sorted(known.items(), key=lambda each: -each[1].level):
             if budget.can_pay or not last.level:
@@ -147,7 +163,9 @@ class BudgetPool:
         async for chunk in exchange.read_body():
             body = (body + chunk)[:MESSAGE_BYTES_MAX]
         with self._cpu:
-            if not (name := body.decode(errors="replace")):
+            if (name := body.decode(errors="replace")) == _CHANGED:
+                self._idle_rounds_left = 0
+            if name in ("", _CHANGED):
                 balances = {name: budget.get_balance() for name, budget in self.budgets.items()}
             else:
                 balances = {name: self.budgets[name].withdraw()} if name in self.budgets else {}

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import NeuroCacheError
 from neuro.util.linux_process import Prctl, prctl
-from neuro.util.ml_runtime_loader import enable_ml_packages, explain_missing
+from neuro.util.ml_runtime_loader import enable_training_packages, explain_missing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -72,7 +72,7 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
             emit({"error": f"cannot train: {reason}", "code": "missing"})
             return 1
         if packages:
-            enable_ml_packages("training")
+            enable_training_packages()
         emit(work())
     except KeyboardInterrupt:
         return 130

@@ -15,7 +15,7 @@ from neuro.learning.eviction.service import EvictionService
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.learning.tuning.core.origin_slowdown_cost import LatencyHistograms
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.tasks import Changes, Watcher, keep_running
 
 if TYPE_CHECKING:
     from neuro.config import Config
@@ -64,9 +64,9 @@ class TuningService:
         self._task: asyncio.Task[None] | None = None
         self._apply_knobs()
 
-    def start(self) -> None:
-        """Start the periodic tuning task."""
-        self._task = keep_running(self._run, "policy")
+    def start(self, activity: Changes) -> None:
+        """Start the tuning task, which runs after the engine's activity."""
+        self._task = keep_running(lambda: self._run(activity), "policy")
 
     async def stop(self) -> None:
         """Stop the tuning task. Idempotent."""
@@ -102,9 +102,10 @@ class TuningService:
     def _now_s(self) -> float:
         return self._clock.wall_ms() / _MS_PER_S
 
-    async def _run(self) -> None:
+    async def _run(self, activity: Changes) -> None:
+        watcher = Watcher(activity, TICK_S)
         while True:
-            await sleep_until_tick(TICK_S)
+            await watcher.wait()
             self.tick()
             await self.eviction.compare()
 

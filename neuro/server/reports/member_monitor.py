@@ -255,7 +255,8 @@ class MemberMonitor:
             # A time that is already reported is kept, so that rounding cannot cause a write.
             seen_s = {node: ms // _MS_PER_S for node, ms in self._merge_last_seen().items()}
             seen_s |= dict(known.last_seen) if known is not None else {}
-            down = (row["node"] for row in self.list_members() if row["state"] == "down")
+            rows = self.list_members() if seen_s.keys() - plane.list_leases().keys() else ()
+            down = (row["node"] for row in rows if row["state"] == "down")
             last_seen = tuple((node, seen_s[node]) for node in down if node in seen_s)
             report = replace(self._make_report(), epoch=own.epoch, last_seen=last_seen)
             if report != known:

@@ -20,6 +20,7 @@ from neuro.errors import (
     UpstreamProtocolError,
     UpstreamTimeout,
 )
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -142,7 +143,7 @@ class OriginHealth:
 
         number = 0
         while True:
-            await asyncio.sleep(PROBE_INTERVAL_S)
+            await sleep_until_tick(PROBE_INTERVAL_S)
             number += 1
             due = [
                 (url, origin)

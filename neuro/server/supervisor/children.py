@@ -116,7 +116,8 @@ class Children:
 
     def poll(self, timeout_s: float) -> None:
         """Wait for events for up to `timeout_s`, and deliver them."""
-        ready = self._selector.select(timeout_s)
+        left_s = (child.deadline_s - self.now_s for child in self.running.values())
+        ready = self._selector.select(min(timeout_s, _STEP_S_MAX, *left_s))
         before_s, self._polled_s = self._polled_s, time.monotonic()
         self.now_s += min(self._polled_s - before_s, _STEP_S_MAX)
         for key, _ in ready:

@@ -37,8 +37,9 @@ from neuro.server.supervisor.channel import (
 from neuro.server.supervisor.children import EXIT_SIGNAL_BASE, Child, Children
 from neuro.server.supervisor.systemd import SystemdNotifier, take_activated_sockets
 from neuro.telemetry.logging_setup import start_logs
+from neuro.util import unpacked_program
 from neuro.util.fd_limits import raise_limit
-from neuro.util.linux_process import Prctl, prctl
+from neuro.util.linux_process import Prctl, prctl, release_loading_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -105,6 +106,8 @@ def fork_template(values: Mapping[str, Any], make_launch: Callable[[], Launch]) 
     )
     try:
         supervisor = Supervisor(pid, channel, make_launch(), values["node.user"], notifier)
+        unpacked_program.release_files()  # The supervisor outlives its version.
+        release_loading_memory()
         sys.exit(supervisor.run(activated))
     finally:
         logs.stop()
@@ -348,7 +351,7 @@ class Supervisor:
             elif not child.received.keys() & {Kind.STOPPING, Kind.RELEASED}:
                 self._children.discard(child)
         while self._children.running:
-            self._poll(HEARTBEAT_S)
+            self._poll(math.inf)
         return 0 if last is None else last.exit_code
 
     def _back_off(self, delays_s: Sequence[float], count: int) -> None:
@@ -359,7 +362,7 @@ class Supervisor:
         while not self._is_stopping:
             if condition():
                 return
-            self._poll(min(HEARTBEAT_S, due_s - self._children.now_s))
+            self._poll(due_s - self._children.now_s)
         raise _StopRequested
 
     def _poll(self, timeout_s: float) -> None:
@@ -448,7 +451,10 @@ class Supervisor:
         fds.clear()
 
     def on_end(self, child: Child) -> None:
-        """Report the end of a child if it is a crash."""
+        """Clean up after a child that was replaced, or report its end if it is a crash."""
+        is_replaced = child.is_discarded or Kind.RELEASED in child.received
+        if is_replaced and not self._is_stopping:
+            unpacked_program.remove_unused_versions(self._launch.environment)
         if child.is_discarded:
             return
         if child is self._template and self._worker is not None:

@@ -11,7 +11,13 @@ import os
 
 from neuro import native
 from neuro.server.supervisor.channel import Channel, Kind, close_all
-from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME, Prctl, prctl
+from neuro.util.linux_process import (
+    TEMPLATE_NAME,
+    WORKER_NAME,
+    Prctl,
+    prctl,
+    release_loading_memory,
+)
 
 
 def fork_workers(channel: Channel) -> None:
@@ -19,6 +25,7 @@ def fork_workers(channel: Channel) -> None:
     prctl(Prctl.SET_NAME, TEMPLATE_NAME)
     native.enable_crash_reports(2)  # Maps the symbol table, while the library is still on disk.
     gc.freeze()  # A collection in the worker would copy every shared page.
+    release_loading_memory()
     while True:
         message = channel.wait_for_supervisor()
         if message.kind == Kind.FORK:

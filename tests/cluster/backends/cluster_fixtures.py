@@ -140,7 +140,9 @@ class RaftCluster:
             settings=DriverSettings(space_reserve_bytes=0),
             clock=LoopClock(),
         )
-        clock = self._clocks[node] = TickProposer(driver, state, LoopClock())
+        clock = self._clocks[node] = TickProposer(
+            driver, state, LoopClock(), state.choose_lease_tick_ms
+        )
         clock.start()
         return driver, state
 

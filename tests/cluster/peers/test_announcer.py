@@ -18,6 +18,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
 from neuro.engine.storage import ObjectHead, ObjectStore
 from neuro.peers import object_directory_announcer as announcer_module
 from neuro.peers.object_directory_announcer import Announcer
+from neuro.util.tasks import Changes
 from tests.support.waiting import wait_for
 
 MIB = 1 << 20
@@ -87,7 +88,7 @@ def group() -> FakeMetadata:
 
 @pytest.fixture
 async def running(store: ObjectStore, group: FakeMetadata) -> AsyncIterator[Announcer]:
-    announcer = Announcer(store, group, group)
+    announcer = Announcer(store, group, group, Changes())
     announcer.start()
     await wait_for(lambda: announcer.scans)
     yield announcer
@@ -121,7 +122,7 @@ async def test_node_without_peers_hashes_no_body_until_it_registers(
     store: ObjectStore, group: FakeMetadata
 ) -> None:
     group.epoch = 0
-    announcer = Announcer(store, group, group)
+    announcer = Announcer(store, group, group, Changes())
     announcer.start()
     try:
         await wait_for(lambda: group._listeners)
@@ -220,7 +221,7 @@ async def test_new_freshness_is_announced_without_rereading_the_body(
 async def test_new_epoch_announces_everything(store: ObjectStore, group: FakeMetadata) -> None:
     for number in range(1_200):  # Stored before the start.
         put(store, b"cache:/cache/.nodes/%d" % number, b"%d" % number)
-    announcer = Announcer(store, group, group)
+    announcer = Announcer(store, group, group, Changes())
     announcer.start()
     await wait_for(lambda: len(group.held) == 1_200)
     group.register_again()
@@ -233,7 +234,7 @@ async def test_missed_changes_cause_a_full_announcement(
     store: ObjectStore, group: FakeMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(announcer_module, "RING_COUNT", 8)
-    announcer = Announcer(store, group, group)
+    announcer = Announcer(store, group, group, Changes())
     announcer.start()
     await wait_for(lambda: announcer.scans)
     for number in range(100):

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
+from neuro.engine import access_log_feed
 from neuro.engine.access_log_feed import RECORD_BYTES, AccessFeed
 from neuro.native import ACCESS_RECORD_BYTES
+from tests.support.edge import run_edge
+from tests.support.node_process import running_origin
+from tests.support.waiting import wait_for
 
 
 def records(first: int, count: int) -> bytes:
@@ -55,3 +61,14 @@ async def test_ring_is_drained_by_itself_while_somebody_listens() -> None:
     assert subscription.poll(1) == records(0, 1)
     feed.unsubscribe(subscription)
     feed.stop()
+
+
+async def test_hit_wakes_a_sleeping_feed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(access_log_feed, "IDLE_S", 1e9)
+    with running_origin() as origin:
+        async with run_edge(origin.url) as edge:
+            subscription = edge.service.access.subscribe()
+            for _ in range(3):
+                await wait_for(lambda: edge.service.access._is_sleeping)
+                await edge.get(b"/page")
+                await wait_for(lambda: subscription.poll(1))

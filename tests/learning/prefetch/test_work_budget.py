@@ -86,3 +86,11 @@ async def test_batched_reports_arrive_after_the_last_client_has_left(
             await request_many(edge, f"127.0.1.{client + 1}", targets[client::32], 1)
         await wait_for(lambda: len(reported) >= len(targets))
     assert sorted(reported) == sorted(targets)
+
+
+def test_request_counts_survive_the_growth_of_their_table() -> None:
+    table, handles = native.RequestCountTable(500_000), range(1, 100_000)
+    for handle in handles:
+        table.add(handle, handle)
+        assert table.track(handle)
+    assert all(table.take(handle) == handle for handle in handles)

@@ -8,7 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from neuro.util.ml_runtime_loader import MlUnavailable, enable_ml_packages, explain_missing
+from neuro.util.ml_runtime_loader import (
+    MlUnavailable,
+    enable_training_packages,
+    explain_missing,
+    find_onnx_runtime,
+)
 
 FROZEN = """
 import sys, types
@@ -16,8 +21,8 @@ sys.frozen, sys.executable = True, sys.argv[1]
 part = types.ModuleType("part")  # frozen with none of its modules
 part.__path__ = []
 sys.modules["part"] = part
-from neuro.util.ml_runtime_loader import enable_ml_packages
-print(enable_ml_packages("training"))
+from neuro.util.ml_runtime_loader import enable_training_packages
+print(enable_training_packages())
 import part.rest, learned.nn
 print(part.rest.name, learned.nn.name)
 """
@@ -27,7 +32,7 @@ def test_modules_beside_the_program_are_found(tmp_path: Path) -> None:
     for file in (
         "training/packages/learned/__init__.py",
         "training/packages/learned/nn.py",
-        "inference/library/part/rest.py",
+        "training/library/part/rest.py",
     ):
         path = tmp_path / "learning" / file
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -39,7 +44,7 @@ def test_modules_beside_the_program_are_found(tmp_path: Path) -> None:
 
 def test_an_installation_by_pip_is_left_alone() -> None:
     before = list(sys.meta_path)
-    assert not enable_ml_packages("inference")
+    assert not enable_training_packages()
     assert sys.meta_path == before
     assert explain_missing("json") is None
     assert "absent is missing" in str(explain_missing("json", "absent"))
@@ -63,14 +68,15 @@ def test_failed_unpacking_is_reported_and_retried(
     for name, value in state.items():
         monkeypatch.setattr(sys, name, value, raising=False)
     launcher.touch(0o755)
-    enable_ml_packages.cache_clear()
     for script, reason in (("echo disk full >&2; exit 1", "disk full"), ("kill -9 $$", "SIGKILL")):
         launcher.write_text(f"#!/bin/sh\n{script}")
         with pytest.raises(MlUnavailable, match=reason):
-            enable_ml_packages("inference")
+            find_onnx_runtime()
     launcher.write_text(f"#!/bin/sh\nprintf {tmp_path}")
-    assert enable_ml_packages("inference")
-    enable_ml_packages.cache_clear()
+    library = tmp_path / "packages/onnxruntime/capi/libonnxruntime.so.1"
+    library.parent.mkdir(parents=True)
+    library.touch()
+    assert find_onnx_runtime() == library
 
 
 @pytest.mark.extended
@@ -78,8 +84,10 @@ def test_packages_start_no_telemetry_and_need_no_temporary_directory(tmp_path: P
     if reason := explain_missing("torch", "onnxruntime"):
         pytest.skip(reason)
     script = (
-        "from neuro.util.ml_runtime_loader import enable_ml_packages; enable_ml_packages('training');"
-        "import onnxruntime, torch; torch.optim.AdamW([torch.ones(1)]).step()"
+        "from neuro.learning.gpt import inference, model_file;"
+        "inference.OnnxModel(model_file.read_pretrained());"
+        "from neuro.util import ml_runtime_loader; ml_runtime_loader.enable_training_packages();"
+        "import torch; torch.optim.AdamW([torch.ones(1)]).step()"
     )
     environment = dict.fromkeys(("HOME", "TMPDIR"), str(tmp_path))
     subprocess.run([sys.executable, "-c", script], env=environment, check=True)

@@ -23,7 +23,7 @@ MIB, GIB = 1 << 20, 1 << 30
         (200 * GIB, GIB, 8 * GIB, GIB),
         (200 * GIB, 200 * GIB, 8 * GIB, 6 * GIB),
         (GIB, 4 * GIB, 8 * GIB, GIB),
-        (3 * GIB, 3 * GIB, 400 * MIB, 144 * MIB),
+        (3 * GIB, 3 * GIB, 400 * MIB, 96 * MIB),
         (GIB, None, 128 * MIB, 32 * MIB),
         (16 * MIB, None, 128 * MIB, 16 * MIB),
     ],

@@ -436,7 +436,7 @@ def test_paused_download_survives_within_the_budget(node: ServedNode) -> None:
 
 @pytest.mark.parametrize(
     ("cache_mib", "limit_mib", "budget_mib"),
-    [(64, 512, 160), (4096, 512, 64), (1024, 8192, 3520), (64, 128, 16)],
+    [(64, 512, 120), (4096, 512, 48), (1024, 8192, 3448), (64, 128, 16)],
 )
 def test_default_budget_follows_the_memory_limit(
     cache_mib: int, limit_mib: int, budget_mib: int

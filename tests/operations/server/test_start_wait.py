@@ -57,7 +57,9 @@ async def test_a_fault_right_after_the_first_ready_response_is_only_a_warning(
         service.return_value.is_lagging = False
     faults = ["store_starting"]
     control = Mock(find_faults=faults.copy)
-    shared = SharedCache(Mock(), Mock(is_catching_up=False), Mock(), control, purge_lag_max_ms=0)
+    shared = SharedCache(
+        Mock(), Mock(is_catching_up=False), Mock(), control, activity=Mock(), purge_lag_max_ms=0
+    )
     shared.start()
     try:  # Nothing is awaited here, so the background poll sees none of these states.
         assert shared.find_unready_reasons() == ["store_starting"]

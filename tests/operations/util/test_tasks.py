@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from neuro.util.tasks import finish_in_thread, keep_running
+from neuro.util.tasks import Changes, Watcher, finish_in_thread, keep_running
 
 
 async def test_failed_loop_is_logged_and_restarted(
@@ -49,3 +49,19 @@ async def test_a_task_that_is_cancelled_ends_only_with_its_thread() -> None:
     assert not ended
     with pytest.raises(asyncio.CancelledError):
         await task
+
+
+async def test_watcher_sleeps_until_a_change_or_a_deadline_and_misses_none() -> None:
+    changes = Changes()
+    watcher = Watcher(changes, 0.001, idle_s=1e9)
+    async with asyncio.timeout(30):
+        await watcher.wait()
+        sleeping = asyncio.create_task(watcher.wait())
+        assert not (await asyncio.wait([sleeping], timeout=0.02))[0]
+        changes.notify()
+        await sleeping
+        changes.notify()  # While the task is working.
+        await watcher.wait()
+        await watcher.wait(due_in_s=-1)
+        await watcher.wait(is_busy=True)
+    assert not changes.sleepers

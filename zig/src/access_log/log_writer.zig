@@ -215,6 +215,16 @@ pub const LogWriter = struct {
         return ends;
     }
 
+    /// Have the next record wake the thread, and return whether it may sleep until then. A record
+    /// can miss a flag that is just being set, so that takes a second round without records.
+    fn awaitRecords(self: *LogWriter) bool {
+        var was_awaiting = true;
+        for (self.queues) |*queue| {
+            if (!queue.is_awaited.swap(true, .seq_cst)) was_awaiting = false;
+        }
+        return was_awaiting;
+    }
+
     fn run(self: *LogWriter) void {
         threads.begin("nc-log");
         defer self.is_running.store(false, .release);
@@ -222,6 +232,7 @@ pub const LogWriter = struct {
         var output = Output{ .log = self, .buffers = &buffers };
         defer output.joiner.deinit();
         defer output.destination.deinit();
+        var previous_ends: Positions = @splat(0);
         while (true) {
             const is_last = self.is_stopping.load(.acquire);
             self.mutex.lock();
@@ -240,7 +251,10 @@ pub const LogWriter = struct {
             if (is_last) return;
             const fd = self.wake_fd.load(.acquire);
             var count: [8]u8 = undefined;
-            if (sys.waitReadable(fd, if (output.destination.isUsed()) flush_interval_ms else -1)) {
+            const is_idle = !output.destination.isUsed() or
+                (std.mem.eql(u64, &ends, &previous_ends) and self.awaitRecords());
+            previous_ends = ends;
+            if (sys.waitReadable(fd, if (is_idle) -1 else flush_interval_ms)) {
                 _ = sys.os.read(fd, &count, count.len);
             }
         }

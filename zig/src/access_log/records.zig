@@ -31,9 +31,12 @@ pub const Queue = struct {
     /// The writer's eventfd, or -1 before it has started.
     wake_fd: *const std.atomic.Value(i32),
     next_wake_bytes: u64 = wake_bytes,
+    /// Whether the writer has found nothing to write, so that the next record must wake it.
+    is_awaited: std.atomic.Value(bool) = .init(false),
 
     /// Returns false if the ring is 3/4 full. The rest is for the requests that it has accepted.
     pub fn pushRequest(self: *Queue, head: *const Head, texts: *const access_log_ring.Texts) bool {
+        defer self.wakeIfAwaited();
         return self.ring.hasSpace(self.ring.bytes.len / 4) and self.ring.push(head, texts);
     }
 
@@ -56,7 +59,14 @@ pub const Queue = struct {
             self.next_wake_bytes = written + wake_bytes;
             wake(self.wake_fd.load(.acquire));
         }
+        self.wakeIfAwaited();
         return true;
+    }
+
+    fn wakeIfAwaited(self: *Queue) void {
+        if (!self.is_awaited.load(.monotonic)) return;
+        self.is_awaited.store(false, .monotonic);
+        wake(self.wake_fd.load(.acquire));
     }
 };
 

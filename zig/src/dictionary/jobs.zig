@@ -206,7 +206,8 @@ pub const Task = struct {
         const slab, const store = .{ self.loop.slab, &self.loop.shared.dictionaries };
         const identity_key = identityKey(slab, self.object);
         const stored = try self.copyBody();
-        const usable = if (store.fits(stored.len)) try self.decode(self.coding, stored) else null;
+        const fits = store.fits(self.class, stored.len);
+        const usable = if (fits) try self.decode(self.coding, stored) else null;
         const body = usable orelse return store.put(identity_key, .{ .class = self.class });
         putDictionary(self.loop, self.object, self.class, self.coding, .{
             .stored = stored,
@@ -230,7 +231,7 @@ pub const Task = struct {
         const useful_bytes_max = stored.len * (100 - saved_percent_min) / 100;
         const out = try self.allocate(@min(useful_bytes_max, delta_bytes_max));
         const delta = dcz.encode(body, dictionary, offer.digest, out);
-        self.has_created_delta = delta != null and store.fits(delta.?.len);
+        self.has_created_delta = delta != null and store.fits(.delta, delta.?.len);
         store.put(key, .{ .class = .delta, .bytes = if (self.has_created_delta) delta.? else "" });
     }
 

@@ -90,7 +90,7 @@ pub const Engine = struct {
                 .rate_limits = @ptrCast(@alignCast(rate_limits)),
                 .buffer_budget = .{ .bytes_max = options.buffer_bytes_max },
                 .delta_budget = .{ .secret = slab.hashKey("delta budget").lo },
-                .dictionaries = .init(options.buffer_bytes_max),
+                .dictionaries = .init(options.buffer_bytes_max, slab.arena.bytes.len),
                 .waiting = .{ .count_max = options.requests_in_flight_max },
                 .responding = .{ .count_max = options.connections_max },
             },
@@ -571,9 +571,14 @@ pub const Engine = struct {
 
     // ------------------------------------------------------------ access log and statistics
 
+    /// After a call that finds no record, the next one makes the event descriptor readable. Hits
+    /// pay for no fence, so a concurrent record may not: poll once more before sleeping.
     pub fn pollAccess(self: *Engine, out: []abi_types.Access) usize {
         var count: usize = 0;
         for (self.threads) |thread| count += thread.worker.loop.access_ring.take(out[count..]);
+        if (count == 0) for (self.threads) |thread| {
+            thread.worker.loop.is_access_awaited.store(true, .seq_cst);
+        };
         return count;
     }
 

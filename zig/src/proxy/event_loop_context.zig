@@ -53,6 +53,8 @@ pub const LoopContext = struct {
     memory: MemoryAccount = .{},
     site_rows: []site_response_counters.Row = &.{},
     access_ring: queue.Ring(abi_types.Access) = .{},
+    /// Whether the next access record wakes Python; see `Engine.pollAccess`.
+    is_access_awaited: std.atomic.Value(bool) = .init(false),
     access_log: ?*AccessLogQueue = null,
     history: ?*request_history.Recorder = null,
     /// Last serial issued, and requests remaining until the next one is sampled for the access log.

@@ -97,6 +97,11 @@ fn record(loop: *LoopContext, account: *Account) void {
     } else {
         abi_types.bump(&stats.access_dropped, 1);
     }
+    if (loop.is_access_awaited.load(.monotonic)) {
+        @branchHint(.unlikely);
+        loop.is_access_awaited.store(false, .monotonic);
+        loop.shared.events.wake();
+    }
 }
 
 fn logResponse(loop: *LoopContext, access: *const abi_types.Access) void {

@@ -14,6 +14,9 @@ const Mutex = @import("../threads.zig").Mutex;
 const budget_divisor = 8;
 /// About 2,500 compressed pages.
 const class_bytes_ceiling = 32 << 20;
+/// Every site with many pages fills their class, so its limit also follows the size of the cache.
+const cache_divisor = 32;
+const page_bytes_floor = 8 << 20;
 /// An estimate of an item's share of the index and of the allocator's overhead.
 const overhead_bytes = 80;
 
@@ -57,7 +60,7 @@ pub const Item = struct {
 };
 
 pub const DictionaryStore = struct {
-    class_bytes_max: u64,
+    bytes_max: std.EnumArray(Class, u64),
     mutex: Mutex align(64) = .{},
     /// Unlike a plain hash map, this one does not slow down after many removals.
     index: std.AutoArrayHashMapUnmanaged(Hash, *Item) = .empty,
@@ -66,8 +69,10 @@ pub const DictionaryStore = struct {
     /// The least recently used item comes first.
     const Queue = struct { items: std.DoublyLinkedList = .{}, bytes: u64 = 0 };
 
-    pub fn init(buffer_bytes_max: u64) DictionaryStore {
-        return .{ .class_bytes_max = @min(buffer_bytes_max / budget_divisor, class_bytes_ceiling) };
+    pub fn init(buffer_bytes_max: u64, cache_bytes: u64) DictionaryStore {
+        const limit = @min(buffer_bytes_max / budget_divisor, class_bytes_ceiling);
+        const page_limit = @min(limit, @max(cache_bytes / cache_divisor, page_bytes_floor));
+        return .{ .bytes_max = .init(.{ .page = page_limit, .asset = limit, .delta = limit }) };
     }
 
     pub fn deinit(self: *DictionaryStore) void {
@@ -94,13 +99,13 @@ pub const DictionaryStore = struct {
     }
 
     /// Whether an item of this size may be stored.
-    pub fn fits(self: *const DictionaryStore, size_bytes: usize) bool {
-        return size_bytes <= self.class_bytes_max / 2;
+    pub fn fits(self: *const DictionaryStore, class: Class, size_bytes: usize) bool {
+        return size_bytes <= self.bytes_max.get(class) / 2;
     }
 
     /// Store a copy of `content`, unless the key exists, it is too large, or memory has run out.
     pub fn put(self: *DictionaryStore, key: Hash, content: Content) void {
-        if (!self.fits(content.bytes.len) or self.touch(key)) return;
+        if (!self.fits(content.class, content.bytes.len) or self.touch(key)) return;
         const item = Item.create(key, content) orelse return;
         self.mutex.lock();
         defer self.mutex.unlock();
@@ -110,7 +115,7 @@ pub const DictionaryStore = struct {
         const queue = self.queues.getPtr(content.class);
         queue.items.append(&item.node);
         queue.bytes += item.size_bytes + overhead_bytes;
-        while (queue.bytes > self.class_bytes_max) {
+        while (queue.bytes > self.bytes_max.get(content.class)) {
             const oldest: *Item = @fieldParentPtr("node", queue.items.popFirst().?);
             queue.bytes -= oldest.size_bytes + overhead_bytes;
             _ = self.index.swapRemove(oldest.key);
@@ -120,7 +125,7 @@ pub const DictionaryStore = struct {
 };
 
 test "dictionary store: a flood of deltas evicts only the deltas that are not in use" {
-    var store = DictionaryStore.init(budget_divisor * 100_000);
+    var store = DictionaryStore.init(budget_divisor * 100_000, 0);
     defer store.deinit();
     const page, const popular = [_]Hash{ .{ .lo = 0, .hi = 1 }, .{ .lo = 1, .hi = 1 } };
     store.put(page, .{ .class = .page, .bytes = "page" });

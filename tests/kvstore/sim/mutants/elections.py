@@ -214,8 +214,8 @@ ELECTIONS = (
         25,
         "a leader without a quorum does not step down",
         "election",
-        "    if core.now - silent_since > core.options.election_timeout_ms_min:",
-        "    if silent_since < 0:",
+        "    if core.now > _find_quorum_deadline_ms(core):",
+        "    if core.now < 0:",
     ),
     plant_core(
         26,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 
 import pytest
@@ -11,6 +12,7 @@ from neuro.learning.actions.refresh_ahead import (
     OBJECTS_MAX,
     SEEN_MAX,
     RefreshTable,
+    TrackedObject,
     cell_of,
 )
 from neuro.learning.actions.refresh_history import ObjectState
@@ -161,3 +163,18 @@ def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     assert not site.lifetimes.pop_due(site.now_s + 13)
     assert (outcomes.used, outcomes.saved) == (1, 1)
     assert site.lifetimes.next_due_s > site.now_s + 80_000
+
+
+def test_evicted_objects_are_freed_before_they_expire() -> None:
+    def count_in_memory() -> int:
+        return sum(type(each) is TrackedObject for each in gc.get_objects())
+
+    site, before = Site(), count_in_memory()
+    site.request(b"cached")
+    for number in range(10_000):
+        site.request(key := b"%d" % number)
+        del site.stored[site.handles[key]]
+    assert count_in_memory() - before < 3_000
+    misses = site.misses
+    site.run(2 * TTL_S, {b"cached": 1.0})
+    assert site.misses == misses

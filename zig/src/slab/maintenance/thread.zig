@@ -35,6 +35,8 @@ const audit_interval_us = 200_000;
 const freeing_interval_us = 100_000;
 const freeing_slots = 32;
 const scrub_interval_us = 200_000;
+/// The scrub is this many times slower in an idle cache, where it would be the only load.
+const idle_scrub_divisor = 16;
 const recovery_interval_us = 5_000_000;
 /// The first pass after startup runs this many times faster than the scrub rate, and at no less
 /// than `sweep_bytes_min` per second.
@@ -119,7 +121,7 @@ fn run(slab: *Slab) void {
             self.freed_us = now_us;
         }
         if (self.is_sweeping or now_us - self.last_us >= scrub_interval_us) {
-            scrub(slab, now_us, now_us - self.last_us);
+            scrub(slab, now_us, now_us - self.last_us, now_us - active_us >= idle_interval_us_max);
             self.last_us = now_us;
         }
         if (self.head_reduction.step(slab)) continue;
@@ -225,10 +227,12 @@ pub fn checkpoint(slab: *Slab) void {
     slab.unlock();
 }
 
-fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
+fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64, is_idle: bool) void {
     const self = &slab.maintenance;
     const rate = if (self.is_sweeping)
         @max(self.scrub_bytes_per_s * sweep_factor, sweep_bytes_min)
+    else if (is_idle)
+        self.scrub_bytes_per_s / idle_scrub_divisor
     else
         self.scrub_bytes_per_s;
     if (rate == 0 or now_us < self.rest_until_us or !slab.arena.probe.isWritable()) return;
