@@ -245,7 +245,7 @@ class EdgeConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OriginConfig:
-    """Origin of the default site, and origin connection limits and timeouts for all sites."""
+    """Origin of the default site, and the origin connection limit for all sites."""
 
     url: str | None = option(
         ORIGIN_OR_DIRECTORY,
@@ -272,21 +272,12 @@ class OriginConfig:
     connections_max: int = option(
         INTEGER,
         "Maximum number of concurrent connections to one origin. Further requests are queued for "
-        "up to the response timeout. Streams such as server-sent events have a separate limit of "
-        "the same size. Lower it to protect a weak origin while the cache is cold",
+        "up to `site.timeouts.first_byte`. Streams such as server-sent events have a separate "
+        "limit of the same size. Lower it to protect a weak origin while the cache is cold",
         reason="equals the default of `edge.requests_in_flight_max`",
         default=8_192,
         minimum=1,
         maximum=16_384,
-    )
-    first_byte_timeout_ms: int = option(
-        DURATION,
-        "Time limit from the end of the request to the origin's response headers. On timeout the "
-        "client gets a 504",
-        reason="allows slow responses; clients rarely wait longer",
-        default=60_000,
-        minimum=10,
-        maximum=_HOUR_MS,
     )
 
 

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 MIB = 1 << 20
 CONNECT_MS = 5_000
 """Default of `site.timeouts.connect`, which tolerates two lost SYN packets."""
+FIRST_BYTE_MS = 60_000
+"""Default of `site.timeouts.first_byte`. Clients rarely wait longer."""
 BETWEEN_BYTES_MS = 30_000
 """Default of `site.timeouts.between_bytes`. A stalled origin must not block waiting clients."""
 _ORIGIN_DEFAULTS = OriginConfig()
@@ -47,7 +49,7 @@ class UpstreamTimeouts:
     """Timeouts for one request to an origin, in milliseconds."""
 
     connect_ms: int = CONNECT_MS
-    first_byte_ms: int = _ORIGIN_DEFAULTS.first_byte_timeout_ms
+    first_byte_ms: int = FIRST_BYTE_MS
     between_bytes_ms: int = BETWEEN_BYTES_MS
     idle_ms: int = 55_000  # Below the common origin keep-alive timeouts of 60 s and 75 s.
     total_ms: int = 0  # From the request to the last response byte; 0 means no limit.

@@ -25,6 +25,7 @@ from neuro.engine.access_log_feed import SAMPLING_RECORDS_MAX
 from neuro.engine.settings import (
     BETWEEN_BYTES_MS,
     CONNECT_MS,
+    FIRST_BYTE_MS,
     EdgeSettings,
     ListenSettings,
     ObjectApiSettings,
@@ -268,7 +269,7 @@ def _make_origin(
     is_shield: bool,
 ) -> OriginSettings:
     url, origin, site_value = entry.url, config.origin, _override(site.timeouts, own.timeouts)
-    first_byte_ms = site_value.first_byte_ms or origin.first_byte_timeout_ms
+    first_byte_ms = site_value.first_byte_ms or FIRST_BYTE_MS
     connections_max = cap_connections(origin.connections_max, ORIGIN_DIVISOR)
     if directory := directories.get((url, entry.fallback)):
         connections_max = min(connections_max, FILE_CONNECTIONS_MAX)

@@ -309,8 +309,8 @@ def _wait_for_record(job: Job, servers: Sequence[Server]) -> None:
             return
         if is_late or select.select([sys.stdin], [], [], _POLL_S)[0]:
             raise _StepFailed(
-                f"`{job.name}` did not appear on {', '.join(missing)}; check the credentials and "
-                "`acme_dns.name_servers`"
+                f"`{job.name}` did not appear on {', '.join(missing)}; check the credentials, or "
+                "raise `acme_dns.propagation_timeout`"
             )
 
 

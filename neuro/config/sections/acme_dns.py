@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.option_declaration import option
-from neuro.config.value_types import ADDRESSES, PATH, ValueType
+from neuro.config.value_types import ADDRESSES, DURATION, PATH, ValueType
 from neuro.errors import UnitError
 from neuro.util.units import Address
 
@@ -79,8 +79,14 @@ class AcmeDnsConfig:
         default=(),
         default_text="the zone's NS records",
     )
-    propagation_timeout_ms: int = 300_000
-    """Not a setting. It covers slow providers, and the wait ends when the record appears."""
+    propagation_timeout_ms: int = option(
+        DURATION,
+        "Maximum wait for the TXT record to appear on all name servers",
+        reason="enough for most providers; the wait ends when the record appears",
+        default=120_000,
+        minimum=1_000,
+        maximum=300_000,
+    )
 
     @property
     def is_enabled(self) -> bool:

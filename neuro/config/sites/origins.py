@@ -34,7 +34,6 @@ from neuro.config.value_types import (
 RETRIES_DEFAULT = 2
 ORIGINS_MAX, SHIELDS_MAX = 56, 8  # Their sum is the engine's NC_MEMBERS_MAX.
 _HOUR_MS = 3_600_000
-_INHERITED = "inherited from `[origin]`"
 _STATUSES = array(STATUS, plural="statuses")
 
 
@@ -67,8 +66,9 @@ class TimeoutsConfig:
     )
     first_byte_ms: int | None = option(
         DURATION,
-        "Time limit from the end of the request to the origin's response headers",
-        default_text=_INHERITED,
+        "Time limit from the end of the request to the origin's response headers. On timeout the "
+        "client gets a 504",
+        default_text="`1m`",
         minimum=10,
         maximum=_HOUR_MS,
     )
