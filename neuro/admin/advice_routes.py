@@ -2,11 +2,11 @@
 
 from pydantic import Field
 
+from neuro.admin.advice_report import summarize_advice
 from neuro.admin.config_revision_routes import NAME_LENGTH_MAX, read_site_table
 from neuro.admin.request_history_routes import Site
 from neuro.admin.routing import Access, Json, RequestModel, Router, Services
 from neuro.advice.fixes import PATHS_MAX, add_rule
-from neuro.server.reports.request_summary import summarize_advice
 from neuro.telemetry.schemas.advice import AdviceList, AdviceRule
 from neuro.telemetry.schemas.revisions import SiteTable
 
@@ -14,11 +14,13 @@ router = Router()
 
 
 class AdviceRequest(RequestModel):
-    """The site and the fix of an advice."""
+    """A site, and a rule that the caching advice offers for it."""
 
-    site: str = Field(max_length=NAME_LENGTH_MAX)
-    rule: AdviceRule
-    values: list[str] = Field(min_length=1, max_length=PATHS_MAX)
+    site: str = Field(max_length=NAME_LENGTH_MAX, description="Name of the site")
+    rule: AdviceRule = Field(description="The setting to add")
+    values: list[str] = Field(
+        min_length=1, max_length=PATHS_MAX, description="Cookie names or path patterns"
+    )
 
 
 @router.route("GET", "/api/v1/advice", Access.READ)
@@ -34,7 +36,7 @@ async def list_advice(services: Services, site: Site = "") -> Json[AdviceList]:
     errors={404: "The site does not exist, or the node has no control plane"},
 )
 async def draft_site(body: AdviceRequest, services: Services) -> Json[SiteTable]:
-    """Return a site with the rule of an advice. Send it to `/api/v1/config/site` to apply it."""
+    """Return a site with an offered rule added. Send it to `/api/v1/config/site` to apply it."""
     table = await read_site_table(services, body.site)
     table["site"] = add_rule(table["site"], body.rule, body.values)
     return Json(table)

@@ -9,11 +9,12 @@ import asyncio
 import json
 import random
 from collections import Counter, deque
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from neuro.advice.findings import KINDS, describe_removed_cookie, is_mostly_uncached
-from neuro.advice.fixes import Evidence, find_configured_cookies
+from neuro.advice.evidence import KINDS, Evidence
+from neuro.advice.findings import describe_removed_cookie, is_mostly_uncached
+from neuro.advice.fixes import find_configured_cookies
 from neuro.advice.samples import Sample, classify_type, compare_samples, decode_sample
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
@@ -85,7 +86,10 @@ class AdviceCollector:
         feed: AccessFeed,
         slab: Slab,
         clock: Clock,
+        *,
+        excluded_urls: tuple[str, ...],
     ) -> None:
+        self._excluded_urls = excluded_urls
         self._get_sites, self._feed, self._slab, self._clock = get_sites, feed, slab, clock
         self._windows: dict[str, _Window] = {}
         self._origin_cookies: dict[str, dict[str, int]] = {}
@@ -108,7 +112,7 @@ class AdviceCollector:
         yield from (("notice", text) for text in sorted(uncached[-_ALERTS_MAX:]))
 
     async def query(self, parameters: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        """Yield an empty string, and then each site's `Evidence` in the request history's form.
+        """Yield an empty string, and then a member's reply with the `Evidence` of each site.
 
         Args:
             parameters: `site` is the name of the only site to include, or empty.
@@ -116,31 +120,28 @@ class AdviceCollector:
         yield ""
         self._feed.drain()
         self._refresh()
-        exports = {
-            title: self._prepare_export(title)
+        snapshots = {
+            title: self._take_snapshot(title)
             for title in self._windows.keys() | self._origin_cookies.keys()
             if parameters.get("site", "") in ("", title)
         }
-        yield await asyncio.to_thread(
-            lambda: json.dumps([{title: [export()] for title, export in exports.items()}, None])
-        )
+        yield await asyncio.to_thread(_encode_reply, snapshots)
 
-    def _prepare_export(self, title: str) -> Callable[[], Evidence]:
-        """Copy a site's state, and return a function that evaluates it in any thread."""
+    def _take_snapshot(self, title: str) -> tuple[Evidence, list[Sample]]:
+        """Copy a site's state, so that another thread can compare its samples."""
         names = list(self._expire_origin_cookies(title))
         evidence = Evidence(origin_cookies=names, has_more_cookies=len(names) >= ORIGIN_COOKIES_MAX)
         if (window := self._windows.get(title)) is None:
-            return lambda: evidence
-        samples, config = [entry.sample for entry in window.entries], window.site.rules.config
+            return evidence, []
+        samples, site = [entry.sample for entry in window.entries], window.site
         sent = {name for sample in samples for name in sample.observation.cookies}
-        evidence = evidence._replace(
-            hits=[window.hits[kind] for kind in KINDS],
-            period_s=self._now_s() - window.entries[0].time_s if samples else 0,
-            configured_cookies=find_configured_cookies(config, sent),
-            removed_cookies=sorted(window.removed_cookies),
-            forbids_fixes=bool(config.forward_auth) or window.site.policy.stores_set_cookie,
-        )
-        return lambda: evidence._replace(observations=list(compare_samples(samples)))
+        evidence.hits = dict(window.hits)
+        evidence.period_s = self._now_s() - window.entries[0].time_s if samples else 0
+        evidence.configured_cookies = find_configured_cookies(site.rules, sent)
+        evidence.removed_cookies = sorted(window.removed_cookies)
+        if site.rules.config.forward_auth or site.policy.stores_set_cookie:
+            evidence.veto = "the site has forward authentication or stores `Set-Cookie`"
+        return evidence, samples
 
     def _now_s(self) -> int:
         return self._clock.monotonic_ms() // 1_000
@@ -156,14 +157,14 @@ class AdviceCollector:
         event, now_s = query.request, self._now_s()
         if (site := self._get_sites().find(event.authority)) is None:
             return
-        sample = decode_sample(event, query.payload, site.rules.config.key.cookies)
+        sample = decode_sample(event, query.payload, site.rules.config, self._excluded_urls)
         self._count_hits()
         window = self._open_window(site, event.authority)
         window.entries.append(_Entry(now_s, sample, Counter()))
         window.uncached[sample.observation.kind] += sample.observation.weight
         window.trim(now_s)
-        if sum(len(each.entries) for each in self._windows.values()) > SAMPLES_MAX:
-            del self._windows[next(title for title, each in self._windows.items() if each.entries)]
+        if sum(len(kept.entries) for kept in self._windows.values()) > SAMPLES_MAX:
+            del self._windows[next(title for title, kept in self._windows.items() if kept.entries)]
         if self._subscription is None and sample.observation.kind:
             self._subscription = self._feed.subscribe(pick=self._keep_recent)
 
@@ -230,6 +231,14 @@ class AdviceCollector:
                 hits = {classify_type(Headers.from_bytes(lines)): (count + index) // len(picked)}
                 window.hits.update(hits)
                 window.entries[-1].hits.update(hits)
+
+
+def _encode_reply(snapshots: Mapping[str, tuple[Evidence, list[Sample]]]) -> str:
+    sites = {}
+    for title, (evidence, samples) in snapshots.items():
+        evidence.observations = list(compare_samples(samples))
+        sites[title] = asdict(evidence)
+    return json.dumps([sites, None])
 
 
 def _is_current(window: _Window, site: Site | None) -> bool:

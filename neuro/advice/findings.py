@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from itertools import chain
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.advice import fixes
-from neuro.advice.fixes import EQUAL, UNEQUAL, Evidence
-from neuro.advice.samples import Observation
+from neuro.advice.evidence import (
+    EQUAL,
+    KINDS,
+    UNEQUAL,
+    count_requests,
+    select_compared,
+    sum_origin_s,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.advice.evidence import Evidence, Observation
     from neuro.telemetry.schemas.advice import AdviceFix, AdviceRule, SiteAdvice
 
-KINDS: Final[tuple[Literal["pages", "assets"], ...]] = ("pages", "assets")
 REQUESTS_MIN: Final = 20
 """Fewer uncached requests say nothing about a site."""
 SHARE_MIN: Final = 0.05
@@ -24,51 +31,55 @@ _FINDINGS_MAX: Final = 4
 _NAMES_SHOWN: Final = 5
 
 _CAUSES: Final = {
-    "private": (
-        "The origin marks them `private` or `no-store`",
-        "They cannot be shared. Only the application can change that, for anonymous visitors.",
-    ),
-    "unstable": (
-        "Their content changes with every request, as with a CSRF token or a timestamp",
-        "They cannot be shared, unless the application loads the changing part separately.",
-    ),
-    "set-cookie": (
-        "The origin sets a cookie on them: {names}",
-        "They cannot be shared, unless the application sets cookies only where it needs them.",
-    ),
-    "cookie": (
-        "Their requests have cookies that count as a login: {names}",
-        "Nothing shows yet that they are public. If they are, add them to `public_paths`.",
-    ),
-    "no-ttl": (
-        "The origin gives them no TTL",
-        "If they may be cached, send `Cache-Control: max-age` with a positive value.",
-    ),
-    "vary": (
-        "The origin's `Vary` header keeps visitors from sharing them: {names}",
-        "Make the origin list fewer headers, or use the application's recipe.",
-    ),
-    "other": ("They are not stored: {names}", "`neurocache ctl explain URL` has the details."),
+    "private": "the origin marks them `private` or `no-store`",
+    "unstable": "their content changes with every request, as with a CSRF token or a timestamp",
+    "set-cookie": "the origin sets a cookie on them: {names}",
+    "cookie": "their requests have cookies that count as a login: {names}",
+    "no-ttl": "the origin gives them no TTL",
+    "vary": "the origin's `Vary` header keeps clients from sharing them: {names}",
+    "other": "of these reasons: {names}",
 }
-_ACTIONS: Final = {
-    "remove_cookies": "Remove {names} from all requests to the origin. Scripts in the browser are "
-    "not affected. Any visitor can invent a cookie, so confirm only if you know these names and "
-    "the application does not read them: a login or a preference that does would stop working.",
-    "public_paths": "Request these paths from the origin without cookies. Check that they are "
-    "public: a file there that needs a login would no longer load.",
-    "ttl": "Cache these paths for anonymous visitors, who then see changes up to 1 minute late. "
-    "Check that the application does not recognize users by their IP address.",
-}
-_MORE_EVIDENCE: Final = (
-    f"A rule needs {fixes.COMPARISONS_MIN} equal responses for {fixes.CLIENTS_MIN} client "
-    "addresses and several pages, and a comparison with a visit that has no cookies."
+_SET_TTL: Final = (
+    "Set the site's `recipe` to that of your application, or make the origin send "
+    "`Cache-Control: max-age` with responses that are the same for all clients."
 )
+_ACTIONS: Final = {
+    "private": "They cannot be shared. Only the application can change that, for anonymous users.",
+    "unstable": "They cannot be shared, unless the application loads the changing part separately.",
+    "set-cookie": "They cannot be shared, unless the application sets cookies only when needed.",
+    "no-ttl": _SET_TTL,
+    "vary": "Make the origin list fewer headers, or use the application's recipe.",
+    "other": "`neurocache ctl explain URL` has the details.",
+}
+"""Actions for the causes that never get a rule."""
+_REMOVE_COOKIES: Final = (
+    "Remove {names} from all requests to the origin. Scripts in the browser are not affected. Any "
+    "client can invent a cookie, so confirm only if you know these names and the application does "
+    "not read them: a login or a preference that does would stop working."
+)
+_KEEP_COOKIES: Final = (
+    "No rule is offered, because {veto}. Pages for a session cannot be shared. If a cookie only "
+    "holds a preference, add it to `key.cookies` to cache one copy per value."
+)
+_MIXED_COOKIES: Final = (
+    "No set of cookies is common enough for a rule. List those that the application does not read "
+    "in `remove_cookies`, which accepts patterns such as `prefix_*`."
+)
+_VERIFIED_PATHS: Final = (
+    "Request these paths from the origin without cookies. The origin marks them `public`, or has "
+    "served them without cookies. A file there that needs a login would no longer load."
+)
+_UNVERIFIED_PATHS: Final = (
+    "These paths look like static files, but may need a login. Confirm only if they load in a "
+    "private window: the rule requests them without cookies, so protected files would stop loading."
+)
+_UNKNOWN_PATHS: Final = "They may need a login. If they are public, add them to `public_paths`."
 
 
 class _Finding(NamedTuple):
     cause: str
     observations: Sequence[Observation]
-    action: str = ""
+    action: str
     fix: AdviceFix | None = None
 
 
@@ -85,47 +96,29 @@ def describe_removed_cookie(site: str, name: str) -> str:
     )
 
 
-def merge_evidence(rows: Iterable[Sequence[Any]]) -> Evidence:
-    """Combine the nodes' evidence in its JSON form. An objection of one node counts for all."""
-    parts = [Evidence(*row) for row in rows]
-    return Evidence(
-        observations=[Observation(*each) for part in parts for each in part.observations],
-        hits=[sum(counts) for counts in zip(*(part.hits for part in parts), strict=True)],
-        period_s=max(part.period_s for part in parts),
-        origin_cookies=[name for part in parts for name in part.origin_cookies],
-        has_more_cookies=any(part.has_more_cookies for part in parts),
-        configured_cookies=[name for part in parts for name in part.configured_cookies],
-        removed_cookies=sorted({name for part in parts for name in part.removed_cookies}),
-        forbids_fixes=any(part.forbids_fixes for part in parts),
-    )
-
-
 def advise(site: str, evidence: Evidence) -> Iterator[SiteAdvice]:
     """Yield the causes for each kind that is mostly uncached, and those that a rule can fix."""
-    for kind, hits in zip(KINDS, evidence.hits, strict=True):
-        uncached = sum(each.weight for each in evidence.observations if each.kind == kind)
+    for kind in KINDS:
+        uncached = count_requests(seen for seen in evidence.observations if seen.kind == kind)
         if uncached < REQUESTS_MIN:
             continue
+        hits = evidence.hits.get(kind, 0)
         found: list[SiteAdvice] = []
-        for cause, observations, action, fix in _find_causes(kind, evidence):
-            requests = sum(each.weight for each in observations)
-            share = requests / (uncached + hits)
+        for cause, group, action, fix in _find_causes(kind, evidence):
+            share = count_requests(group) / (uncached + hits)
             if share < SHARE_MIN or not (fix or is_mostly_uncached(uncached, hits)):
                 continue
-            names = (
-                n for o in observations for n in (o.cookies if cause == "cookie" else o.details)
-            )
-            text, usual_action = _CAUSES[cause]
+            names = (seen.cookies if cause == "cookie" else seen.details for seen in group)
+            reason = _CAUSES[cause].format(names=_format_names(chain.from_iterable(names)))
             advice: SiteAdvice = {
                 "site": site,
                 "kind": kind,
                 "cause": cause,
-                "text": f"About {share:.0%} of the {kind} are not cached. "
-                f"{text.format(names=_format_names(names))}.",
-                "evidence": _describe_comparisons(cause, observations),
-                "action": action or usual_action,
-                "requests": requests,
-                "origin_s": fixes.sum_origin_s(observations),
+                "text": f"About {share:.0%} of the {kind} are not cached because {reason}.",
+                "evidence": _describe_evidence(cause, group),
+                "action": action,
+                "requests": count_requests(group),
+                "origin_s": sum_origin_s(group),
                 "period_s": evidence.period_s,
                 "fix": fix,
             }
@@ -140,76 +133,124 @@ def rank_advice(advice: SiteAdvice) -> tuple[bool, float]:
 
 def _find_causes(kind: str, evidence: Evidence) -> Iterator[_Finding]:
     """Assign each observation of a kind to one finding."""
-    specific = list(_find_specific(kind, evidence))
-    yield from specific
-    assigned = {id(each) for finding in specific for each in finding.observations}
-    groups = defaultdict[str, list[Observation]](list)
-    for each in evidence.observations:
-        if each.kind == kind and id(each) not in assigned:
-            is_unstable = each.comparison == "unstable" and each.cause != "private"
-            groups["unstable" if is_unstable else each.cause].append(each)
+    groups = defaultdict[str, list["Observation"]](list)
+    for seen in evidence.observations:
+        if seen.kind == kind:
+            is_unstable = seen.comparison == "unstable" and seen.cause != "private"
+            groups["unstable" if is_unstable else seen.cause].append(seen)
     for cause, group in groups.items():
-        is_mixed = (kind, cause) == ("pages", "cookie")
-        yield _Finding(cause, group, "No single set of cookies is common." * is_mixed)
-
-
-def _find_specific(kind: str, evidence: Evidence) -> Iterator[_Finding]:
-    relevant = [each for each in evidence.observations if each.kind in (kind, "")]
-    candidates: dict[AdviceRule, dict[str, list[Observation]]] = {
-        "ttl": fixes.find_ttl_paths(relevant)
-    }
-    if kind == "assets":
-        candidates["public_paths"] = fixes.find_public_paths(evidence.observations)
-    else:
-        yield from _find_cookies(evidence)
-    for rule, paths in candidates.items():
-        group = [each for own in paths.values() for each in own]
-        if sum(each.comparison in EQUAL for each in group) >= fixes.COMPARISONS_MIN:
-            yield _offer(rule, list(paths), group, evidence)
-
-
-def _find_cookies(evidence: Evidence) -> Iterator[_Finding]:
-    """Judge each common set of cookies on its own, so that an invented one joins no other rule."""
-    groups = defaultdict[tuple[str, ...], list[Observation]](list)
-    for each in evidence.observations:
-        is_stable = each.comparison != "unstable"
-        if (each.kind, each.cause) == ("pages", "cookie") and each.cookies and is_stable:
-            groups[tuple(each.cookies)].append(each)
-    total = sum(each.weight for group in groups.values() for each in group)
-    for names, group in groups.items():
-        if sum(each.weight for each in group) < SHARE_MIN * total:
-            continue
-        if objection := fixes.find_cookie_objection(names, evidence):
-            yield _Finding("cookie", group, f"They cannot be shared safely: {objection}.")
-        elif fixes.has_enough_pages(group) and any(o.comparison == "anonymous" for o in group):
-            yield _offer("remove_cookies", list(names), group, evidence)
+        if cause != "cookie":
+            yield _Finding(cause, group, _ACTIONS[cause])
+        elif kind == "pages":
+            yield from _advise_on_pages(group, evidence)
         else:
-            yield _Finding("cookie", group, _MORE_EVIDENCE)
+            yield from _advise_on_assets(group, evidence)
+
+
+def _advise_on_pages(pages: Sequence[Observation], evidence: Evidence) -> Iterator[_Finding]:
+    """Evaluate each common set of cookies separately, so that an invented one joins no rule."""
+    groups = defaultdict[tuple[str, ...], list["Observation"]](list)
+    for page in pages:
+        groups[page.cookies].append(page)
+    requests_min = SHARE_MIN * count_requests(pages)
+    rare: list[Observation] = []
+    for names, group in groups.items():
+        if not names or count_requests(group) < requests_min:
+            rare += group
+        elif veto := fixes.find_cookie_veto(names, evidence):
+            yield _Finding("cookie", group, _KEEP_COOKIES.format(veto=veto))
+        elif fixes.has_many_mismatches(group):
+            mismatches = select_compared(group, "inconclusive")
+            action = f"Purge {_format_paths(mismatches)}. {_describe_missing_step(mismatches)}"
+            yield _Finding("cookie", group, action)
+        elif not fixes.has_enough_pages(group):
+            needed = f"A rule needs {fixes.COMPARISONS_MIN} equal responses on several paths."
+            yield _Finding("cookie", group, f"{needed} {_describe_missing_step(group)}")
+        else:
+            action = _REMOVE_COOKIES.format(names=_format_names(names))
+            yield _offer("remove_cookies", list(names), group, action, evidence)
+    yield _Finding("cookie", rare, _MIXED_COOKIES)
+
+
+def _advise_on_assets(assets: Sequence[Observation], evidence: Evidence) -> Iterator[_Finding]:
+    """Offer separate rules for verified and unverified paths, and explain the remaining assets."""
+    verified, unverified = fixes.find_public_paths(evidence.observations)
+    covered_paths: set[str] = set()
+    for patterns, action in ((verified, _VERIFIED_PATHS), (unverified, _UNVERIFIED_PATHS)):
+        if group := list(chain.from_iterable(patterns.values())):
+            covered_paths.update(asset.path for asset in group)
+            yield _offer("public_paths", list(patterns), group, action, evidence)
+    candidates = fixes.find_candidate_assets(evidence.observations)
+    remaining = [asset for asset in assets if asset.path not in covered_paths]
+    if pending := [asset for asset in remaining if asset.path in candidates]:
+        yield _Finding("cookie", pending, _describe_missing_step(pending))
+    suspect = [asset for asset in remaining if asset.path not in candidates]
+    yield _Finding("cookie", suspect, _UNKNOWN_PATHS)
 
 
 def _offer(
-    rule: AdviceRule, values: list[str], group: Sequence[Observation], evidence: Evidence
+    rule: AdviceRule,
+    values: list[str],
+    group: Sequence[Observation],
+    action: str,
+    evidence: Evidence,
 ) -> _Finding:
-    if evidence.forbids_fixes:
-        text = "No rule is offered for a site that has forward authentication or stores cookies."
-        return _Finding(group[0].cause, group, text)
+    if evidence.veto:
+        return _Finding("cookie", group, f"No rule is offered, because {evidence.veto}.")
+    if sum(seen.has_ttl for seen in group) < len(group) / 2:
+        action += f" This rule alone may save nothing, because a TTL is also needed. {_SET_TTL}"
     fix: AdviceFix = {"rule": rule, "values": values, "lines": fixes.format_rule(rule, values)}
-    return _Finding(group[0].cause, group, _ACTIONS[rule].format(names=_format_names(values)), fix)
+    return _Finding("cookie", group, action, fix)
+
+
+def _describe_missing_step(group: Sequence[Observation]) -> str:
+    """Explain how an operator with one browser can supply the missing comparisons."""
+    text = (
+        f"Open {_format_paths(group)} in a private window, which has no cookies. Then load the "
+        "same URLs in your usual window with Shift+Reload."
+    )
+    if (weight := max(seen.weight for seen in group)) > 1:
+        text += f" Repeat the reload if needed: as few as 1 in {weight} requests are sampled."
+    return text
+
+
+def _describe_evidence(cause: str, group: Sequence[Observation]) -> str:
+    compared = select_compared(group, *EQUAL, *UNEQUAL)
+    if not compared:
+        return f"None of the {len(group)} sampled responses could be compared with another."
+    result = _describe_cookie_effect(compared) if cause == "cookie" else _describe_equal(compared)
+    paths, clients = {seen.path for seen in compared}, {seen.client for seen in compared}
+    text = f"{result} (paths: {len(paths)}, client addresses: {len(clients)})."
+    if mismatches := select_compared(group, "inconclusive"):
+        text += (
+            f" The cached copy of {_format_paths(mismatches)} was different, because of either an "
+            "edit or the cookies."
+        )
+    return text
+
+
+def _describe_cookie_effect(compared: Sequence[Observation]) -> str:
+    names = [name for seen in compared for name in seen.cookies]
+    noun = "cookies" if len(set(names)) > 1 else "cookie"
+    cookies = f"{noun} {_format_names(names)}"
+    # A repeated request says nothing about the effect of its cookies.
+    total = len(compared) - len(select_compared(compared, "repeated"))
+    if changed := select_compared(compared, "differs"):
+        return f"The {cookies} changed {len(changed)} of {total} compared responses"
+    if select_compared(compared, "anonymous"):
+        unchanged = select_compared(compared, "anonymous", "same")
+        return f"The {cookies} did not change {len(unchanged)} of {total} compared responses"
+    return f"{_describe_equal(compared)}, and were never seen without the {cookies}"
+
+
+def _describe_equal(compared: Sequence[Observation]) -> str:
+    equal = select_compared(compared, *EQUAL)
+    return f"{len(equal)} of {len(compared)} responses were the same as for another request"
 
 
 def _format_names(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name, _ in Counter(names).most_common(_NAMES_SHOWN))
 
 
-def _describe_comparisons(cause: str, observations: Sequence[Observation]) -> str:
-    compared = [each for each in observations if each.comparison in (*EQUAL, *UNEQUAL)]
-    if not compared:
-        return f"None of the {len(observations)} sampled responses could be compared with another."
-    counts = f"{sum(each.comparison in EQUAL for each in compared)} of {len(compared)}"
-    text = f"{counts} compared responses were the same as for another request"
-    if cause == "cookie":
-        names = [name for each in compared for name in each.cookies]
-        subject = f"The cookie{'s' * (len(set(names)) > 1)} {_format_names(names)}"
-        text = f"{subject} did not change {counts} compared responses"
-    paths, clients = {each.path for each in compared}, {each.client for each in compared}
-    return f"{text} (paths: {len(paths)}, client addresses: {len(clients)})."
+def _format_paths(group: Iterable[Observation]) -> str:
+    return _format_names(seen.path for seen in group if seen.path) or "some pages"

@@ -1,8 +1,7 @@
 """The rules that the advice can offer, and the evidence that each of them needs.
 
-Two rules remove cookies from the origin request, and the third sets a TTL that applies only to
-anonymous requests. Never add one that ignores a cookie, strips `Set-Cookie` or forces a TTL: forged
-evidence would then share a user's page.
+Both rules remove cookies from the origin request. Never add one that ignores a cookie, strips
+`Set-Cookie` or sets a TTL: forged or incomplete evidence would then share a user's page.
 """
 
 from __future__ import annotations
@@ -11,125 +10,129 @@ import copy
 import json
 import re
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
+from neuro.advice.evidence import EQUAL, UNEQUAL, select_compared, sum_origin_s
 from neuro.config.option_declaration import subtables_of
 from neuro.engine.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.native import call_caching_rule
+from neuro.sites.condition_encoding import ANY_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from neuro.advice.samples import Observation
-    from neuro.config.sites.schema import SiteConfig
+    from neuro.advice.evidence import Evidence, Observation
+    from neuro.sites.site_rules import SiteRules
     from neuro.telemetry.schemas.advice import AdviceRule
+
+    AssetsByPath = dict[str, list[Observation]]
 
 # Low enough for a site with a few dozen page views.
 COMPARISONS_MIN: Final = 10
-CLIENTS_MIN: Final = 3
 PATHS_MIN: Final = 3
 # An operator must be able to review a rule.
 COOKIES_MAX: Final = 5
 PATHS_MAX: Final = 40
-TTL: Final = "1m"
-EQUAL: Final = ("anonymous", "same")
-UNEQUAL: Final = ("differs", "unstable")
+INCONCLUSIVE_SHARE_MAX: Final = 0.1
+"""Edits explain a few mismatches with cached pages. More suggest an effect of the cookie."""
 _HASHED_NAME: Final = re.compile(r"[0-9a-f]{16}", re.IGNORECASE)
 _STATIC_FILE: Final = re.compile(
-    r"(.*/)[^/]+(\.(?:css|m?js|wasm|woff2?|[ot]tf|eot|avif|gif|ico|jpe?g|png|svg|webp))"
+    r".+\.(?P<extension>css|m?js|wasm|woff2?|[ot]tf|eot|avif|gif|ico|jpe?g|png|svg|webp)"
 )
 _BELOW_SCRIPT: Final = re.compile(r"\.(php\d?|cgi|pl|py|aspx?|jsp)/", re.IGNORECASE)
 
 
-class Evidence(NamedTuple):
-    """What one node, or all of them, have observed about a site."""
+def find_configured_cookies(site: SiteRules, names: Iterable[str]) -> list[str]:
+    """Return those of `names` that a site or its recipe tests or ignores.
 
-    observations: Sequence[Observation] = ()
-    hits: Sequence[int] = (0, 0)
-    """Estimates for pages and for assets."""
-    period_s: int = 0
-    origin_cookies: Sequence[str] = ()
-    has_more_cookies: bool = False
-    """Whether `origin_cookies` is incomplete."""
-    configured_cookies: Sequence[str] = ()
-    removed_cookies: Sequence[str] = ()
-    """HttpOnly cookies that the origin sets, but never receives."""
-    forbids_fixes: bool = False
-    """Whether the site has forward authentication, or stores responses with `Set-Cookie`."""
-
-
-def find_configured_cookies(site: SiteConfig, names: Iterable[str]) -> list[str]:
-    """Return those of `names` that a rule of the site or of its recipe tests."""
-    patterns = NamePatterns(filter(str.isascii, _list_cookie_patterns(site)))
+    An ignored cookie is sampled only if a client has sent it with a malformed value.
+    """
+    ignored = (pattern.decode() for pattern in site.ignored_cookies.patterns)
+    patterns = NamePatterns([*ignored, *filter(str.isascii, _list_cookie_patterns(site.config))])
     return [name for name in names if name.encode() in patterns]
 
 
 def _list_cookie_patterns(table: object) -> Iterator[str]:
     for key in ("cookies", "session_cookies"):
-        yield from (each.partition("=")[0] for each in getattr(table, key, ()))
+        yield from (condition.partition("=")[0] for condition in getattr(table, key, ()))
     for name, (_, is_array) in subtables_of(type(table)).items():
         for subtable in getattr(table, name) if is_array else (getattr(table, name),):
             yield from _list_cookie_patterns(subtable)
 
 
-def find_cookie_objection(names: Sequence[str], evidence: Evidence) -> str:
+def find_cookie_veto(names: Sequence[str], evidence: Evidence) -> str:
     """Return why the origin may need one of these cookies, or an empty string."""
-    long = {name for each in evidence.observations for name in each.long_cookies}
+    long_cookies = {name for seen in evidence.observations for name in seen.long_cookies}
     for name in names:
         if call_caching_rule("may_be_credential", name.encode()) or _HASHED_NAME.search(name):
             return f"the name `{name}` may be that of a session"
+        if name in long_cookies:
+            return f"`{name}` has values that are long enough for a session ID"
+        if name in evidence.configured_cookies:
+            return f"a rule of the site tests or ignores `{name}`"
         if name in evidence.origin_cookies:
             return f"the origin sets `{name}`"
-        if name in evidence.configured_cookies:
-            return f"a rule of the site tests `{name}`"
-        if name in long:
-            return f"`{name}` has values that are long enough for a session ID"
     if len(names) > COOKIES_MAX or evidence.has_more_cookies:
         return "there are too many cookies to rule out a session"
-    for each in evidence.observations:
-        if each.comparison == "differs" and set(each.cookies).issubset(names):
-            return f"`{each.path or 'a page'}` was different with other cookies"
+    for seen in select_compared(evidence.observations, "differs"):
+        if set(seen.cookies).issubset(names):
+            page = f"`{seen.path}`" if seen.path else "a page"
+            return f"{page} was different with other cookies"
     return ""
 
 
-def has_enough_pages(observations: Sequence[Observation]) -> bool:
-    """Whether enough responses, clients and paths were compared and found equal."""
-    equal = [each for each in observations if each.comparison in EQUAL]
-    paths_min = min(PATHS_MIN, len({each.path for each in observations}))
+def has_many_mismatches(pages: Sequence[Observation]) -> bool:
+    """Whether more pages differed from their cached copies than edits would explain."""
+    compared = select_compared(pages, "anonymous", "inconclusive")
+    return len(select_compared(pages, "inconclusive")) > INCONCLUSIVE_SHARE_MAX * len(compared)
+
+
+def has_enough_pages(pages: Sequence[Observation]) -> bool:
+    """Whether enough responses and paths were equal for different cookies, and without them."""
+    equal = select_compared(pages, "anonymous", "same")
+    paths_min = min(PATHS_MIN, len({page.path for page in pages}))
     return (
         len(equal) >= COMPARISONS_MIN
-        and len({each.client for each in equal}) >= CLIENTS_MIN
-        and len({each.path for each in equal}) >= paths_min
+        and len({page.path for page in equal}) >= paths_min
+        and bool(select_compared(pages, "anonymous"))
     )
 
 
-def find_public_paths(observations: Sequence[Observation]) -> dict[str, list[Observation]]:
-    """Return patterns for the assets that appear to need no cookie, with their observations."""
-    by_path = _group_by_path(observations)
-    suspect = {path for path, group in by_path.items() if any(map(_may_be_private, group))}
-    suspect_parents = {path[: at.end()] for path in suspect for at in re.finditer("/", path)}
-    denied_in = {each.path.rpartition("/")[0] for each in observations if each.cause == "denied"}
-    found: dict[str, list[Observation]] = {}
-    siblings = defaultdict[str, list[str]](list)
-    for path, group in by_path.items():
-        own = [each for each in group if (each.kind, each.cause) == ("assets", "cookie")]
-        if not own or path in suspect or _BELOW_SCRIPT.search(path):
-            continue
-        file = _STATIC_FILE.fullmatch(path)
-        # A script that serves uploads selects the file, and so its permissions, by the query.
-        if not (file or any(each.is_code and each.is_public for each in own)):
-            continue
-        is_file = any(each.is_file for each in own) and path.rpartition("/")[0] not in denied_in
-        if is_file or any(each.is_public or each.comparison == "anonymous" for each in own):
-            found[path] = own
-        if is_file and file and file[1] != "/" and file[1] not in suspect_parents:
-            siblings[f"{file[1]}*{file[2]}"].append(path)
-    for pattern, paths in siblings.items():
-        if len(paths) >= PATHS_MIN:
-            found[pattern] = [each for path in paths for each in found.pop(path)]
-    return _keep_costliest(
-        {path: own for path, own in found.items() if any(o.comparison in EQUAL for o in own)}
-    )
+def find_public_paths(observations: Sequence[Observation]) -> tuple[AssetsByPath, AssetsByPath]:
+    """Return patterns for the assets that appear to need no cookie.
+
+    Returns:
+        The assets that are marked `public` or were served without cookies, and those that only look
+        like static files. A file behind `X-Accel-Redirect` or `auth_request` looks the same.
+    """
+    candidates = find_candidate_assets(observations)
+    verified: AssetsByPath = {}
+    unverified: AssetsByPath = {}
+    for pattern, paths in _find_wildcards(candidates, observations).items():
+        verified[pattern] = [asset for path in paths for asset in candidates.pop(path)]
+    denied_directories = {seen.directory for seen in observations if seen.cause == "denied"}
+    for path, assets in candidates.items():
+        equal = select_compared(assets, *EQUAL)
+        if any(asset.is_public or asset.comparison == "anonymous" for asset in equal):
+            verified[path] = assets
+        elif assets[0].has_file_etag and assets[0].directory not in denied_directories:
+            # A browser requests a file only once, and a repetition would prove nothing.
+            unverified[path] = assets
+    return _keep_costliest(verified), _keep_costliest(unverified)
+
+
+def find_candidate_assets(observations: Sequence[Observation]) -> AssetsByPath:
+    """Return the assets that a cookie keeps from the cache, except those that may be private."""
+    suspect_paths = {seen.path for seen in observations if _may_be_private(seen)}
+    by_path: AssetsByPath = defaultdict(list)
+    for seen in observations:
+        if (seen.kind, seen.cause) == ("assets", "cookie") and seen.path:
+            by_path[seen.path].append(seen)
+    return {
+        path: assets
+        for path, assets in by_path.items()
+        if path not in suspect_paths and not _may_serve_uploads(path, assets)
+    }
 
 
 def _may_be_private(observation: Observation) -> bool:
@@ -140,45 +143,47 @@ def _may_be_private(observation: Observation) -> bool:
     )
 
 
-def find_ttl_paths(observations: Sequence[Observation]) -> dict[str, list[Observation]]:
-    """Return the paths without a TTL on which several anonymous clients got the same response."""
-    found = {}
-    for path, group in _group_by_path(observations).items():
-        own = [each for each in group if not each.cookies]
-        if len({each.client for each in own if each.comparison in EQUAL}) >= CLIENTS_MIN and all(
-            each.cause == "no-ttl" and not each.details and each.comparison not in UNEQUAL
-            for each in own
-        ):
-            found[path] = own
-    return _keep_costliest(found)
+def _may_serve_uploads(path: str, assets: Sequence[Observation]) -> bool:
+    """Whether a script may select the file, and so its permissions, by the query."""
+    is_public_code = any(asset.is_code and asset.is_public for asset in assets)
+    return bool(_BELOW_SCRIPT.search(path)) or not (_STATIC_FILE.fullmatch(path) or is_public_code)
 
 
-def _group_by_path(observations: Iterable[Observation]) -> dict[str, list[Observation]]:
-    groups = defaultdict[str, list["Observation"]](list)
-    for each in observations:
-        if each.path:
-            groups[each.path].append(each)
-    return groups
+def _find_wildcards(
+    candidates: AssetsByPath, observations: Sequence[Observation]
+) -> dict[str, list[str]]:
+    """Return patterns such as `/img/*.png`, each with the paths that it replaces."""
+    suspect_directories = {seen.directory for seen in observations if _may_be_private(seen)}
+    suspect_parents = {
+        directory[: slash.end()]
+        for directory in suspect_directories
+        for slash in re.finditer("/", directory)
+    }
+    open_directories = {
+        assets[0].directory
+        for assets in candidates.values()
+        if select_compared(assets, "anonymous")
+    }
+    open_directories -= {"/", *suspect_parents}
+    siblings = defaultdict[str, list[str]](list)
+    for path, assets in candidates.items():
+        file, directory = _STATIC_FILE.fullmatch(path), assets[0].directory
+        if file and directory in open_directories and any(asset.has_file_etag for asset in assets):
+            siblings[f"{directory}*.{file['extension']}"].append(path)
+    return {pattern: paths for pattern, paths in siblings.items() if len(paths) >= PATHS_MIN}
 
 
-def _keep_costliest(groups: dict[str, list[Observation]]) -> dict[str, list[Observation]]:
+def _keep_costliest(groups: AssetsByPath) -> AssetsByPath:
     paths = sorted(groups, key=lambda path: -sum_origin_s(groups[path]))[:PATHS_MAX]
     return {path: groups[path] for path in sorted(paths)}
 
 
-def sum_origin_s(observations: Iterable[Observation]) -> float:
-    """Estimate the total time to first byte of all the responses that a sample represents."""
-    return sum(each.weight * each.origin_us for each in observations) / 1e6
-
-
 def format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
-    """Return the TOML lines that `add_rule` adds to a site."""
-    lines = []
-    for key, items in add_rule({}, rule, values).items():
-        table = items[0] if isinstance(items[0], dict) else {key: items}
-        lines += [f"[[site.{key}]]"] * (table is items[0])
-        lines += [f"{name} = {json.dumps(value)}" for name, value in table.items()]
-    return lines
+    """Return a rule as lines of TOML."""
+    setting = f"{rule} = {json.dumps(values)}"
+    if rule == "remove_cookies":
+        return ["[[site.request_headers]]", setting]
+    return ["# In the site's own table, above its first [site.*] or [[site.*]] header:", setting]
 
 
 def add_rule(site: dict[str, Any], rule: AdviceRule, values: Sequence[str]) -> dict[str, Any]:
@@ -186,15 +191,19 @@ def add_rule(site: dict[str, Any], rule: AdviceRule, values: Sequence[str]) -> d
     site = copy.deepcopy(site)
     if rule == "remove_cookies":
         _extend(site, "request_headers", [{"remove_cookies": list(values)}])
-    elif rule == "ttl":
-        _extend(site, "ttl", [{"path": list(values), "status": [200], "ttl": TTL}])
-    else:
-        _extend(site, "public_paths", values)
-        # `public_paths` makes an exception only from the bypass rule of a recipe.
-        for bypass in _as_list(site.get("bypass", [])):
-            if bypass.get("signed_in"):
-                _extend(bypass, "unless", [{"path": list(values), "methods": ["GET"]}])
+        return site
+    _extend(site, "public_paths", values)
+    # `public_paths` makes an exception only from the bypass rule of a recipe.
+    for bypass in filter(_tests_only_login, _as_list(site.get("bypass", []))):
+        _extend(bypass, "unless", [{"path": list(values), "methods": ["GET"]}])
     return site
+
+
+def _tests_only_login(bypass: dict[str, Any]) -> bool:
+    """Whether `signed_in` is the only condition. A narrower bypass rule is deliberate."""
+    conditions = {key for key, value in bypass.items() if value} - {"unless", "path"}
+    has_all_paths = not ANY_PATH.isdisjoint(_as_list(bypass.get("path", "/*")))
+    return conditions == {"signed_in"} and has_all_paths
 
 
 def _as_list(value: Any) -> list[Any]:

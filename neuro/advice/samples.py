@@ -10,9 +10,13 @@ import re
 import secrets
 import zlib
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.advice.evidence import Cause, Comparison, Kind, Observation
 from neuro.engine.abi_constants import PackedReader
+from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.caching.cache_control import response_directives
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying.ignored_cookies import parse_cookies
@@ -22,21 +26,17 @@ from neuro.telemetry.miss_causes import list_causes
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from neuro.config.sites.schema import SiteConfig
     from neuro.native import RequestEvent
-
-Kind = Literal["pages", "assets", ""]
-Cause = Literal["private", "set-cookie", "cookie", "no-ttl", "vary", "other", "denied", "missing"]
-Comparison = Literal["anonymous", "same", "differs", "unstable", ""]
-"""A response equals the one for anonymous clients, equals that for another visitor, differs
-depending on the cookies, differs regardless of them, or has no counterpart.
-"""
 
 VALUE_BYTES_MAX: Final = 15
 """A longer cookie value can hold 64 random bits in hexadecimal, and thus be a session ID."""
 _HASH_KEY: Final = secrets.token_bytes(16)
-_PLAIN_PATH: Final = re.compile(rb"(?=/.{0,199}\Z)(/[\w~@-][\w.~@-]*)*/?")
+_PATH_BYTES_MAX: Final = 200
+_PLAIN_PATH: Final = re.compile(rb"(/[\w~@-][\w.~@-]*)*/?")
 _FILE_ETAG: Final = re.compile(rb'(W/)?"[0-9a-f]{1,16}(-[0-9a-f]{1,16}){1,2}(-gzip|-br)?"')
 """The size and modification time, as nginx and Apache send them for a file."""
+_POSITIVE_TTL: Final = re.compile(rb"(max-age|s-maxage)=0*[1-9]", re.IGNORECASE)
 _CAUSES: Final[dict[str, Cause]] = {
     "rule": "cookie",
     "cookie-without-freshness": "cookie",
@@ -46,40 +46,24 @@ _CAUSES: Final[dict[str, Cause]] = {
 }
 
 
-class Observation(NamedTuple):
-    """The part of a sample that nodes exchange."""
+class Content(NamedTuple):
+    """The identity of a response. Only the body of a 200 has a hash."""
 
-    kind: Kind
-    """Empty for a response that only serves as evidence, such as a redirect to a login page."""
-    cause: Cause
-    details: Sequence[str]
-    """The cookies that the response sets, the names in its `Vary`, or a reason code."""
-    path: str
-    """Empty unless it is safe to use as a pattern."""
-    cookies: Sequence[str]
-    """Sorted names of the request's session cookies. `?` stands for unusual characters."""
-    long_cookies: Sequence[str]
-    client: int
-    """One of 256 groups of addresses."""
-    weight: int
-    """The number of responses that this one represents."""
-    origin_us: int
-    is_file: bool
-    is_public: bool
-    is_code: bool
-    """Whether the response is a stylesheet or a script."""
-    comparison: Comparison = ""
+    status: int
+    body_hash: int
 
 
 class Sample(NamedTuple):
-    """An observation with its keyed hashes. A `content` or `baseline` of 0 is unknown."""
+    """An observation with its keyed hashes, which never leave the node."""
 
     observation: Observation
     variant: bytes
     cookie_values: bytes
-    content: int
-    baseline: int
-    is_baseline_fresh: bool
+    content: Content | None
+    """None if the response cannot be compared."""
+    baseline: Content | None
+    """The cached response for anonymous clients, if there is one."""
+    baseline_born_s: int
 
 
 def classify_type(response: Headers) -> Kind:
@@ -90,50 +74,79 @@ def classify_type(response: Headers) -> Kind:
     return "assets" if call_caching_rule("is_static_type", media_type) else ""
 
 
-def decode_sample(event: RequestEvent, payload: bytes, keyed_cookies: Sequence[str]) -> Sample:
+def decode_sample(
+    event: RequestEvent, payload: bytes, site: SiteConfig, excluded_urls: tuple[str, ...]
+) -> Sample:
     """Decode a message of zig/src/fetch/learning/response_sample.zig."""
     reader = PackedReader(payload)
-    weight, origin_us, status, content, baseline, is_fresh = reader.read_integers(6)
-    reason, credentials, lines = (reader.read_bytes() for _ in range(3))
+    weight, origin_us, status, body_hash, baseline_hash, baseline_born_s = reader.read_integers(6)
+    reason, encoded_credentials, lines = (reader.read_bytes() for _ in range(3))
     request, response = Headers(event.headers), Headers.from_bytes(lines)
-    causes = [each.partition(":") for each in list_causes("", credentials)]
-    names = sorted(name for source, _, name in causes if source != "header")
+
+    credentials = [cause.partition(":") for cause in list_causes("", encoded_credentials)]
+    names = sorted(name for source, _, name in credentials if source != "header")
     cookies = [(name.decode("latin-1"), value) for name, value in parse_cookies(request)]
-    own = sorted(pair for pair in cookies if pair[0] in names)
+    session = sorted((name, value) for name, value in cookies if name in names)
+    keyed = [(name, value) for name, value in cookies if name in site.key.cookies]
     vary = {name.lower() for name in response.list_members(b"vary")}
     selecting = [request.get_all(name) for name in sorted(vary - {b"cookie", b"accept-encoding"})]
-    directives, kind = response_directives(response), classify_type(response)
+
+    kind, content = classify_type(response), Content(status, body_hash) if body_hash else None
     cause, details = _find_cause(reason.decode(), lines, response, has_cookies=bool(names))
-    if b"private" in directives or b"no-store" in directives:
-        cause, details = "private", ()
-    elif cause == "no-ttl" and (b"no-cache" in directives or b"max-age" in directives):
-        details = ("no-cache" if b"no-cache" in directives else "max-age",)
     if status == 304:
         kind = _classify_request(request) if cause in ("cookie", "private") else ""
     elif status != 200:
-        kind, content = "", status
+        kind, content = "", Content(status, 0)
         cause = "missing" if status == 404 else "denied"
-    if len(names) < len(causes):  # The response may depend on credentials instead of cookies.
-        cause, details, content = "other", ("authorization",), 0
-    path, media_type = event.target.partition(b"?")[0], response.get(b"content-type") or b""
+    if len(names) < len(credentials):  # The response may depend on a header instead of cookies.
+        cause, details, content = "other", ("authorization",), None
+
+    path, directory = _find_safe_path(event, excluded_urls)
+    media_type, etag = response.get(b"content-type") or b"", response.get(b"etag") or b""
     is_code = b"/css" in media_type or b"javascript" in media_type
     observation = Observation(
         kind=kind,
         cause=cause,
         details=details,
-        path=path.decode() if _PLAIN_PATH.fullmatch(path) else "",
+        path=path,
+        directory=directory,
         cookies=tuple(names),
-        long_cookies=tuple({name for name, value in own if len(value) > VALUE_BYTES_MAX}),
+        long_cookies=tuple({name for name, value in session if len(value) > VALUE_BYTES_MAX}),
         client=zlib.crc32(event.client_networks[0]) % 256,
         weight=weight,
         origin_us=origin_us,
-        is_file=b"cookie" not in vary and bool(_FILE_ETAG.fullmatch(response.get(b"etag") or b"")),
-        # DokuWiki sends `Vary: Cookie` with everything, including its public stylesheets.
-        is_public=b"public" in directives and (is_code or b"cookie" not in vary),
+        has_ttl=_has_ttl(response, site, path or directory),
+        has_file_etag=b"cookie" not in vary and bool(_FILE_ETAG.fullmatch(etag)),
+        # Some applications send `Vary: Cookie` with everything, including public stylesheets.
+        is_public=b"public" in response_directives(response) and (is_code or b"cookie" not in vary),
         is_code=is_code,
     )
-    variant = _hash((event.key, selecting, [pair for pair in cookies if pair[0] in keyed_cookies]))
-    return Sample(observation, variant, _hash(own), content, baseline, bool(is_fresh))
+    variant = _hash((event.key, selecting, keyed))
+    baseline = Content(200, baseline_hash) if baseline_hash else None
+    return Sample(observation, variant, _hash(session), content, baseline, baseline_born_s)
+
+
+def _find_safe_path(event: RequestEvent, excluded_urls: tuple[str, ...]) -> tuple[str, str]:
+    """Return `Observation.path` and `Observation.directory`."""
+
+    def is_safe(path: bytes) -> bool:
+        if len(path) > _PATH_BYTES_MAX or not _PLAIN_PATH.fullmatch(path):
+            return False
+        return not find_secret(b"http://" + event.authority.lower() + path, excluded_urls)
+
+    path = event.target.partition(b"?")[0]
+    directory = path[:_PATH_BYTES_MAX].rpartition(b"/")[0]
+    if is_safe(path):
+        return path.decode(), f"{directory.decode()}/"
+    while directory and not is_safe(directory + b"/"):
+        directory = directory.rpartition(b"/")[0]
+    return "", f"{directory.decode()}/"
+
+
+def _has_ttl(response: Headers, site: SiteConfig, path: str) -> bool:
+    if any(fnmatchcase(path, pattern) for rule in site.ttl for pattern in rule.path):
+        return True
+    return bool(_POSITIVE_TTL.search(b",".join(response.get_all(b"cache-control"))))
 
 
 def _hash(value: object) -> bytes:
@@ -151,14 +164,17 @@ def _classify_request(request: Headers) -> Kind:
 
 def _find_cause(
     reason: str, lines: bytes, response: Headers, *, has_cookies: bool
-) -> tuple[Cause, Sequence[str]]:
+) -> tuple[Cause, tuple[str, ...]]:
+    directives = response_directives(response)
+    if b"private" in directives or b"no-store" in directives:
+        return "private", ()
     cause = _CAUSES.get(reason, "other")
     if b"set-cookie" in response:
         cause = reason = "set-cookie"
     elif has_cookies and (cause == "no-ttl" or reason in ("vary-star", "client-precondition")):
         cause = "cookie"
     if cause in ("set-cookie", "vary"):
-        return cause, tuple(each.partition(":")[2] for each in list_causes(reason, b"", lines))
+        return cause, tuple(item.partition(":")[2] for item in list_causes(reason, b"", lines))
     return cause, (reason,) if cause == "other" else ()
 
 
@@ -173,39 +189,50 @@ def compare_samples(samples: Iterable[Sample]) -> Iterator[Observation]:
     for group in variants.values():
         responses = _Responses(group)
         for sample in group:
-            yield sample.observation._replace(comparison=responses.compare(sample))
+            yield replace(sample.observation, comparison=responses.compare(sample))
 
 
 class _Responses:
     """The sampled responses for one variant of a URL."""
 
     def __init__(self, samples: Sequence[Sample]) -> None:
-        self._by_values = defaultdict[bytes, list[int]](list)
-        self._by_names = defaultdict["Sequence[str]", set[bytes]](set)
-        self._by_content = defaultdict[tuple["Sequence[str]", int], set[bytes]](set)
-        for each in samples:
-            self._by_values[each.cookie_values].append(each.content)
-            self._by_names[each.observation.cookies].add(each.cookie_values)
-            self._by_content[each.observation.cookies, each.content].add(each.cookie_values)
-        anonymous = [each for each in samples if not each.observation.cookies]
-        contents = {each.content for each in anonymous}
-        self._has_anonymous = bool(anonymous)
-        self._is_unstable = len(contents) == len(anonymous) > 1 or any(
-            each.observation.cause == "set-cookie" for each in anonymous
+        self._contents_by_values = defaultdict[bytes, list[Content | None]](list)
+        self._values_by_names = defaultdict[tuple[str, ...], set[bytes]](set)
+        self._values_by_content = defaultdict[tuple[object, ...], set[bytes]](set)
+        self._baseline_times = defaultdict[tuple[object, ...], set[int]](set)
+        for sample in samples:
+            names = sample.observation.cookies
+            self._contents_by_values[sample.cookie_values].append(sample.content)
+            self._values_by_names[names].add(sample.cookie_values)
+            self._values_by_content[names, sample.content].add(sample.cookie_values)
+            self._baseline_times[sample.content, sample.baseline].add(sample.baseline_born_s)
+        anonymous = [sample for sample in samples if not sample.observation.cookies]
+        contents = {sample.content for sample in anonymous}
+        self._has_anonymous_sample = bool(anonymous)
+        self._is_anonymous_unstable = len(contents) == len(anonymous) > 1 or any(
+            sample.observation.cause == "set-cookie" for sample in anonymous
         )
         # Any version counts, so that an edit of the page does not look like an effect of a cookie.
-        self._anonymous = contents | {each.baseline for each in samples}
+        self._anonymous_contents = contents | {sample.baseline for sample in samples}
 
     def compare(self, sample: Sample) -> Comparison:
-        names, repeated = sample.observation.cookies, self._by_values[sample.cookie_values]
-        if names and sample.content in self._anonymous:
+        """Compare a response with the most informative counterpart that it has."""
+        names = sample.observation.cookies
+        # The response without cookies is the one that a rule would serve.
+        if names and sample.content in self._anonymous_contents:
             return "anonymous"
-        if names and (self._has_anonymous or (sample.baseline and sample.is_baseline_fresh)):
-            return "unstable" if self._is_unstable else "differs"
-        if len(self._by_content[names, sample.content]) > 1:
-            return "same"
-        if len(repeated) > 1 and repeated.count(sample.content) == 1:
+        if names and self._has_anonymous_sample:
+            return "unstable" if self._is_anonymous_unstable else "differs"
+        # If equal requests never got this content again, the cookies are not the cause.
+        repeats = self._contents_by_values[sample.cookie_values]
+        is_shared = len(self._values_by_content[names, sample.content]) > 1
+        if not is_shared and len(repeats) > 1 and repeats.count(sample.content) == 1:
             return "unstable"
-        if len(self._by_names[names]) > 1:
-            return "differs"
-        return "same" if not names and len(repeated) > 1 else ""
+        # An edit explains a mismatch with the cache, unless the mismatch outlasts a new fetch.
+        if sample.baseline:
+            was_refetched = len(self._baseline_times[sample.content, sample.baseline]) > 1
+            return "differs" if was_refetched else "inconclusive"
+        # Only requests with the same cookie names remain.
+        if len(self._values_by_names[names]) > 1:
+            return "same" if is_shared else "differs"
+        return "repeated" if len(repeats) > 1 else ""

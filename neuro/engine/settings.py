@@ -341,6 +341,7 @@ class EdgeSettings:
     purge_from: tuple[Network, ...] = ()  # Networks that may send `PURGE` without a token.
     cdn_id: str = "neurocache-1"  # Identifies this node in CDN-Loop (RFC 8586).
     prediction: PredictionSettings | None = None  # None disables prefetch and refresh-ahead.
+    excluded_urls: tuple[str, ...] = ()  # `patterns.exclude`, also if prediction is disabled.
     directories: tuple[ServedDirectory, ...] = ()  # The `file://` origins of all sites.
     geo_file: Path | None = None
     asn_file: Path | None = None

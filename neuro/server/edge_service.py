@@ -496,8 +496,10 @@ class EdgeService:
 
     def _connect_learning(self) -> None:
         queries, prediction = self._engine_fetches.queries, self.prediction
-        slab = self._store.slab
-        self.advice = AdviceCollector(queries, lambda: self.sites, self.access, slab, self._clock)
+        slab, excluded = self._store.slab, self._settings.excluded_urls
+        self.advice = AdviceCollector(
+            queries, lambda: self.sites, self.access, slab, self._clock, excluded_urls=excluded
+        )
         self.stale_budget.register(queries)
         for topic in early_hints.TOPICS:
             queries.register(

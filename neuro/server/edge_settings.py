@@ -147,6 +147,7 @@ def make_edge_settings(
         )
         if config.prediction.enabled
         else None,
+        excluded_urls=config.patterns.exclude or (),
         access_text_every=config.log.access_sample if config.log.access else 0,
     )
 

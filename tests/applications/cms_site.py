@@ -1,5 +1,6 @@
-"""Wagtail or django-oscar with a few pages and the user alice: `cms_site.py NAME PORT PASSWORD`.
+"""Wagtail or django-oscar with a few pages and the user alice.
 
+`cms_site.py NAME PORT PASSWORD install` creates the database, and `... serve` serves it.
 The session cookie is renamed to `shop`, so that nothing can recognize it by its name.
 """
 
@@ -7,7 +8,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-NAME, PORT, PASSWORD = sys.argv[1:]
+NAME, PORT, PASSWORD, STEP = sys.argv[1:]
 CONTRIB = ("auth", "contenttypes", "sessions", "messages", "staticfiles")
 WAGTAIL = ("users", "documents", "images", "search", "admin")
 MIDDLEWARE = [
@@ -56,10 +57,18 @@ def configure() -> None:
     import_module("django").setup()
 
 
-def add_wagtail() -> None:
-    urls, models = import_module("django.urls"), import_module("wagtail.models")
+def add_urls() -> None:
+    urls, apps = import_module("django.urls"), import_module("django.apps").apps
+    if NAME == "oscar":
+        urlpatterns.append(urls.path("i18n/", urls.include("django.conf.urls.i18n")))
+        urlpatterns.append(urls.path("", urls.include(apps.get_app_config("oscar").urls[0])))
+        return
     for prefix, module in (("admin/", ".admin"), ("documents/", ".documents"), ("", "")):
         urlpatterns.append(urls.path(prefix, urls.include(f"wagtail{module}.urls")))
+
+
+def add_wagtail() -> None:
+    models = import_module("wagtail.models")
     for slug in ("a", "b", "c", "new"):
         models.Site.objects.get().root_page.add_child(instance=models.Page(title=slug, slug=slug))
     private = models.Collection.get_first_root_node().add_child(name="Private")
@@ -70,16 +79,16 @@ def add_wagtail() -> None:
 
 
 def add_oscar() -> None:
-    urls, apps = import_module("django.urls"), import_module("django.apps").apps
-    urlpatterns.append(urls.path("i18n/", urls.include("django.conf.urls.i18n")))
-    urlpatterns.append(urls.path("", urls.include(apps.get_app_config("oscar").urls[0])))
     import_module("oscar.test.factories").create_product(title="Book", price=1, num_in_stock=9)
 
 
 configure()
 call_command = import_module("django.core.management").call_command
-call_command("migrate", verbosity=0)
-(add_oscar if NAME == "oscar" else add_wagtail)()
-users = import_module("django.contrib.auth.models").User.objects
-users.create_superuser("alice", "alice@example.org", PASSWORD)
-call_command("runserver", f"127.0.0.1:{PORT}", "--noreload", "--skip-checks")
+if STEP == "install":
+    call_command("migrate", verbosity=0)
+    (add_oscar if NAME == "oscar" else add_wagtail)()
+    users = import_module("django.contrib.auth.models").User.objects
+    users.create_superuser("alice", "alice@example.org", PASSWORD)
+else:
+    add_urls()
+    call_command("runserver", f"127.0.0.1:{PORT}", "--noreload", "--skip-checks")

@@ -21,7 +21,7 @@ def read_advice(node: ServedNode, site: str = "") -> list[Any]:
 
 
 def wait_for_advice(node: ServedNode, text: str, site: str = "") -> Any:
-    """Return the first advice that contains `text` in any of its fields."""
+    """Return the first finding that contains `text` in any of its fields."""
     seen: list[Any] = []
 
     def is_given() -> bool:
@@ -35,12 +35,24 @@ def wait_for_advice(node: ServedNode, text: str, site: str = "") -> Any:
     return next(each for each in seen if text in str(each))
 
 
+def draft_site(node: ServedNode, site: str, fix: dict[str, Any]) -> Any:
+    """Return the active revision, and the site's table with a rule added."""
+    return _post(node, "advice/site", site=site, rule=fix["rule"], values=fix["values"])
+
+
 def follow(node: ServedNode, site: str, fix: dict[str, Any]) -> None:
     """Confirm a rule, and wait until all nodes run it."""
-    draft = _post(node, "advice/site", site=site, rule=fix["rule"], values=fix["values"])
+    draft = draft_site(node, site, fix)
     edit = {"base": draft["revision"], "name": site, "site": draft["site"], "canary_s": 0}
-    number = _post(node, "config/site", **edit)["number"] or draft["revision"]
+    _wait_for_revision(node, _post(node, "config/site", **edit)["number"] or draft["revision"])
 
+
+def roll_back(node: ServedNode) -> None:
+    """Undo the last rule, and wait until all nodes have done so."""
+    _wait_for_revision(node, _post(node, "config/rollback")["number"])
+
+
+def _wait_for_revision(node: ServedNode, number: int) -> None:
     def is_active() -> bool:
         history = node.get_private_json("/api/v1/config/history")
         return {history["stable"], *(each["revision"] for each in history["nodes"])} == {number}

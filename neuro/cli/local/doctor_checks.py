@@ -28,7 +28,7 @@ from neuro.config.directories import collect_directories
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
 from neuro.dns.peer_probes import is_local_address
-from neuro.errors import AdminError, AdminTimeout, ConfigError, StartError
+from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import RESERVED_FDS
 from neuro.util.units import format_age, format_size_rounded
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from neuro.config import Config
+    from neuro.telemetry.schemas.advice import SiteAdvice
     from neuro.telemetry.schemas.status import Status
 
 Level = Literal["info", "ok", "warn", "fail"]
@@ -128,20 +129,30 @@ def check_worker(config: Config) -> Iterator[CheckResult]:
 
 def check_caching(config: Config) -> Iterator[CheckResult]:
     """Report the running node's caching advice."""
-    with contextlib.suppress(AdminError, ValueError, KeyError, TypeError):
-        found = AdminClient(config.admin.bind, TIMEOUT_MS).get(admin_endpoints.ADVICE)
-        for warning in found["warnings"]:
+    try:
+        report = AdminClient(config.admin.bind, TIMEOUT_MS).get(admin_endpoints.ADVICE)
+        for gap in report["gaps"]:
+            text = f"the samples of node {gap['node']} are missing: {gap['error']}"
+            yield CheckResult("info", CACHING, text)
+        for warning in report["warnings"]:
             yield CheckResult("warn", CACHING, warning, "delete the name from that rule")
-        for each in found["advice"]:
-            cost = (
-                f"Caching would have saved up to {each['origin_s']:.2f} s of origin time for "
-                f"{each['requests']:,} requests in {format_age(each['period_s'])}."
-            )
-            text = [f"site `{each['site']}`: {each['text']}", each["evidence"], cost]
-            fix = [each["action"]]
-            if rule := each["fix"]:
-                fix += ["Confirm it on the dashboard, or add it to the site:", *rule["lines"]]
-            yield CheckResult("warn", CACHING, "\n".join(text), "\n".join(fix))
+        yield from map(_describe_advice, report["advice"])
+    except AdminUnreachable:
+        return  # `run_checks` reports that the node is not running.
+    except (AdminError, ValueError, KeyError, TypeError) as error:
+        yield CheckResult("info", CACHING, f"cannot read the caching advice: {error}")
+
+
+def _describe_advice(advice: SiteAdvice) -> CheckResult:
+    cost = (
+        f"Caching would have saved up to {advice['origin_s']:.2f} s of origin time for "
+        f"{advice['requests']:,} requests in {format_age(advice['period_s'])}."
+    )
+    text = [f"site `{advice['site']}`: {advice['text']}", advice["evidence"], cost]
+    fix = [advice["action"]]
+    if rule := advice["fix"]:
+        fix += ["Confirm it on the dashboard, or add it to the site:", *rule["lines"]]
+    return CheckResult("warn", CACHING, "\n".join(text), "\n".join(fix))
 
 
 def read_last_backtrace(config: Config) -> str:

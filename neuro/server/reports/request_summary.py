@@ -1,4 +1,4 @@
-"""Cluster-wide results of the request history and the caching advice, merged from all members."""
+"""Cluster-wide results of the request history, merged from all members."""
 
 from __future__ import annotations
 
@@ -6,28 +6,25 @@ import asyncio
 import json
 from bisect import bisect_left
 from collections import Counter
-from contextlib import aclosing
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from neuro.advice import findings
 from neuro.explain.config_suggestions import suggest_for_miss
 from neuro.explain.reason_codes import REASONS
-from neuro.peers.node_requests import ADVICE_PATH, REQUEST_HISTORY_PATH
+from neuro.peers.node_requests import REQUEST_HISTORY_PATH
+from neuro.server.reports.member_queries import MemberQuery, query_members
 from neuro.telemetry import site_metrics
-from neuro.telemetry.access_log_tail import TapInvalid
 from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
 from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.schemas.stats import SavingsTotal
 from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator
 
-    from neuro.peers.access_log_relay import FollowLog
+    from neuro.server.reports.member_queries import Replies
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.request_history_store import Tables
-    from neuro.telemetry.schemas.advice import AdviceList
     from neuro.telemetry.schemas.request_history import (
         HistoryCount,
         HistoryGap,
@@ -38,36 +35,19 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.stats import Analytics, Traffic, TrafficSite
     from neuro.telemetry.site_metrics import Counts
 
-    Replies = Mapping[int, tuple[Tables, str | None]]
-    """Tables and error by node ID."""
-
 TOTALS_TIMEOUT_S: Final = 4
 """Shorter than the default timeout of `ctl`, so that it can name a stalled member."""
 QUERY_TIMEOUT_S: Final = 15
 SITES_SHOWN_MAX: Final = 1_000
-ADVICE_TIMEOUT_S: Final = 2
-"""Shorter than the timeout of `doctor`."""
-_ADVICE_SHOWN: Final = 20
 _ROWS_SHOWN: Final = 10
 _REASONS_SHOWN: Final = 30
-_REPLY_BYTES_MAX: Final = 16 << 20
-"""Holds full rankings, or all samples of the caching advice, with the longest values."""
-
-
-class _Request(NamedTuple):
-    """A query for the tables of a member: by `path` on a peer, and by `read` on this node."""
-
-    path: bytes
-    read: FollowLog
-    parameters: dict[str, str]
-    timeout_s: int
 
 
 async def summarize_requests(
     services: NodeServices, selection: Selection, node: int
 ) -> RequestSummary:
     """Rank the selected requests of a member, or of all members if `node` is 0."""
-    tables, gaps = _merge(await _query_members(services, selection, node))
+    tables, gaps = _merge(await _query_history(services, selection, node))
 
     def rank(name: str) -> list[HistoryCount]:
         rows = _add_up(tables, name).most_common(_ROWS_SHOWN)
@@ -87,7 +67,7 @@ async def summarize_requests(
 
 async def summarize_latency(services: NodeServices, selection: Selection, node: int) -> Latency:
     """Compute nearest-rank percentiles for a member, or for all members if `node` is 0."""
-    tables, gaps = _merge(await _query_members(services, selection, node))
+    tables, gaps = _merge(await _query_history(services, selection, node))
     buckets = sorted(tables.get("durations", ()))
     ranks = list(accumulate(count for _, count in buckets))
     p50_s, p99_s = (
@@ -108,7 +88,7 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
     # Another node's clock may be slightly ahead. Its next period counts as the current one.
     stored_span = "hour" if span == "5m" else span
     selection = Selection("totals", starts[0], now_s + MINUTE_S, site, span=stored_span)
-    replies = await _query_members(services, selection, 0)
+    replies = await _query_history(services, selection, 0)
 
     def describe() -> Analytics:
         tables, _ = _merge({each: reply for each, reply in replies.items() if node in (0, each)})
@@ -140,27 +120,6 @@ async def summarize_traffic(services: NodeServices, span: str, site: str, node: 
                 for time_s, rows in periods.items()
             ],
             "gaps": _merge(replies)[1],
-        }
-
-    return await asyncio.to_thread(describe)
-
-
-async def summarize_advice(services: NodeServices, site: str) -> AdviceList:
-    """Derive the caching advice for a site, or for all sites if `site` is empty."""
-    request = _Request(ADVICE_PATH, services.edge.advice.query, {"site": site}, ADVICE_TIMEOUT_S)
-    tables, gaps = _merge(await _send_to_members(services, request, 0))
-
-    def describe() -> AdviceList:
-        sites = [(title, findings.merge_evidence(rows)) for title, rows in tables.items()]
-        advice = (each for title, evidence in sites for each in findings.advise(title, evidence))
-        return {
-            "advice": sorted(advice, key=findings.rank_advice)[:_ADVICE_SHOWN],
-            "warnings": [
-                findings.describe_removed_cookie(title, name)
-                for title, evidence in sites
-                for name in evidence.removed_cookies
-            ],
-            "gaps": gaps,
         }
 
     return await asyncio.to_thread(describe)
@@ -219,19 +178,13 @@ def _describe_misses(tables: Tables) -> Iterator[MissGroup]:
         }
 
 
-async def _query_members(services: NodeServices, selection: Selection, node: int) -> Replies:
+async def _query_history(services: NodeServices, selection: Selection, node: int) -> Replies:
     timeout_s = TOTALS_TIMEOUT_S if selection.kind == "totals" else QUERY_TIMEOUT_S
     parameters = {"selection": json.dumps(selection)}
-    request = _Request(REQUEST_HISTORY_PATH, services.request_history.query, parameters, timeout_s)
-    return await _send_to_members(services, request, node)
-
-
-async def _send_to_members(services: NodeServices, request: _Request, node: int) -> Replies:
-    members = services.monitors.members.list_members()
-    serving = {services.identity.id, *(row["node"] for row in members if row["role"] != "witness")}
-    nodes = [node] if node else sorted(serving)
-    replies = await asyncio.gather(*(_query_member(services, request, each) for each in nodes))
-    return dict(zip(nodes, replies, strict=True))
+    request = MemberQuery(
+        REQUEST_HISTORY_PATH, services.request_history.query, parameters, timeout_s
+    )
+    return await query_members(services, request, node)
 
 
 def _merge(replies: Replies) -> tuple[Tables, list[HistoryGap]]:
@@ -243,28 +196,3 @@ def _merge(replies: Replies) -> tuple[Tables, list[HistoryGap]]:
         if error:
             gaps.append({"node": each, "error": error})
     return merged, gaps
-
-
-async def _query_member(
-    services: NodeServices, request: _Request, node: int
-) -> tuple[Tables, str | None]:
-    (path, read, parameters, timeout_s), own = request, services.identity.id
-    if node == own:
-        blocks = read(parameters)
-    else:
-        from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
-
-        control = services.cluster.control
-        blocks = follow_peer_log(control, own, node, parameters, path)
-    reply = ""
-    try:
-        async with asyncio.timeout(timeout_s), aclosing(blocks):
-            async for block in blocks:
-                if len(reply := reply + block) > _REPLY_BYTES_MAX:
-                    return {}, "its reply is too large"
-        tables, error = json.loads(reply)
-    except TapInvalid as failure:
-        return {}, failure.message
-    except (TimeoutError, ValueError):
-        return {}, f"no complete reply within {timeout_s} s"
-    return tables, error

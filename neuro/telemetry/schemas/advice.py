@@ -8,13 +8,13 @@ from typing_extensions import TypedDict
 
 from neuro.telemetry.schemas.request_history import HistoryGap
 
-AdviceRule = Literal["remove_cookies", "public_paths", "ttl"]
+AdviceRule = Literal["remove_cookies", "public_paths"]
 
 
 class AdviceFix(TypedDict):
     """A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table."""
 
-    rule: AdviceRule
+    rule: Annotated[AdviceRule, "The setting to add"]
     values: Annotated[list[str], "Cookie names or path patterns"]
     lines: Annotated[list[str], "The rule as TOML"]
 
@@ -22,18 +22,18 @@ class AdviceFix(TypedDict):
 class SiteAdvice(TypedDict):
     """One reason why pages or assets of a site are not cached. The numbers are estimates."""
 
-    site: str
-    kind: Literal["pages", "assets"]
+    site: Annotated[str, "Name of the site"]
+    kind: Annotated[Literal["pages", "assets"], "HTML, or stylesheets, scripts, fonts and media"]
     cause: Annotated[
         str, "`cookie`, `no-ttl`, `set-cookie`, `private`, `unstable`, `vary` or `other`"
     ]
-    text: str
-    evidence: str
+    text: Annotated[str, "The share of the responses that is affected, and the cause"]
+    evidence: Annotated[str, "The result of comparing the sampled responses"]
     action: Annotated[str, "What to do and its risk, or why the responses cannot be shared"]
-    requests: int
-    origin_s: Annotated[float, "Their total time to first byte, which is the most that a fix saves"]
+    requests: Annotated[int, "Number of affected requests"]
+    origin_s: Annotated[float, "Total time to first byte, which is the most that a fix saves"]
     period_s: Annotated[int, "Age of the oldest sample"]
-    fix: AdviceFix | None
+    fix: Annotated[AdviceFix | None, "The offered rule, if any"]
 
 
 class AdviceList(TypedDict):
@@ -41,4 +41,6 @@ class AdviceList(TypedDict):
 
     advice: Annotated[list[SiteAdvice], "Advice with a rule first, then by origin time"]
     warnings: Annotated[list[str], "Rules that appear to remove a session cookie"]
-    gaps: list[HistoryGap]
+    gaps: Annotated[
+        list[HistoryGap], "Members whose samples are missing, which withholds all rules"
+    ]

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from neuro.admin.advice_report import derive_advice
 from neuro.cli.main import main
 from tests.operations.web import browser
-from tests.support.advice import follow, read_advice, wait_for_advice
+from tests.support.advice import draft_site, follow, read_advice, wait_for_advice
 from tests.support.cluster import Cluster
 from tests.support.node_process import ServedNode, request, wait_until
 from tests.support.recording_origin import RecordedRequest
@@ -29,24 +30,31 @@ VETOES = {
     'x"]=1': "may be that of a session",
     "shop=1": "the origin sets `shop`",
     "id=0123456789abcdef{n}": "long enough for a session ID",
-    "size=large": "`/b` was different",
+    "size=large": "Purge `/b`",
+    "backend=a b=c": "tests or ignores `backend`",
+    "_ga=a b=c": "tests or ignores `_ga`",
+    "skin=dark": "add it to `key.cookies`",
     "preview=0": "a rule of the site tests",
     "a=1; b=1; c=1; d=1; e=1; f=1; g=1; h=1; i=1": "too many cookies",
 }
+VETO_RULES = 'bypass = [{cookies = ["preview=1"]}]\nkey.ignored_cookies = ["backend"]\n'
+TOKEN = "9f8e7d6c5b4a39281706f5e4d3c2b1a0"
 CAUSES = {"/private": "private", "/form": "unstable", "/login": "set-cookie", "/vary": "vary"}
 SITES = {
     **dict.fromkeys(("theme", "attack", "assets", "cached", "flood", "web", "language"), RECIPE),
-    **dict.fromkeys(("ttl", *CAUSES.values()), ""),
-    **{f"veto{n}": RECIPE + 'bypass = [{cookies = ["preview=1"]}]\n' for n in range(len(VETOES))},
+    **dict.fromkeys(("browser", "files", "edit", "size", "secret", "mixed"), RECIPE),
+    "scoped": 'bypass = [{signed_in = true, path = ["/img/*"]}, {signed_in = true}]\n',
+    **dict.fromkeys(("ttl", "plain", *CAUSES.values()), ""),
+    **{f"veto{n}": RECIPE + VETO_RULES for n in range(len(VETOES))},
     "own": 'bypass = [{signed_in = true, unless = {path = ["/x"]}}]\nttl = [{ttl = "5m"}]\n',
 }
 HEADERS = {
     "/private": [b"Cache-Control: private"],
-    "/login": [b"Set-Cookie: shop=alice; HttpOnly"],
+    "/login": [b"Set-Cookie: shop=alice; HttpOnly", b"Set-Cookie: skin=dark"],
     "/vary": [b"Cache-Control: max-age=600", b"Vary: Cookie"],
     "/css.php": [b"Cache-Control: public, max-age=600", b"Vary: Cookie"],
     "/fetch.php": [b"Cache-Control: public, max-age=600"],
-    "/img/mine/a.png": [b"Cache-Control: private"],
+    f"/img/{TOKEN}/a.png": [b"Cache-Control: private"],
 }
 _serials = itertools.count()
 
@@ -55,11 +63,13 @@ def respond(sent: RecordedRequest) -> None:
     path, cookie = sent.target.decode().partition("?")[0], sent.get(b"cookie") or b""
     body = b"alice" if b"shop=alice" in cookie else b"anonymous"
     body += sent.get(b"accept-language") or b""
-    body += b"large" * (path == "/b" and b"size=large" in cookie)
+    if path == "/b" and b"size=large" in cookie:
+        body += b"large"
     body += {"/long": LONG, "/form": b"%d" % next(_serials)}.get(path, b"")
     media_type = b"text/css" if "css" in path else b"image/png" if "." in path else b"text/html"
     lines = [b"Content-Type: " + media_type, b"Vary: Accept-Language", *HEADERS.get(path, ())]
-    lines += [b'ETag: "5f-6a1"'] * path.endswith(".png")
+    if path.endswith(".png"):
+        lines.append(b'ETag: "5f-6a1"')
     if sent.get(b"if-none-match"):
         return sent.respond(b"", status=b"304 Not Modified")
     if b"gzip" in (sent.get(b"accept-encoding") or b"") and media_type == b"text/html":
@@ -71,7 +81,7 @@ def respond(sent: RecordedRequest) -> None:
 def start(cluster: Cluster) -> None:
     cluster.origin.default = respond
     tables = (site_table(cluster.origin, rules, host) for host, rules in SITES.items())
-    start_with_revision(cluster, "".join(tables))
+    start_with_revision(cluster, "".join(tables) + '[patterns]\nexclude = "secret/staff/*"\n')
 
 
 @pytest.fixture(scope="module")
@@ -148,7 +158,10 @@ def test_rule_from_forged_evidence_shares_no_page_and_raises_an_alert(node: Serv
 @pytest.mark.parametrize("site", ["assets", "own"])
 def test_only_public_assets_get_a_rule(node: ServedNode, site: str) -> None:
     others = ["/fetch.php?media=a.png", "/doku.php/x.png", "/*.png", "/a%2a.png", "/a;b.png"]
-    visit(node, site, others + ["/img/mine/a.png"] * (site == "own"), "shop={n}")
+    if site == "own":
+        others.append(f"/img/{TOKEN}/a.png")
+    visit(node, site, others, "shop={n}")
+    visit(node, site, FILES[:3], count=1)
     visit(node, site, FILES, "shop={n}", If_None_Match='"5f-6a1"', Accept="image/png")
     assert visit(node, site, FILES, "shop={n}") == 0
     advice = wait_for_advice(node, "'requests': 64", site)
@@ -166,13 +179,94 @@ def test_pages_that_cannot_be_shared_get_a_cause(node: ServedNode, path: str, ca
     assert wait_for_advice(node, f"'cause': '{cause}'", cause)["fix"] is None
 
 
-def test_ttl_is_offered_for_stable_pages_and_excludes_sessions(node: ServedNode) -> None:
-    visit(node, "ttl", ("/form", *PAGES))
-    fix = wait_for_advice(node, "24 of 24", "ttl")["fix"]
-    assert fix["values"] == list(PAGES)
-    follow(node, "ttl", fix)
-    assert visit(node, "ttl", PAGES, "shop=alice", 2) == visit(node, "ttl", PAGES, count=1) == 0
-    assert visit(node, "ttl", PAGES) == 1
+def test_missing_ttl_is_reported_without_a_rule(node: ServedNode) -> None:
+    visit(node, "ttl", PAGES)
+    advice = wait_for_advice(node, "24 of 24", "ttl")
+    assert advice["text"].endswith("are not cached because the origin gives them no TTL.")
+    assert advice["fix"] is None and "`recipe`" in advice["action"] and advice["origin_s"] > 0
+
+
+def test_rule_that_also_needs_a_ttl_says_so(node: ServedNode) -> None:
+    visit(node, "plain", PAGES, count=1)
+    visit(node, "plain", PAGES, "theme=1")
+    assert "a TTL is also needed" in wait_for_advice(node, "remove_cookies", "plain")["action"]
+
+
+def test_one_browser_gets_the_missing_step_and_then_the_cookie_rule(node: ServedNode) -> None:
+    visit(node, "browser", PAGES * 7, "theme=dark", 1)
+    step = "Open `/a`, `/b`, `/long` in a private window"
+    assert wait_for_advice(node, step, "browser")["fix"] is None
+    visit(node, "browser", PAGES, count=1)
+    visit(node, "browser", PAGES, "theme=dark", 1)
+    advice = wait_for_advice(node, "24 of 24", "browser")
+    assert advice["fix"]["values"] == ["theme"] and "client addresses: 1" in advice["evidence"]
+    assert "TTL" not in advice["action"]
+
+
+def test_one_session_gets_a_separate_rule_for_unverified_files(node: ServedNode) -> None:
+    visit(node, "files", ["/a.css", *FILES] * 5, "shop=1", 1)
+    advice = wait_for_advice(node, "15 of 15", "files")
+    assert advice["fix"]["values"] == list(FILES[:3]) and "may need a login" in advice["action"]
+    assert "never seen without the cookie `shop`" in advice["evidence"]
+    assert "above its first [site.*]" in advice["fix"]["lines"][0]
+    assert wait_for_advice(node, "/css.php", "files")["fix"]["values"] == ["/css.php"]
+    assert wait_for_advice(node, "Open `/a.css` in a private window", "files")["fix"] is None
+    for cookie in ("", "shop=1"):
+        visit(node, "files", ["/a.css", FILES[0]], cookie, 1)
+    fix = wait_for_advice(node, "/img/*.png", "files")["fix"]
+    assert fix["values"] == ["/a.css", "/css.php", "/img/*.png"]
+
+
+def test_secret_and_excluded_paths_are_not_shown(node: ServedNode) -> None:
+    visit(node, "secret", [f"/share/{TOKEN}/a.png", "/staff/a.png", FILES[0]], "shop={n}")
+    assert wait_for_advice(node, "8 of 8", "secret")["fix"]["values"] == [FILES[0]]
+    report = str(read_advice(node, "secret"))
+    assert TOKEN not in report and "staff" not in report
+
+
+def test_page_that_changed_after_it_was_cached_is_only_a_caveat(node: ServedNode) -> None:
+    visit(node, "edit", ["/form", *PAGES], count=1)
+    visit(node, "edit", ["/form", *PAGES * 8], "theme=1", 1)
+    advice = wait_for_advice(node, "24 of 25", "edit")
+    assert advice["fix"] and "The cached copy of `/form` was different" in advice["evidence"]
+
+
+def test_mismatch_that_outlasts_a_new_fetch_is_a_veto(node: ServedNode) -> None:
+    visit(node, "size", ["/a"], "size=large", 20)
+
+    def is_vetoed() -> bool:
+        request(node.edge, "POST", "/b", b"", {"Host": "size"})  # Invalidates the page.
+        visit(node, "size", ["/b"], count=1)
+        visit(node, "size", ["/b"], "size=large", 2)
+        return "`/b` was different with other cookies" in str(read_advice(node, "size"))
+
+    wait_until(is_vetoed, "the veto")
+    assert wait_for_advice(node, "The cookie `size` changed", "size")["fix"] is None
+
+
+def test_narrow_bypass_rule_is_neither_sampled_nor_amended(node: ServedNode) -> None:
+    visit(node, "scoped", FILES, "shop={n}", 20)
+    site = draft_site(node, "scoped", wait_for_advice(node, "About 100%", "scoped")["fix"])["site"]
+    assert site["public_paths"] == ["/css.php"]
+    assert ["unless" in rule for rule in site["bypass"]] == [False, True]
+
+
+def test_mixed_cookies_get_an_action(node: ServedNode) -> None:
+    visit(node, "mixed", ["/a"], "theme=1; x{n}=1", 25)
+    assert wait_for_advice(node, "accepts patterns", "mixed")["fix"] is None
+
+
+def test_unknown_field_is_ignored_and_an_unreadable_reply_is_a_gap() -> None:
+    newer, unreadable = {"removed_cookies": ["a"], "new": 1}, {"observations": [[1]]}
+    report = derive_advice({1: ({"site": newer}, None), 2: ({"site": unreadable}, None)})
+    assert len(report["warnings"]) == 1 and [gap["node"] for gap in report["gaps"]] == [2]
+
+
+def test_doctor_reports_advice_that_it_cannot_read(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    main(["doctor", "--admin", cluster.origin.url.removeprefix("http://")])
+    assert "cannot read the caching advice" in capsys.readouterr().out
 
 
 def test_only_responses_of_the_same_variant_are_compared(node: ServedNode) -> None:
@@ -193,7 +287,7 @@ def test_advice_ends_when_most_pages_are_hits(node: ServedNode) -> None:
     assert not read_advice(node, "cached") and "`cached`" not in read_alerts(node)
 
 
-def test_one_client_neither_gets_a_rule_nor_displaces_the_evidence(tmp_path: Path) -> None:
+def test_one_client_neither_joins_a_rule_nor_displaces_the_evidence(tmp_path: Path) -> None:
     # On the shared node, the flood could fill a sampling bucket that another test uses.
     with revision_cluster(tmp_path, 1) as cluster:
         start(cluster)
@@ -204,7 +298,7 @@ def test_one_client_neither_gets_a_rule_nor_displaces_the_evidence(tmp_path: Pat
         for n in range(200):
             visit(node, "flood", [f"/{n}"], f"name{n}=1", 1)
         assert wait_for_advice(node, "140 of 140", "flood")["fix"]["values"] == ["theme"]
-        assert sum(bool(each["fix"]) for each in read_advice(node, "flood")) == 1
+        assert "client addresses: 1)" in wait_for_advice(node, "invented", "flood")["evidence"]
 
 
 def test_speculation_rules_are_not_listed_as_misses(node: ServedNode) -> None:
@@ -215,7 +309,9 @@ def test_speculation_rules_are_not_listed_as_misses(node: ServedNode) -> None:
 
 
 @pytest.mark.slow
-def test_samples_and_objections_of_three_nodes_are_combined(tmp_path: Path) -> None:
+def test_samples_and_vetoes_of_three_nodes_are_combined(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     with revision_cluster(tmp_path, 3) as cluster:
         start(cluster)
         request(cluster.nodes[3].edge, "POST", "/login", b"", {"Host": "attack"})
@@ -227,6 +323,14 @@ def test_samples_and_objections_of_three_nodes_are_combined(tmp_path: Path) -> N
         wait_for_advice(cluster.nodes[1], "the origin sets `shop`", "attack")
         follow(node, "theme", wait_for_advice(node, "24 of 24", "theme")["fix"])
         assert all(visit(n, "theme", ["/a"], "theme=1") == 1 for n in cluster.nodes.values())
+
+        visit(node, "files", FILES, "shop={n}")
+        wait_for_advice(node, "'rule': 'public_paths'", "files")
+        cluster.kill(2)
+        capsys.readouterr()
+        main(["doctor", "--admin", str(node.admin)])
+        output = capsys.readouterr().out
+        assert "the samples of node 2 are missing" in output and "public_paths =" not in output
 
 
 @pytest.mark.slow

@@ -31,7 +31,8 @@ export interface Advice {
 
 /** A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table. */
 export interface AdviceFix {
-  rule: "remove_cookies" | "public_paths" | "ttl";
+  /** The setting to add */
+  rule: "remove_cookies" | "public_paths";
   /** Cookie names or path patterns */
   values: string[];
   /** The rule as TOML */
@@ -44,13 +45,17 @@ export interface AdviceList {
   advice: SiteAdvice[];
   /** Rules that appear to remove a session cookie */
   warnings: string[];
+  /** Members whose samples are missing, which withholds all rules */
   gaps: HistoryGap[];
 }
 
-/** The site and the fix of an advice. */
+/** A site, and a rule that the caching advice offers for it. */
 export interface AdviceRequest {
+  /** Name of the site */
   site: string;
-  rule: "remove_cookies" | "public_paths" | "ttl";
+  /** The setting to add */
+  rule: "remove_cookies" | "public_paths";
+  /** Cookie names or path patterns */
   values: string[];
 }
 
@@ -1524,19 +1529,25 @@ export interface Site {
 
 /** One reason why pages or assets of a site are not cached. The numbers are estimates. */
 export interface SiteAdvice {
+  /** Name of the site */
   site: string;
+  /** HTML, or stylesheets, scripts, fonts and media */
   kind: "pages" | "assets";
   /** `cookie`, `no-ttl`, `set-cookie`, `private`, `unstable`, `vary` or `other` */
   cause: string;
+  /** The share of the responses that is affected, and the cause */
   text: string;
+  /** The result of comparing the sampled responses */
   evidence: string;
   /** What to do and its risk, or why the responses cannot be shared */
   action: string;
+  /** Number of affected requests */
   requests: number;
-  /** Their total time to first byte, which is the most that a fix saves */
+  /** Total time to first byte, which is the most that a fix saves */
   origin_s: number;
   /** Age of the oldest sample */
   period_s: number;
+  /** The offered rule, if any */
   fix: AdviceFix | null;
 }
 

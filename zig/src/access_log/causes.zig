@@ -191,9 +191,9 @@ fn suggestForUnkeyed(scratch: *Scratch, headers: Names, key: Key) Scratch.Error!
 /// Whether a name suggests a user's state. Ignoring or removing it could share a user's response.
 pub fn mayBeCredential(name: []const u8) bool {
     const words: Names = &.{
-        "?",     "auth",   "sess",  "sid",      "token",    "key",       "secret",   "pass",
-        "jwt",   "user",   "csrf",  "remember", "identity", "signature", "xsrf",     "nonce",
-        "gitea", "aspnet", "flash", "basket",   "messages", "cart",      "dokuwiki",
+        "?",     "auth",   "sess",  "sid",      "token",    "key",       "secret", "pass",
+        "jwt",   "user",   "csrf",  "remember", "identity", "signature", "xsrf",   "nonce",
+        "gitea", "aspnet", "flash", "basket",   "messages", "cart",
     };
     return containsAny(name, words) or
         containsPair(name, "log", "in") or

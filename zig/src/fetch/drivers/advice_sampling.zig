@@ -78,7 +78,9 @@ fn begin(miss: *Miss, status: u16, media_type: []const u8, reason: Reason) ?*Res
     const site = hashSite(input) +% @intFromBool(is_page);
     const event = &input.event.event;
     const network = event.client_address[0..if (event.client_family == 4) 4 else 6];
-    const source = Source{ .site = site, .client = Wyhash.hash(site, network) };
+    // A private window has its own burst, so that an operator can supply the anonymous responses.
+    const seed = if (input.request.message.has_session_cookie) ~site else site;
+    const source = Source{ .site = site, .client = Wyhash.hash(seed, network) };
     var random = std.Random.SplitMix64.init(input.id ^ (loop.now_us << 20));
     const weight = loop.shared.advice_rate.sample(source, random.next(), loop.now_ms);
     if (weight == 0) return null;
@@ -100,9 +102,8 @@ fn isExcludedOnPurpose(decision: *const Decision) bool {
     for (decision.matches) |match| {
         const rule = &decision.rules[match.index];
         if (!rule.bypasses_cache) continue;
-        for (rule.when.request) |*condition| {
-            if (condition.* == .signed_in) break;
-        } else return true;
+        const conditions = rule.when.request;
+        if (conditions.len != 1 or conditions[0] != .signed_in) return true;
     }
     return false;
 }
@@ -129,7 +130,7 @@ fn findBaseline(input: *const Input, scratch: *Scratch, sample: *ResponseSample)
     const object = found.object orelse return;
     if (object.status() != 200 or found.meta.slice_bytes > 0 or input.is_image) return;
     sample.baseline = sample.hashObject(input, object);
-    sample.is_baseline_fresh = object.expires() > input.loop().wall_s;
+    sample.baseline_born_s = object.born();
 }
 
 /// Report the name of a cookie that the origin sets. This is not sampled, because logins are rare.

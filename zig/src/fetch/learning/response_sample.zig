@@ -27,9 +27,9 @@ pub const ResponseSample = struct {
     source: Source,
     weight: u64,
     reason: Reason,
-    /// The hash of the cached response for anonymous clients, and whether that is fresh.
+    /// The hash of the cached response for anonymous clients, and when the origin sent it.
     baseline: u64 = no_hash,
-    is_baseline_fresh: bool = false,
+    baseline_born_s: u64 = 0,
     /// The body so far, as the origin sends it.
     body: std.ArrayList(u8) = .empty,
     is_sent: bool = false,
@@ -77,7 +77,7 @@ pub const ResponseSample = struct {
         const credentials = input.findCauses(.bypass, &.{});
         control_plane.notifyPacked(input, .routine, "advice-sample", &.{
             self.weight, fetch.first_byte_us, status,
-            hash,        self.baseline,       @intFromBool(self.is_baseline_fresh),
+            hash,        self.baseline,       self.baseline_born_s,
         }, &.{ self.reason.code(), credentials.text(), lines });
     }
 

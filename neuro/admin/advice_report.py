@@ -1,0 +1,53 @@
+"""The caching advice of a cluster, from the evidence of all its members."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final
+
+from pydantic import TypeAdapter, ValidationError
+
+from neuro.advice import findings
+from neuro.advice.evidence import Evidence, merge_evidence
+from neuro.peers.node_requests import ADVICE_PATH
+from neuro.server.reports.member_queries import MemberQuery, query_members
+
+if TYPE_CHECKING:
+    from neuro.server.reports.member_queries import Replies
+    from neuro.server.reports.services import NodeServices
+    from neuro.telemetry.schemas.advice import AdviceList
+
+TIMEOUT_S: Final = 2
+"""Shorter than the timeout of `doctor`."""
+_FINDINGS_SHOWN: Final = 20
+_REPLY: Final = TypeAdapter(dict[str, Evidence])
+
+
+async def summarize_advice(services: NodeServices, site: str) -> AdviceList:
+    """Derive the caching advice for a site, or for all sites if `site` is empty."""
+    query = MemberQuery(ADVICE_PATH, services.edge.advice.query, {"site": site}, TIMEOUT_S)
+    return await asyncio.to_thread(derive_advice, await query_members(services, query))
+
+
+def derive_advice(replies: Replies) -> AdviceList:
+    """Evaluate the members' replies. One that cannot be read is reported as a gap."""
+    report: AdviceList = {"advice": [], "warnings": [], "gaps": []}
+    sites = defaultdict[str, list[Evidence]](list)
+    for node, (reply, error) in replies.items():
+        if error:
+            report["gaps"].append({"node": node, "error": error})
+        try:
+            for title, evidence in _REPLY.validate_python(reply).items():
+                sites[title].append(evidence)
+        except ValidationError:
+            report["gaps"].append({"node": node, "error": "its reply has an unknown format"})
+    for title, parts in sites.items():
+        evidence = merge_evidence(parts)
+        if report["gaps"]:
+            evidence.veto = "the samples of a node are missing, and they may contradict it"
+        report["advice"] += findings.advise(title, evidence)
+        for name in evidence.removed_cookies:
+            report["warnings"].append(findings.describe_removed_cookie(title, name))
+    report["advice"] = sorted(report["advice"], key=findings.rank_advice)[:_FINDINGS_SHOWN]
+    return report
