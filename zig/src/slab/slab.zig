@@ -143,7 +143,7 @@ pub const Slab = struct {
     }
 
     /// Close the slab after a step of a resize, and return the step's result. The superblock keeps
-    /// the record of a host crash, so that the purges are still replayed.
+    /// the number of failed scans, and the record of a host crash, so that the purges are replayed.
     fn finishStep(self: *Slab, result: anytype, errno: *i32) @TypeOf(result) {
         self.leaveFile();
         self.destroy();
@@ -264,7 +264,10 @@ pub const Slab = struct {
             maintenance_thread.resumeWork(self);
             return error.Busy;
         }
-        if (self.arena.isFile()) self.leaveFile();
+        if (self.arena.isFile()) {
+            self.arena.block.attempts = 0;
+            self.leaveFile();
+        }
         self.destroy();
     }
 
@@ -288,7 +291,6 @@ pub const Slab = struct {
         if (self.arena.probe.check() == .read_only) return;
         self.saveHits();
         self.arena.block.state = @backingInt(superblock.State.closed);
-        self.arena.block.attempts = 0;
         self.arena.heartbeat(self.generation.load(.monotonic));
         if (self.journal.has_failed.load(.acquire)) return;
         self.arena.sync() catch return;
