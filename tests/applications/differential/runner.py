@@ -102,7 +102,7 @@ class _Run:
             Site(number, names, self._origins, f"http://127.0.0.1:{shield_port}")
             for number, names in enumerate(choose_combinations(self._rng, directory))
         ]
-        tables = [site.table for site in self._sites]
+        tables = [site.written for site in self._sites]
         shielded = [_configure_shield(table) for table in tables if "shield" in table]
         self._shield = Deployment(
             directory / "shield.toml", shielded, trusted_proxies=["127.0.0.1"]

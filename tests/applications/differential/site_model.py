@@ -18,6 +18,7 @@ from tests.applications.differential.origins import Origins
 from tests.applications.differential.sites import (
     PASSWORD,
     SIGNING_KEY,
+    WRITTEN_PARTS,
     Combination,
     Table,
     build_table,
@@ -27,21 +28,29 @@ _SIGNATURE_EXPIRES_S = 4_000_000_000
 
 
 class Site:
-    """One site. `table` is its `[[site]]`, and `origin_url` is where direct requests go."""
+    """One site.
+
+    Attributes:
+        written: Its `[[site]]`, as the node receives it.
+        table: The same with the rules of its recipe.
+        origin_url: Where direct requests go.
+    """
 
     def __init__(self, number: int, names: Combination, origins: Origins, shield: str) -> None:
         self.names, self.origin, self.host = names, names[0], f"s{number}.site.test"
-        self.table = table = build_table(names[1:]) | {"hosts": [self.host]}
+        self.table, self.written = build_table(names[1:]), build_table(names[1:], WRITTEN_PARTS)
         ports = origins.ports[self.origin]
         self.origin_url = f"http://127.0.0.1:{ports[0]}"
-        for owner in (table, *table.get("route", ())):
-            urls = owner["origins"]
-            owner["origins"] = [re.sub(r"\d+$", str(ports["https:" in url]), url) for url in urls]
-        for rule in table.get("forward_auth", ()):
-            rule["url"] = rule["url"].replace(":3/", f":{origins.ports['nginx'][0]}/")
         self.pass_cookie = ""
-        replaced = {"name": f"site-{number}", "shield": [shield]}
-        table |= {key: value for key, value in replaced.items() if key in table}
+        replaced = {"hosts": [self.host], "name": f"site-{number}", "shield": [shield]}
+        for table in (self.table, self.written):
+            for owner in (table, *table.get("route", ())):
+                owner["origins"] = [
+                    re.sub(r"\d+$", str(ports["https:" in url]), url) for url in owner["origins"]
+                ]
+            for rule in table.get("forward_auth", ()):
+                rule["url"] = rule["url"].replace(":3/", f":{origins.ports['nginx'][0]}/")
+            table.update({key: value for key, value in replaced.items() if key in table})
 
     def get(self, section: str, key: str) -> object:
         """Return a setting, or None if it has its default."""

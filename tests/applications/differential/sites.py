@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from neuro.config.sites.recipes import RECIPES
+from neuro.config.sites.recipes import RECIPES, render_recipe_use
 from neuro.config.sites.site_loader import read_sites
 from tests.applications.differential.origins import ORIGINS
 from tests.support.certificates import make_certificate
@@ -26,6 +26,11 @@ _RECIPES = {
     f"{name} recipe": tomllib.loads("[site]\n" + r.rules)["site"] for name, r in RECIPES.items()
 }
 PARTS = FEATURES | _RECIPES
+WRITTEN_PARTS = FEATURES | {
+    f"{name} recipe": tomllib.loads("[site]\n" + render_recipe_use(name))["site"]
+    for name in RECIPES
+}
+"""The parts as a node receives them, with the name of a recipe instead of its rules."""
 SIGNING_KEY, PASSWORD = "0123456789abcdef" * 4, "guest:a-long-password"
 _PARTS_PER_SITE_MAX = 12
 """With more, one feature would often hide another, as a bypass rule hides a TTL rule."""
@@ -47,10 +52,10 @@ def write_files(directory: Path) -> None:
         (directory / name).chmod(0o600)
 
 
-def build_table(parts: Iterable[str]) -> Table:
+def build_table(names: Iterable[str], parts: dict[str, Table] = PARTS) -> Table:
     """Merge parts into one site. Raises ValueError if two of them give a key different values."""
     base = {"hosts": ["site.test"], "origins": ["http://127.0.0.1:1"]}
-    table: Table = copy.deepcopy(functools.reduce(_merge, (PARTS[name] for name in parts), base))
+    table: Table = copy.deepcopy(functools.reduce(_merge, (parts[name] for name in names), base))
     if "tls_ca_file" in table:
         table["origins"] = [url.replace("http:", "https:") for url in table["origins"]]
     return table

@@ -57,7 +57,11 @@ def list_used(table_type: type[Any], table: sites.Table) -> Iterator[str]:
 
 
 def test_every_site_setting_is_in_a_feature_or_recipe() -> None:
-    tables = (sites.build_table([name]) for name in sites.PARTS)
+    tables = (
+        sites.build_table([name], parts)
+        for parts in (sites.PARTS, sites.WRITTEN_PARTS)
+        for name in parts
+    )
     used = {setting for table in tables for setting in list_used(SiteConfig, table)}
     missing = sorted(set(list_declared(SiteConfig)) - used)
     assert not missing, f"add these settings to features.toml: {missing}"
