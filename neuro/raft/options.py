@@ -15,7 +15,7 @@ class Options:
     """Timeouts and limits of one Raft member. All members should use the same timeouts."""
 
     heartbeat_ms: int = 100
-    """Heartbeat interval. Ten fit in the minimum election timeout, so losing a few is harmless."""
+    """Heartbeat interval. Several must fit in the minimum election timeout."""
     election_timeout_ms_min: int = 1_000
     election_timeout_ms_max: int = 2_000
     """Upper end of the randomized timeout. The range makes split votes rare (dissertation figure
