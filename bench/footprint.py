@@ -2,7 +2,8 @@
 
 `idle` compares programs side by side: new nodes, after some page views, and after a request to the
 admin API. `load` plays the traffic of the comparison against a node with default sizes. Its exit
-code is 1 after a wrong response, a crash, an unused model or continued growth.
+code is 1 after a wrong response, a crash, an unused model or continued growth. It keeps running
+after a failure.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bench.comparison.measure import make_client_context, measure, prepare_load
+from bench.comparison.measure import Run, make_client_context, measure, prepare_load
 from bench.comparison.servers import NeuroCache, Origin
 from bench.comparison.site import HOST, VISIT_COUNT, Site
 from bench.cpu_time import read_process_tree
@@ -37,6 +38,7 @@ GROWTH_MAX: Final = 0.03
 """Growth of the median memory from the third to the last quarter of a run."""
 GROWTH_RUN_S_MIN: Final = 1_200
 """In a shorter run, the tables are still filling."""
+_RUN_ERRORS: Final = (OSError, RuntimeError, ValueError, KeyError, http.client.HTTPException)
 
 
 class DefaultNode(NeuroCache):
@@ -129,6 +131,20 @@ def run_idle(stack: contextlib.ExitStack, origin: Origin, options: argparse.Name
             )
 
 
+def _keep_measuring(
+    node: NeuroCache, site: Site, rates: list[int], seconds: float
+) -> Iterator[Run | Exception]:
+    """Like `measure`, but yield an error in place of its run, and start the load again."""
+    while rates:
+        try:
+            for run in measure(node, site, rates, seconds):
+                rates = rates[1:]
+                yield run
+        except _RUN_ERRORS as error:
+            rates = rates[1:]
+            yield error
+
+
 def run_load(
     stack: contextlib.ExitStack, origin: Origin, options: argparse.Namespace
 ) -> Iterator[str]:
@@ -140,16 +156,24 @@ def run_load(
     start(stack, node)
     node.disk_bytes = node.measure_cache_bytes()  # Determines the length of the warm-up.
     count, began_s, sizes = max(4, round(options.seconds / 60)), time.monotonic(), []
-    is_learning = False
-    for run in measure(node, site, [options.rate] * count, options.seconds / count):
-        status, prediction, policy = (
-            json.loads(read_text(node.admin_port, f"/api/v1/{name}"))
-            for name in ("status", "prediction", "policy")
-        )
-        memory, gpt = read_memory_mib(node), prediction["next"]
+    is_learning, reported = False, (0, 0)
+    for run in _keep_measuring(node, site, [options.rate] * count, options.seconds / count):
+        memory = read_memory_mib(node)
+        sizes.append(memory["heap"] + memory["files"])
+        if isinstance(run, Exception):
+            yield f"the load was interrupted at {sizes[-1]:.0f} MiB beyond the cache: {run!r}"
+            continue
+        try:
+            status, prediction, policy = (
+                json.loads(read_text(node.admin_port, f"/api/v1/{name}"))
+                for name in ("status", "prediction", "policy")
+            )
+            gpt = prediction["next"]
+        except _RUN_ERRORS as error:
+            yield f"the admin API failed at {sizes[-1]:.0f} MiB beyond the cache: {error!r}"
+            continue
         ppo = {each["name"]: each["decisions"] for each in policy["learning"]["savings"]}
         is_learning = bool(gpt["model"]["name"] and gpt["model_share"] and any(ppo.values()))
-        sizes.append(memory["heap"] + memory["files"])
         print(
             f"{time.monotonic() - began_s:.0f} s: {sizes[-1]:.0f} MiB beyond the cache",
             f"({', '.join(f'{kind} {size:.0f}' for kind, size in memory.items())});",
@@ -159,13 +183,14 @@ def run_load(
             f"PPO decisions: {', '.join(f'{name} {number}' for name, number in ppo.items())}",
             flush=True,
         )
-        if run.errors or run.failed_purges or status["supervisor"]["crashes"]:
+        totals = run.errors, status["supervisor"]["crashes"]
+        if run.failed_purges or totals != reported:
             yield f"a response was wrong, or the worker crashed: {run}, {status['supervisor']}"
-            return
+        reported = totals
     if not is_learning:
         yield "GPT-2 or PPO was not active"
     third, last = sizes[count // 2 : count * 3 // 4], sizes[count * 3 // 4 :]
-    growth = statistics.median(last) / statistics.median(third) - 1
+    growth = statistics.median(last) / max(1, statistics.median(third)) - 1
     if options.seconds >= GROWTH_RUN_S_MIN and growth > GROWTH_MAX:
         yield f"the memory grew by {growth:.1%} in the last quarter"
 
@@ -188,9 +213,12 @@ def main(arguments: list[str] | None = None) -> int:
         if options.part == "idle":
             run_idle(stack, origin, options)
             return 0
-        failures = list(run_load(stack, origin, options))
-    print("\n".join(failures) or "No failure.")
-    return int(bool(failures))
+        failure_count = 0
+        for failure in run_load(stack, origin, options):
+            print(f"Failure: {failure}", flush=True)
+            failure_count += 1
+    print(f"Failures: {failure_count}" if failure_count else "No failure.")
+    return int(failure_count > 0)
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from starlette.requests import Request
 from neuro.admin import monitoring
 from neuro.admin.authorization import PROBES, error_response, is_login_required
 from neuro.admin.responses import ApiError
-from neuro.util.linux_process import release_loading_memory
+from neuro.util.linux_process import trim_heap
 from neuro.util.unpacked_program import is_unpacked
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class LazyApp:
                     return error_response(503, "admin_unavailable", text)
                 app.state.services, app.state.tokens = self.state.services, self.state.tokens
                 self._app, self.state = app, app.state
-                await asyncio.to_thread(release_loading_memory)
+                await asyncio.to_thread(trim_heap)
             return self._app
 
 

@@ -19,13 +19,13 @@ from neuro.util.units import format_size_bytes, format_size_rounded
 _MIB: Final = 1 << 20
 
 TRAFFIC_BYTES: Final = 96 * _MIB
-"""Memory that the cache leaves for connection buffers, queues and compression dictionaries."""
+"""Memory that the cache leaves for connections, queues, dictionaries and the admin API."""
 
 MEMORY_BYTES_MIN: Final = 32 * _MIB
 """Lower bound for the memory available to the cache, however small the host is."""
 
 PROCESS_BYTES: Final = 144 * _MIB
-"""Memory of a node's processes with GPT-2 and the admin API, but without cache, tables and clients.
+"""Memory of a node's processes with GPT-2, but without cache, tables and clients.
 
 Source: docs/benchmarks/footprint.md.
 """

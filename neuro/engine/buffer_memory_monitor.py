@@ -1,4 +1,4 @@
-"""Logs a warning when the engine closes connections to stay within the buffer budget.
+"""Logs overruns of the buffer budget, and returns freed buffers to the system.
 
 zig/src/engine/buffer_budget_enforcement.zig enforces the budget.
 """
@@ -10,6 +10,7 @@ import logging
 import math
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.linux_process import trim_heap
 from neuro.util.tasks import Changes, Watcher, keep_running
 
 if TYPE_CHECKING:
@@ -17,19 +18,22 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S: Final = 1.0
 WARNING_INTERVAL_S: Final = 60.0
+TRIM_INTERVAL_S: Final = 10.0
+"""malloc keeps the free pages between live blocks, so the heap would stay at its peak size."""
 
 _log = logging.getLogger("neuro.edge")
 
 
 class BufferMonitor:
-    """Periodic task that logs budget overruns."""
+    """Periodic task that logs budget overruns and trims the heap."""
 
     def __init__(self, engine: Engine, budget_bytes: int) -> None:
         self._engine = engine
         self.budget_bytes = budget_bytes
         self._task: asyncio.Task[None] | None = None
         self._logged_drops = 0
-        self._logged_s = -math.inf
+        self._logged_s = self._trim_due_s = -math.inf
+        self._bytes_at_trim = 0
 
     def start(self, activity: Changes) -> None:
         """Start checking after the engine's activity."""
@@ -45,6 +49,16 @@ class BufferMonitor:
         while True:
             await watcher.wait()
             self._check()
+            await self._trim()
+
+    async def _trim(self) -> None:
+        """Trim the heap if that is due and the buffers have changed, so never on an idle node."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._trim_due_s:
+            self._trim_due_s = now_s + TRIM_INTERVAL_S
+            if (used_bytes := self._engine.stats()["buffer_bytes"]) != self._bytes_at_trim:
+                self._bytes_at_trim = used_bytes
+                await asyncio.to_thread(trim_heap)
 
     def _check(self) -> None:
         loop = asyncio.get_running_loop()

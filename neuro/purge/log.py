@@ -66,7 +66,6 @@ class LocalPurgeLog:
             OSError: The file cannot be read or written.
         """
         self._journal = PurgeJournal.open(path)
-        self._purges: list[LoggedPurge] = []
         self._records: dict[int, PurgeRecord] = {}
         self._last = self._applied = 0
         self._shared = (bytes(16), 0)
@@ -92,7 +91,7 @@ class LocalPurgeLog:
     @property
     def needs_compaction(self) -> bool:
         """Whether the log needs compaction, which requires syncing the slab's file first."""
-        return len(self._purges) > RETAINED_MAX or self._journal.needs_compaction
+        return len(self._records) > RETAINED_MAX or self._journal.needs_compaction
 
     @property
     def shared_identity(self) -> bytes | None:
@@ -123,16 +122,17 @@ class LocalPurgeLog:
             for number, entry in enumerate(purges, 1)
         ]
         try:
-            for entry in numbered:
-                record = self._journal.append(_PURGE, _payload(entry))
-                self._records[entry.purge.sequence] = record
+            records = {
+                entry.purge.sequence: self._journal.append(_PURGE, _payload(entry))
+                for entry in numbered
+            }
             if shared is not None:
                 # Written last, so that a torn write never keeps the position without the purges.
                 self._journal.append(_SHARED, _POSITION.pack(*shared))
             self._journal.flush()
         except SlabFull as error:
             raise OSError(errno.ENOSPC, "the purge journal is full") from error
-        self._purges += numbered
+        self._records |= records
         self._shared = shared or self._shared
         self._last += len(numbered)
         return numbered
@@ -169,7 +169,7 @@ class LocalPurgeLog:
 
     def replay(self, after: int) -> list[LoggedPurge]:
         """Return the retained purges with a sequence number above `after`, in order."""
-        return [entry for entry in self._purges if entry.purge.sequence > after]
+        return [_decode(record) for number, record in self._records.items() if number > after]
 
     def mark_applied(self, sequence: int) -> None:
         """Record that purges up to `sequence` are applied. May be lost in a host crash."""
@@ -179,7 +179,7 @@ class LocalPurgeLog:
 
     def forget(self, sequence: int) -> None:
         """Drop the purges up to `sequence` and compact the file."""
-        self._purges = self.replay(sequence)
+        self._records = {n: record for n, record in self._records.items() if n > sequence}
         self._applied = max(self._applied, sequence)
         self._compact()
 
@@ -191,8 +191,7 @@ class LocalPurgeLog:
 
     def _load_record(self, record: PurgeRecord) -> None:
         if record.kind == _PURGE:
-            purge = Purge.from_bytes(record.payload[_GENERATION.size :])
-            self._purges.append(LoggedPurge(purge, *_GENERATION.unpack_from(record.payload)))
+            purge = _decode(record).purge
             self._records[purge.sequence] = record
             self._last = max(self._last, purge.sequence)
         elif record.kind == _APPLIED:
@@ -218,12 +217,13 @@ class LocalPurgeLog:
     def _compact(self) -> None:
         """Rewrite the file with only the retained purges and the current positions."""
         applied = self._journal.make_record(_APPLIED, _SEQUENCE.pack(self._applied))
-        kept = {entry.purge.sequence for entry in self._purges}
-        self._records = {
-            sequence: record for sequence, record in self._records.items() if sequence in kept
-        }
         shared = self._journal.make_record(_SHARED, _POSITION.pack(*self._shared))
         self._journal.compact([*self._records.values(), applied, shared])
+
+
+def _decode(record: PurgeRecord) -> LoggedPurge:
+    purge = Purge.from_bytes(record.payload[_GENERATION.size :])
+    return LoggedPurge(purge, *_GENERATION.unpack_from(record.payload))
 
 
 def _payload(entry: LoggedPurge) -> bytes:

@@ -29,7 +29,7 @@ from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.tls.internal_ca import get_local_ca_path
-from neuro.util.linux_process import release_loading_memory
+from neuro.util.linux_process import trim_heap
 from neuro.util.tasks import keep_running, sleep_until_tick
 from neuro.util.units import format_duration_ms
 
@@ -184,7 +184,7 @@ async def _serve(
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
-    release_loading_memory()
+    trim_heap()
     _log.info(
         "ready",
         extra={

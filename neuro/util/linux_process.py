@@ -9,9 +9,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import enum
-import mmap
 import os
-import re
 import struct
 from pathlib import Path
 from typing import Final
@@ -67,34 +65,9 @@ def set_capabilities(mask: int) -> None:
     call_libc("capset", _CAPABILITY_HEADER, struct.pack("6I", mask, mask, 0, 0, 0, 0))
 
 
-def release_loading_memory() -> None:
-    """Return freed heap memory, and unmap the code of libraries that their loading has touched.
-
-    Most of those pages are not used again. They stay in the page cache, where the kernel reclaims
-    them before mapped ones such as the cache's, and the next access maps them again.
-    """
+def trim_heap() -> None:
+    """Return the heap's free pages to the system. It may take milliseconds."""
     _libc.malloc_trim(0)
-    with contextlib.suppress(OSError):
-        loaded = {path for path in {path for path, _, _ in _list_code()} if _pin_library(path)}
-        for path, start, end in _list_code():
-            if path in loaded:
-                call_libc("madvise", start, end - start, mmap.MADV_DONTNEED)
-
-
-def _list_code() -> list[tuple[bytes, int, int]]:
-    """Return the executable mappings of libraries. Their other ones may contain relocations."""
-    pattern = rb"(?m)^(\w+)-(\w+) r-xp \w+ \S+ \d+ +(/.*\.so[.\d]*)$"
-    found = re.findall(pattern, Path("/proc/self/maps").read_bytes())
-    return [(path, int(start, 16), int(end, 16)) for start, end, path in found]
-
-
-def _pin_library(path: bytes) -> bool:
-    """Wait until a library is completely loaded, and keep it so. Its mappings are then final."""
-    try:
-        ctypes.CDLL(os.fsdecode(path), os.RTLD_NOLOAD)
-    except OSError:
-        return False
-    return True
 
 
 def list_children(pid: int) -> list[int]:

@@ -121,6 +121,31 @@ pub fn trimHeap() void {
     _ = c.malloc_trim(0);
 }
 
+/// Return the whole pages within heap memory to the system. They read as zeros afterward. A safe
+/// build fills `undefined` buffers, which makes them resident even if they are never used.
+pub fn discardPages(bytes: []u8) void {
+    const pages = wholePages(bytes);
+    if (is_simulated or pages.len == 0) return;
+    _ = std.c.madvise(@ptrCast(@alignCast(pages.ptr)), pages.len, std.c.MADV.DONTNEED);
+}
+
+/// Discard the pages that contain only zeros. No other thread may use `bytes` meanwhile.
+pub fn discardZeroPages(bytes: []u8) void {
+    if (is_simulated) return;
+    const page_bytes = std.heap.pageSize();
+    var rest = wholePages(bytes);
+    while (rest.len > 0) : (rest = rest[page_bytes..]) {
+        if (std.mem.allEqual(u8, rest[0..page_bytes], 0)) discardPages(rest[0..page_bytes]);
+    }
+}
+
+fn wholePages(bytes: []u8) []u8 {
+    const address, const page_bytes = .{ @intFromPtr(bytes.ptr), std.heap.pageSize() };
+    const start = std.mem.alignForward(usize, address, page_bytes);
+    const end = std.mem.alignBackward(usize, address + bytes.len, page_bytes);
+    return if (start < end) bytes[start - address .. end - address] else &.{};
+}
+
 pub fn fillRandom(out: []u8) bool {
     return os.getrandom(out.ptr, out.len, 0) == out.len;
 }

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.learning.gpt.inference import OnnxModel
 from neuro.learning.gpt.model_file import ModelInvalid, decode_model, read_pretrained
-from neuro.util.linux_process import release_loading_memory
+from neuro.util.linux_process import trim_heap
 from neuro.util.ml_runtime_loader import MlUnavailable, explain_missing
 
 if TYPE_CHECKING:
@@ -129,5 +129,5 @@ class ActiveModel:
             model = OnnxModel(decode_model(self._model_store.read(name)))
         else:
             model = OnnxModel(read_pretrained())
-        release_loading_memory()
+        trim_heap()
         return model

@@ -39,7 +39,7 @@ from neuro.server.supervisor.systemd import SystemdNotifier, take_activated_sock
 from neuro.telemetry.logging_setup import start_logs
 from neuro.util import unpacked_program
 from neuro.util.fd_limits import raise_limit
-from neuro.util.linux_process import Prctl, prctl, release_loading_memory
+from neuro.util.linux_process import Prctl, prctl, trim_heap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -107,7 +107,7 @@ def fork_template(values: Mapping[str, Any], make_launch: Callable[[], Launch]) 
     try:
         supervisor = Supervisor(pid, channel, make_launch(), values["node.user"], notifier)
         unpacked_program.release_files()  # The supervisor outlives its version.
-        release_loading_memory()
+        trim_heap()
         sys.exit(supervisor.run(activated))
     finally:
         logs.stop()

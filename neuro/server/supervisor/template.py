@@ -11,13 +11,7 @@ import os
 
 from neuro import native
 from neuro.server.supervisor.channel import Channel, Kind, close_all
-from neuro.util.linux_process import (
-    TEMPLATE_NAME,
-    WORKER_NAME,
-    Prctl,
-    prctl,
-    release_loading_memory,
-)
+from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME, Prctl, prctl, trim_heap
 
 
 def fork_workers(channel: Channel) -> None:
@@ -25,7 +19,7 @@ def fork_workers(channel: Channel) -> None:
     prctl(Prctl.SET_NAME, TEMPLATE_NAME)
     native.enable_crash_reports(2)  # Maps the symbol table, while the library is still on disk.
     gc.freeze()  # A collection in the worker would copy every shared page.
-    release_loading_memory()
+    trim_heap()
     while True:
         message = channel.wait_for_supervisor()
         if message.kind == Kind.FORK:

@@ -3,6 +3,7 @@
 //! Each thread has its own copy of everything, so a cache hit touches no memory that another thread
 //! writes, except in the slab. The event loop is in engine/event_loop.zig.
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const request_parser = @import("../http/request_parser.zig");
@@ -68,6 +69,9 @@ pub const Worker = struct {
                 .field_count_max = options.field_count_max,
             },
         };
+        inline for (.{ &self.loop.rule_scratch, &self.loop.out, &self.tls.cipher }) |buffer| {
+            sys.discardPages(std.mem.asBytes(buffer));
+        }
     }
 
     /// Initialize the worker in place. It must not be moved afterward.

@@ -98,6 +98,7 @@ pub const Engine = struct {
             .credentials = undefined,
             .cluster = undefined,
         };
+        sys.discardZeroPages(std.mem.asBytes(self));
         try self.shared.spill_space.configure(options);
         self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {

@@ -8,6 +8,8 @@ const Atomic = std.atomic.Value;
 
 const target_bytes_max = 4096;
 const header_bytes_max = 1024;
+/// An empty ring starts over after this many bytes, so only a backlog makes the rest resident.
+const rewind_bytes = 64 << 10;
 
 /// `nc_access_text` in neurocache.h, which documents the texts that follow it.
 pub const Head = extern struct {
@@ -57,6 +59,9 @@ pub const Ring = struct {
     taken: Atomic(u64) align(64) = .init(0),
     /// The length is a power of two, or 0.
     bytes: []u8 = &.{},
+    /// A position that maps to `bytes[0]`. The producer changes it only while the ring is empty,
+    /// and the consumer reads it only while it is not.
+    base: u64 = 0,
 
     /// Append a record. Returns false, dropping it, if the ring is full.
     pub fn push(self: *Ring, head: *const Head, texts: *const Texts) bool {
@@ -85,6 +90,7 @@ pub const Ring = struct {
         record.length = @intCast(length);
         if (!self.hasSpace(length)) return false;
         var to = self.written.load(.monotonic);
+        if (to - self.base >= rewind_bytes and self.taken.load(.acquire) == to) self.base = to;
         self.put(&to, std.mem.asBytes(&record));
         for (parts) |part| self.put(&to, part);
         self.written.store(to, .release);
@@ -99,7 +105,7 @@ pub const Ring = struct {
     }
 
     fn put(self: *Ring, at: *u64, bytes: []const u8) void {
-        const start: usize = @intCast(at.* & (self.bytes.len - 1));
+        const start: usize = @intCast((at.* - self.base) & (self.bytes.len - 1));
         const first = @min(bytes.len, self.bytes.len - start);
         @memcpy(self.bytes[start..][0..first], bytes[0..first]);
         @memcpy(self.bytes[0 .. bytes.len - first], bytes[first..]);
@@ -111,6 +117,7 @@ pub const Ring = struct {
         if (self.bytes.len == 0) return 0;
         const from = self.taken.load(.monotonic);
         const end = self.written.load(.acquire);
+        if (from == end) return 0;
         var at = from;
         while (at < end) {
             var length: u32 = 0;
@@ -124,12 +131,26 @@ pub const Ring = struct {
     }
 
     fn copy(self: *const Ring, at: u64, out: []u8) void {
-        const start: usize = @intCast(at & (self.bytes.len - 1));
+        const start: usize = @intCast((at - self.base) & (self.bytes.len - 1));
         const first = @min(out.len, self.bytes.len - start);
         @memcpy(out[0..first], self.bytes[start..][0..first]);
         @memcpy(out[first..], self.bytes[0 .. out.len - first]);
     }
 };
+
+test "a ring without a backlog uses only its start" {
+    var bytes: [4 * rewind_bytes]u8 = @splat(0);
+    var ring = Ring{ .bytes = &bytes };
+    var out: [@sizeOf(Head)]u8 = undefined;
+    for (0..5000) |round| {
+        for (0..3) |i| try std.testing.expect(ring.pushParts(.{ .serial = 3 * round + i }, &.{}));
+        for (0..3) |i| {
+            try std.testing.expectEqual(out.len, ring.take(&out));
+            try std.testing.expectEqual(3 * round + i, std.mem.bytesToValue(Head, &out).serial);
+        }
+    }
+    try std.testing.expect(std.mem.allEqual(u8, bytes[2 * rewind_bytes ..], 0));
+}
 
 test "records wrap around intact and are dropped when the ring is full" {
     var bytes: [256]u8 = undefined;
