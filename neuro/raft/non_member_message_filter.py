@@ -2,9 +2,8 @@
 
 A member that was offline may have missed membership changes. It must therefore accept an unknown
 leader or candidate, or a cluster whose members were replaced could not make progress (dissertation
-section 4.1). There are two exceptions. A member that is part of every majority, such as a sole
-voter, cannot have missed a change. A member with a live leader learns of new members from that
-leader.
+section 4.1). There are two exceptions. A sole voter cannot have missed a change, and a member with
+a live leader learns of new members from that leader.
 """
 
 from __future__ import annotations
@@ -12,10 +11,8 @@ from __future__ import annotations
 from typing import Final
 
 from neuro.raft import messages as m
-from neuro.raft.configuration import Configuration, IdSet
 from neuro.raft.member_state import Core
-from neuro.raft.quorum import majority_count
-from neuro.raft.types import NO_NODE, HardState, NodeId, Term
+from neuro.raft.types import NO_NODE, HardState, Term
 
 TERM_JUMP_MAX: Final = 1 << 33
 """Largest accepted increase of the term. No cluster holds this many elections."""
@@ -54,25 +51,18 @@ def is_accepted(core: Core, message: m.Message) -> bool:
     committed = core.log.configuration_at(core.log.commit_index)
     if sender in committed.removed and sender not in committed.members():
         return False  # IDs are never reused, so this node cannot have rejoined.
-    return not core.has_fresh_leader() and not _has_missed_nothing(core)
+    return not core.has_fresh_leader() and not _is_sole_voter(core)
 
 
-def _has_missed_nothing(core: Core) -> bool:
-    """Whether no membership change can be committed without this member."""
+def _is_sole_voter(core: Core) -> bool:
+    """Whether no other member can have begun a membership change.
+
+    Being part of every majority is not enough. A change takes effect before it is committed, so the
+    new voter of a change that this member has not received may be the only one that can be elected.
+    """
     log = core.log
-    return _is_needed(log.configuration, core.id) and _is_needed(
-        log.configuration_at(log.commit_index), core.id
-    )
-
-
-def _is_needed(configuration: Configuration, node: NodeId) -> bool:
-    return any(
-        _is_in_each_majority(half, node) for half in (configuration.voters, configuration.outgoing)
-    )
-
-
-def _is_in_each_majority(voters: IdSet, node: NodeId) -> bool:
-    return node in voters and len(voters) - 1 < majority_count(len(voters))
+    configurations = log.configuration, log.configuration_at(log.commit_index)
+    return all({*each.voters, *each.outgoing} == {core.id} for each in configurations)
 
 
 def restore_term(hard_state: HardState, last_term: Term) -> HardState:

@@ -87,6 +87,17 @@ def test_removed_member_is_ignored_without_a_leader() -> None:
         assert (node.term, node.leader, node.last_index) == before, message
 
 
+@pytest.mark.parametrize(("voters", "is_accepted"), [((1,), False), ((1, 2), True)])
+def test_unknown_candidate_is_accepted_if_another_voter_may_have_added_it(
+    voters: tuple[int, ...], is_accepted: bool
+) -> None:
+    group = RaftGroup(voters)
+    node = group.node(1)
+    term = node.term + 5
+    node.step(m.RequestVote(9, 1, term, 9, term - 1, False), group.now + 3_600_000)
+    assert (node.term == term) == is_accepted
+
+
 def test_a_member_that_missed_a_leaders_joining_follows_it() -> None:
     group = RaftGroup()
     group.elect(1)
