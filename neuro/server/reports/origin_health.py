@@ -72,6 +72,8 @@ class _Origin:
     is_in_rotation: bool = True
     is_suspect: bool = False
     """Whether requests have failed since the last response or successful test connection."""
+    had_mixed_results: bool = False
+    """Whether the last sample had both responses and failures, whose order is unknown."""
     accepts_connections: bool | None = None
     """Result of the last test connection, or None if there is no current one."""
     probe_round: int = 0
@@ -124,8 +126,9 @@ class OriginHealth:
             origin.is_in_rotation = origins[url]["state"] == "up"
             if added.responses:
                 origin.is_suspect, origin.accepts_connections = False, True
-            elif added.origin_faults:
+            elif added.origin_faults or origin.had_mixed_results:
                 origin.is_suspect = True
+            origin.had_mixed_results = bool(added.responses and added.origin_faults)
             if not origin.is_suspect and url not in self.watched:
                 origin.accepts_connections = None
         self.down = {

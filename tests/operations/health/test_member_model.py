@@ -93,10 +93,14 @@ def test_an_origin_that_never_responds_is_down_until_it_does(code: str, down: se
     assert not health.down
 
 
-async def test_an_origin_stays_down_without_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("earlier_responses", [0, 1])
+async def test_an_origin_stays_down_without_traffic(
+    monkeypatch: pytest.MonkeyPatch, earlier_responses: int
+) -> None:
     monkeypatch.setattr(origin_health, "PROBE_INTERVAL_S", 0.001)
     health, probed, is_open = OriginHealth(), set[str](), False
     origins = {"o": upstream_stats(errors={"upstream_unreachable": 1}), "idle": upstream_stats()}
+    origins["o"]["status_class"][2] = earlier_responses
 
     async def connect(url: str) -> bool:
         probed.add(url)
