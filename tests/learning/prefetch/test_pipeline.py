@@ -24,7 +24,7 @@ from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
 
 PAGE = (b"Content-Type: text/html", b"Cache-Control: max-age=600")
@@ -68,6 +68,22 @@ async def view(edge: Any, address: int, *paths: str, **options: Any) -> list[str
         return await browser.view(*paths)
 
 
+@contextlib.contextmanager
+def delay_responses(origin: Any, path: bytes) -> Iterator[None]:
+    """Keep a prefetch of `path` from finishing until the block ends."""
+    respond, released = origin.paths[path], asyncio.Event()
+
+    async def respond_later(request: Any) -> None:
+        await released.wait()
+        await respond(request)
+
+    origin.paths[path] = respond_later
+    try:
+        yield
+    finally:
+        released.set()
+
+
 def list_prefetched(origin: Any) -> list[Any]:
     return [each for each in origin.requests if each.get(OWN[0]) == OWN[1]]
 
@@ -109,7 +125,8 @@ async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
             await view(edge, 101 + number, f"/related/{number}")
             await view(edge, 1 + number, f"/article/{number}", f"/related/{number}")
         await asyncio.sleep(TTL_S + 1)
-        assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
+        with delay_responses(origin, b"/related/39"):
+            assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
         await poll_until(lambda: edge.service.prediction.describe()["from_model"]["fetched"])
     assert [each.target for each in list_prefetched(origin)] == [b"/related/39"]
 
@@ -160,7 +177,8 @@ async def test_prediction_uses_the_visitors_own_variant(
         for address in range(1, 9):
             await view(edge, address, "/a", "/b", **first)
         assert await view(edge, 10, "/a", **first) == ["/b"]
-        assert await view(edge, 11, "/a", **second) == [], "that variant of /b is not cached"
+        with delay_responses(origin, b"/b"):
+            assert await view(edge, 11, "/a", **second) == [], "that variant of /b is not cached"
         await poll_until(lambda: edge.service.prediction.describe()["next"]["fetched"])
         assert await view(edge, 12, "/a", **second) == ["/b"]
         await view(edge, 12, "/b", **second)
