@@ -94,6 +94,13 @@ class _Protocol(H11Protocol):
         self._cancel_deadline()
         super().connection_lost(exc)
 
+    def shutdown(self) -> None:
+        """Disconnect an event stream before the stop times out, which uvicorn logs as an error."""
+        super().shutdown()
+        if not self.is_idle and self.cycle.response_started:
+            self._cancel_deadline()
+            self._deadline = self.loop.call_later(STOP_TIMEOUT_S / 4, self.transport.abort)
+
     def _cancel_deadline(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()

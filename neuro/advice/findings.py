@@ -164,7 +164,10 @@ def _advise_on_pages(pages: Sequence[Observation], evidence: Evidence) -> Iterat
             action = f"Purge {_format_paths(mismatches)}. {_describe_missing_step(mismatches)}"
             yield _Finding("cookie", group, action)
         elif not fixes.has_enough_pages(group):
-            needed = f"A rule needs {fixes.COMPARISONS_MIN} equal responses on several paths."
+            needed = (
+                f"A rule needs {fixes.COMPARISONS_MIN} responses on several paths that are equal "
+                "with and without the cookie."
+            )
             yield _Finding("cookie", group, f"{needed} {_describe_missing_step(group)}")
         else:
             action = _REMOVE_COOKIES.format(names=_format_names(names))

@@ -168,7 +168,7 @@ class Reloader:
             "changes": [path for path, _, _ in report.changes],
             "needs_restart": list(report.needs_restart),
         }
-        if report.errors:
+        if report.errors and not is_dry_run:
             _log.error(
                 "configuration reload failed", extra={**extra, "errors": list(report.errors)}
             )

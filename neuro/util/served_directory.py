@@ -47,7 +47,8 @@ class ServedDirectory(NamedTuple):
         ):
             return (
                 f"the directory `{self.path}` is not permitted; add it, or the target of its "
-                "link, to `node.directories` in the node's own file"
+                "link, to `node.directories` in the node's own file (such as `./neurocache.toml`), "
+                "and run `neurocache ctl config reload`"
             )
         for path in map(_resolve, self.protected):
             if path.is_relative_to(root) or root.is_relative_to(path):

@@ -141,7 +141,7 @@ def _skip_node_settings(text: str) -> tuple[str, str]:
         return text, text
     if skipped:
         print_warnings(
-            [f"not pushed, because each node's own file sets them: {', '.join(skipped)}"]
+            [f"node settings are not part of a revision, and were skipped: {', '.join(skipped)}"]
         )
     return shared, extract_shared(text, keeps_line_numbers=True)[0]
 

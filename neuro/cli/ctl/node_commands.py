@@ -84,7 +84,7 @@ def print_dashboard_link(
     node: Node,
     output: Output,
 ) -> None:
-    """Print a sign-in link for the dashboard, with permission to make changes.
+    """Print a login link for the dashboard, with permission to make changes.
 
     The link works once, within 5 minutes, and opens a session of 12 hours. To view the dashboard on
     the node's own host, you do not need a link: open the admin address in a browser.

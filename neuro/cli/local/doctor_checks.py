@@ -359,6 +359,10 @@ def _check_directories(config: Config) -> Iterator[CheckResult]:
     from neuro.files.servers import probe_directory  # noqa: PLC0415  (slow import)
 
     for (url, fallback), directory in collect_directories(config).items():
+        if reason := directory.find_error():
+            fix = "edit the node's file, or pass it with `--config`"
+            yield CheckResult("fail", "origin", f"{url}: {reason}", fix)
+            continue
         try:
             asyncio.run(probe_directory(directory))
             Path(directory.path + fallback).stat()

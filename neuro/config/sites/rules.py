@@ -105,7 +105,12 @@ class TtlRule(ResponseRule):
         default=(),
     )
     ttl_ms: int = option(
-        DURATION, "TTL, in whole seconds", is_required=True, default=0, minimum=0, maximum=YEAR_MS
+        DURATION,
+        "TTL, such as `60s` or `7d`",
+        is_required=True,
+        default=0,
+        minimum=0,
+        maximum=YEAR_MS,
     )
     mode: str = option(
         choice("default", "cap", "override", "force"),

@@ -8,9 +8,11 @@ from itertools import count
 from unittest.mock import Mock
 
 import httpx
+import pytest
 
 from neuro.admin.dashboard_event_stream import LiveFeed
 from tests.support.admin_node import Admin
+from tests.support.node_process import DEADLINE_S
 
 
 async def test_all_subscribers_get_the_same_document() -> None:
@@ -35,6 +37,18 @@ async def test_the_stream_begins_at_once(admin: Admin) -> None:
         assert response.headers["content-type"].startswith("text/event-stream")
         line = await anext(response.aiter_lines())
     assert json.loads(line.removeprefix("data: "))["status"]["id"] == "1"
+
+
+async def test_stopping_with_an_open_stream_logs_no_error(
+    admin: Admin, caplog: pytest.LogCaptureFixture
+) -> None:
+    admin.server._server.config.timeout_graceful_shutdown = DEADLINE_S  # type: ignore[union-attr, assignment]
+    async with (
+        httpx.AsyncClient(trust_env=False) as client,
+        client.stream("GET", f"{admin.url}/api/v1/live"),
+    ):
+        await admin.server.stop()
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
 async def test_urls_and_file_names_require_authorization(admin: Admin) -> None:

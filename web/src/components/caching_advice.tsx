@@ -13,7 +13,7 @@ import { usePoll } from "./use_poll.ts";
 
 /** The advice for one site, or for all if `site` is empty. Renders nothing if there is none. */
 export function CachingAdvice({ site }: { site: string }) {
-  const { data } = usePoll<AdviceList>(`advice?${new URLSearchParams({ site })}`, 15_000);
+  const { data } = usePoll<AdviceList>(`advice?${new URLSearchParams({ site })}`, 5_000);
   // The dialog keeps its own copy, so that new samples cannot change the rule under review.
   const [reviewed, setReviewed] = useState<SiteAdvice | null>(null);
   const [done, setDone] = useState("");

@@ -66,6 +66,7 @@ function Review({ plan: { title, request, preview }, onPushed, onEnd }: { plan: 
         <p>This creates a revision for all nodes. You can roll it back on the Configuration page.</p>
         <Diff lines={preview.lines} />
         {preview.replay.map((line) => <p key={line}>On this node, <Prose text={line} /></p>)}
+        <p className="muted">Responses that are already cached keep their TTL. To apply a new one at once, purge them on the Cache page.</p>
         <label className="block">Note for the history<input name="note" maxLength={NOTE_LENGTH_MAX} defaultValue={title.slice(0, NOTE_LENGTH_MAX)} /></label>
         <label className="check"><input type="checkbox" name="skip" defaultChecked={request.canary_s === 0} />{SKIP_LABEL}</label>
         <ErrorNotice text={errorText} />
