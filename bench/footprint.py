@@ -35,7 +35,9 @@ if TYPE_CHECKING:
 
 SETTLE_S: Final = 12
 GROWTH_MAX: Final = 0.03
-"""Growth of the median memory from the third to the last quarter of a run."""
+"""Growth of the median heap from the third to the last quarter of a run. Mapped files do not count,
+because the kernel reclaims them, which would hide a leak.
+"""
 GROWTH_RUN_S_MIN: Final = 1_200
 """In a shorter run, the tables are still filling."""
 _RUN_ERRORS: Final = (OSError, RuntimeError, ValueError, KeyError, http.client.HTTPException)
@@ -159,7 +161,7 @@ def run_load(
     is_learning, reported = False, (0, 0)
     for run in _keep_measuring(node, site, [options.rate] * count, options.seconds / count):
         memory = read_memory_mib(node)
-        sizes.append(memory["heap"] + memory["files"])
+        sizes.append(memory["heap"])
         if isinstance(run, Exception):
             yield f"the load was interrupted at {sizes[-1]:.0f} MiB beyond the cache: {run!r}"
             continue
@@ -175,7 +177,8 @@ def run_load(
         ppo = {each["name"]: each["decisions"] for each in policy["learning"]["savings"]}
         is_learning = bool(gpt["model"]["name"] and gpt["model_share"] and any(ppo.values()))
         print(
-            f"{time.monotonic() - began_s:.0f} s: {sizes[-1]:.0f} MiB beyond the cache",
+            f"{time.monotonic() - began_s:.0f} s:",
+            f"{memory['heap'] + memory['files']:.0f} MiB beyond the cache",
             f"({', '.join(f'{kind} {size:.0f}' for kind, size in memory.items())});",
             f"{run.requests / run.seconds:.0f} requests/s, {run.errors} errors;",
             f"{gpt['urls']} URLs in {gpt['table_bytes'] >> 20} MiB;",

@@ -42,7 +42,7 @@ async def test_the_stream_begins_at_once(admin: Admin) -> None:
 async def test_stopping_with_an_open_stream_logs_no_error(
     admin: Admin, caplog: pytest.LogCaptureFixture
 ) -> None:
-    admin.server._server.config.timeout_graceful_shutdown = DEADLINE_S  # type: ignore[union-attr, assignment]
+    admin.server._server.config.timeout_graceful_shutdown = DEADLINE_S  # type: ignore[union-attr]
     async with (
         httpx.AsyncClient(trust_env=False) as client,
         client.stream("GET", f"{admin.url}/api/v1/live"),
