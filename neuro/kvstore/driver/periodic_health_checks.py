@@ -26,6 +26,7 @@ from neuro.kvstore.replica.system_state import (
     encode_client_address,
     encode_hash,
     encode_hash_request,
+    may_raise_alarms,
 )
 from neuro.raft import InvalidTransfer, RaftError, Role
 from neuro.util.tasks import sleep_until_tick
@@ -114,8 +115,8 @@ class Housekeeper:
     def _announce(self, kind: AlarmKind, *, is_on: bool) -> None:
         driver = self._driver
         alarm = Alarm(driver.node.id, kind)
-        is_member = driver.node.id in driver.node.configuration.members()
-        if is_member and is_on != (alarm in driver.applier.control.alarms):
+        may_raise = may_raise_alarms(driver.node.id, driver.node.configuration)
+        if may_raise and is_on != (alarm in driver.applier.control.alarms):
             driver.propose_control(encode_alarm(alarm, is_on=is_on))
 
     def _publish_client_port(self) -> None:

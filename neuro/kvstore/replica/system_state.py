@@ -56,6 +56,11 @@ def must_reject_writes(
     return node in full or leader in full or not has_quorum
 
 
+def may_raise_alarms(node: int, configuration: Configuration) -> bool:
+    """Whether a node reports its alarms. A witness cannot read them, and so cannot clear one."""
+    return node in configuration.members() and node not in configuration.witnesses
+
+
 def encode_alarm(alarm: Alarm, *, is_on: bool) -> bytes:
     """Encode the control entry that raises or clears an alarm."""
     return _encode({"alarm": alarm.kind.value, "node": alarm.node, "on": is_on})

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from neuro.kvstore.log.filesystem_interface import DiskFull
 from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
-from neuro.kvstore.replica.system_state import encode_alarm
+from neuro.kvstore.replica.system_state import encode_alarm, may_raise_alarms
 from neuro.kvstore.state_machine import Ticker
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot
@@ -248,8 +248,7 @@ class Process(Shell):
             if payload is not None:
                 self._propose_own(payload)
         has_alarm = self._alarm in self.machine.applier.control.alarms
-        is_member = self.id in self.node.configuration.members()
-        if is_member and has_alarm != self.lacks_space:
+        if may_raise_alarms(self.id, self.node.configuration) and has_alarm != self.lacks_space:
             self.world.counters["alarm"] += 1
             self._propose_own(encode_alarm(self._alarm, is_on=self.lacks_space))
 

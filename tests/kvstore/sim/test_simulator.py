@@ -68,6 +68,11 @@ def test_every_fault_is_injected_and_takes_effect() -> None:
     assert silent <= RARE, f"{sorted(silent - RARE)} never fired"
 
 
+def test_a_witness_with_a_full_disk_leaves_no_alarm() -> None:
+    counters = run_seed(77)
+    assert counters["member_witness"] and counters["disk_full"]
+
+
 def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:
     simulation = Simulation(1, fault_ms=500)
     assert not simulation.run().violation
