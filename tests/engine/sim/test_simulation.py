@@ -34,7 +34,7 @@ def check_seeds(seeds: range, request_count: int) -> Counter[str]:
 
 
 def test_short_runs_pass_and_repeat_exactly() -> None:
-    totals = check_seeds(range(1, 17), 250)
+    totals = check_seeds(range(1, 25), 250)
     assert not [name for name in REACHED if not totals[name]]
 
 
