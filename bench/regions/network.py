@@ -101,9 +101,14 @@ class Network:
     def _forward(self) -> None:
         queue: list[tuple[float, int, int, bytes]] = []
         order = count()
+        poller = select.poll()
+        for device in self._devices:
+            poller.register(device, select.POLLIN)
         while True:
-            timeout_s = max(0.0, queue[0][0] - time.monotonic()) if queue else None
-            for device in select.select(self._devices, [], [], timeout_s)[0]:
+            timeout_ms = int(max(0.0, queue[0][0] - time.monotonic()) * 1_000) if queue else None
+            if timeout_ms == 0:  # poll(2) cannot wait for less than 1 ms.
+                time.sleep(max(0.0, queue[0][0] - time.monotonic()))
+            for device, _ in poller.poll(timeout_ms):
                 packet = os.read(device, 65_536)
                 target = packet[_DESTINATION_HOST_OFFSET] - _FIRST_HOST
                 if packet[0] >> 4 != 4 or not 0 <= target < self._count:

@@ -307,7 +307,7 @@ def _wait_for_record(job: Job, servers: Sequence[Server]) -> None:
         is_late = time.monotonic() >= deadline_s
         if not missing and (answers or is_late):
             return
-        if is_late or select.select([sys.stdin], [], [], _POLL_S)[0]:
+        if is_late or select.select([sys.stdin], [], [], _POLL_S)[0]:  # noqa: TID251 (descriptor 0)
             raise _StepFailed(
                 f"`{job.name}` did not appear on {', '.join(missing)}; check the credentials, or "
                 "raise `acme_dns.propagation_timeout`"

@@ -7,7 +7,6 @@ deadlines instead of sleeps. The response parser is independent of the engine.
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
 import struct
 import threading
@@ -341,7 +340,7 @@ class EngineDriver:
         deadline = time.monotonic() + WAIT_S
         while (seen := read_counter(self.engine.stats(), name)) != value:
             assert time.monotonic() < deadline, f"{name} is {seen}, not {value}"
-            select.select([], [], [], 0.002)
+            time.sleep(0.002)
 
     def assert_not_forwarded(self) -> None:
         """Assert that no request went to the origin or to Python, except those already taken."""
@@ -356,7 +355,7 @@ class EngineDriver:
         deadline = time.monotonic() + WAIT_S
         while not self.origin.requests:
             assert time.monotonic() < deadline, "no request reached the origin"
-            select.select([], [], [], 0.001)
+            time.sleep(0.001)
         return self.origin.requests.pop(0)
 
     def begin_fill(self, length: int | None, *lines: bytes) -> RecordedRequest:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import select
 import socket
 import subprocess
 import time
@@ -16,6 +15,7 @@ import h11
 from tests.support.ports import reserve_port
 from tests.support.programs import find_program
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.support.waiting import is_readable
 
 QUIET_S = 0.4
 """A server that is silent for this long is waiting for input, even on a busy host."""
@@ -166,8 +166,7 @@ class Sender:
             with contextlib.suppress(ConnectionError):
                 client.sendall(data)
             while True:
-                ready, _, _ = select.select([client], [], [], QUIET_S if is_over else WAIT_S)
-                if not ready:
+                if not is_readable(client, QUIET_S if is_over else WAIT_S):
                     assert is_over, "the server does not close"
                     is_over = False
                     with contextlib.suppress(OSError):

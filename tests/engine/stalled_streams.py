@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import time
 from itertools import count
 
@@ -30,7 +29,7 @@ def store(driver: EngineDriver, path: str, size: int) -> None:
             driver.put(path, bytes(size))
         except SlabFull:
             assert time.monotonic() < deadline, "no space was freed"
-            select.select([], [], [], 0.01)
+            time.sleep(0.01)
         else:
             return
 

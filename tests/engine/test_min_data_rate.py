@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import select
+import time
 
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.protocols.http2_client import WINDOW_UPDATE, Http2Client, frame
+from tests.support.waiting import is_readable
 
 TIMEOUT_MS = 300
 LONG_TIMEOUT_MS = 1_200
 """Timeout for well-behaved clients: shorter than their transfer, far longer than any pause."""
-
-
-def wait_s(seconds: float) -> None:
-    select.select([], [], [], seconds)
 
 
 def drip_until_cut(client: Client, step: bytes) -> None:
@@ -29,8 +26,8 @@ def drip_until_cut(client: Client, step: bytes) -> None:
             client.send(step)
         except OSError:
             return
-        wait_s(0.05)
-        if select.select([client.socket], [], [], 0)[0]:
+        time.sleep(0.05)
+        if is_readable(client.socket):
             return
     pytest.fail("the client was never cut")
 
@@ -46,7 +43,7 @@ def test_reader_below_the_minimum_rate_is_disconnected() -> None:
         with pytest.raises((AssertionError, OSError)):
             for _ in range(int(WAIT_S / 0.02)):
                 client.read_exactly(1_000)
-                wait_s(0.02)
+                time.sleep(0.02)
         driver.wait_for_stat("timeouts_send", 1)
 
 
@@ -60,7 +57,7 @@ def test_slow_reader_above_the_minimum_rate_gets_everything() -> None:
         got = 0
         while got < len(body):
             got += len(client.read_exactly(min(32_768, len(body) - got)))
-            wait_s(0.06)
+            time.sleep(0.06)
         assert driver.engine.stats()["timeouts_send"] == 0
 
 
@@ -74,7 +71,7 @@ def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
         streams = [client.send_request("/a"), client.send_request("/a")]
         while not client.responses[streams[0]].is_whole:
             client.read_frame()
-            wait_s(0.02)
+            time.sleep(0.02)
         assert client.read_stream(streams[1]).body == body
 
 
@@ -92,7 +89,7 @@ def test_early_response_does_not_shorten_another_streams_timeout() -> None:
             client.read_frame()
         for _ in range(3):  # This exceeds the socket buffers.
             client.send_request("/large")
-        wait_s(1.6)
+        time.sleep(1.6)
         stats = driver.engine.stats()
         assert (stats["timeouts_send"], stats["connections_open"]) == (0, 1)
 
@@ -123,7 +120,7 @@ def test_a_steady_upload_goes_through() -> None:
         driver.engine.read(request, 1 << 20)
         for _ in range(20):
             client.send(bytes(1_000))
-            wait_s(0.1)
+            time.sleep(0.1)
         assert driver.engine.stats()["timeouts_body"] == 0
         driver.engine.abort(request)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import time
 from itertools import count
 
@@ -80,7 +79,7 @@ def test_slow_reader_is_not_evicted_for_stalled_readers() -> None:
             silent[number % 3].send_request(f"/large{number}")
         for client in silent:
             client.ping()
-        select.select([], [], [], 0.3)
+        time.sleep(0.3)
         replace_all(driver, "/wanted")
         assert len(slow.read_stream(video).body) == 4 * MIB
 
@@ -95,7 +94,7 @@ def test_active_reader_is_never_evicted() -> None:
             while len(client.responses[1].body) < MIB:
                 client.read_frame()
         replace_all(driver, "/wanted", cuts=False)
-        select.select([], [], [], 0.6)  # Longer than an engine thread sleeps.
+        time.sleep(0.6)  # Longer than an engine thread sleeps.
         assert driver.engine.stats()["timeouts_send"] == 0
         for client in readers:
             assert len(client.read_stream(1).body) == 7 * MIB
@@ -110,7 +109,7 @@ def test_large_object_counts_once_for_all_its_readers() -> None:
             client.send_request("/clip")
             client.ping()
         replace_all(driver, "/wanted", cuts=False)
-        select.select([], [], [], 0.6)  # Longer than an engine thread sleeps.
+        time.sleep(0.6)  # Longer than an engine thread sleeps.
         assert driver.engine.stats()["timeouts_send"] == 0
         for client in crowd:
             assert len(client.read_stream(1).body) == 6 * MIB
@@ -130,7 +129,7 @@ def test_connection_with_most_slow_responses_is_evicted_first() -> None:
             open_windows(client, 1, BEGIN_BYTES)
             while len(client.responses[1].body) < BEGIN_BYTES:
                 client.read_frame()
-        select.select([], [], [], 0.3)
+        time.sleep(0.3)
         replace_all(driver, "/wanted")
         for stream in own:
             open_windows(few, stream, MIB)

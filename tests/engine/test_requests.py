@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 from collections.abc import Callable
 
 import pytest
@@ -18,6 +17,7 @@ from neuro._core.engine import (
 )
 from neuro.errors import InvalidArgument, WrongState
 from tests.engine.engine_driver import FRESH, HOST, EngineDriver
+from tests.support.waiting import is_readable
 
 
 def test_request_event_says_everything_about_the_request(driver: EngineDriver) -> None:
@@ -323,7 +323,7 @@ def test_writer_that_waits_for_writable_is_always_woken(driver: EngineDriver) ->
         try:
             received += client.socket.recv(200_000)
         except BlockingIOError:
-            select.select([client.socket], [], [], 0.001)
+            is_readable(client.socket, 0.001)
             continue
         if b"\r\n\r\n" in received[:500] and received.startswith(b"HTTP"):
             received = received.split(b"\r\n\r\n", 1)[1]
@@ -359,7 +359,7 @@ def test_a_head_that_waits_for_its_body_leaves_with_it(driver: EngineDriver) -> 
     number = driver.next_request().request
     assert engine.respond(number, 204, b"", length=0, outcome=OUTCOME_MISS)
     assert other.read_head().status == 204  # The thread has processed its commands.
-    assert select.select([client.socket], [], [], 0)[0] == []
+    assert not is_readable(client.socket)
     assert engine.write(request, b"hello")
     assert engine.finish(request)
     assert client.socket.recv(4_096).endswith(b"\r\n\r\nhello")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import select
+import socket
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -17,3 +19,10 @@ async def wait_for(find: Callable[[], FoundT | None], deadline_s: float = DEADLI
         while not (found := find()):
             await asyncio.sleep(0.005)
     return found
+
+
+def is_readable(link: socket.socket, within_s: float = 0.0) -> bool:
+    """Whether a socket has data or a new connection, or was closed, within `within_s`."""
+    poller = select.poll()
+    poller.register(link, select.POLLIN)
+    return bool(poller.poll(within_s * 1_000))

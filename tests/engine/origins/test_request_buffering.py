@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import select
 import socket
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from tests.engine.engine_driver import WAIT_S, listen_settings
 from tests.engine.proxy_driver import ProxyDriver, buffering, read_exactly, run_proxy
 from tests.support.edge import run_edge, site_rules
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import is_readable
 
 CHUNKED = b"Transfer-Encoding: chunked"
 JSON_HEADERS = b"Content-Type: application/json\r\nContent-Length: 100000"
@@ -165,7 +165,7 @@ def test_stream_that_never_pauses_reaches_the_origin(header: bytes) -> None:
     with run_proxy() as proxy, send(proxy, b"PUT /", header + b"\r\n" + CHUNKED, b"") as client:
         for _ in range(300):
             client.sendall(chunk(b"frame"))
-            if select.select([proxy.listener], [], [], 0.1)[0]:
+            if is_readable(proxy.listener, 0.1):
                 break
         else:
             pytest.fail("the origin was not contacted")

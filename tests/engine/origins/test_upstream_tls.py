@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import select
 import socket
 import ssl
 import struct
@@ -32,7 +31,7 @@ from neuro.util import system_trust_store
 from tests.engine.origins.proxy_fixtures import StartProxy, fetch_error, origin_stats
 from tests.engine.origins.upstream_fixtures import get_upstreams, open_pool, read_counts
 from tests.support.certificate_files import P256, Issued, certificate, issue, make_chain, write
-from tests.support.waiting import wait_for
+from tests.support.waiting import is_readable, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -341,7 +340,7 @@ async def test_origin_may_renegotiate_for_an_optional_client_certificate(
                 link.do_handshake()  # Sends the HelloRequest.
                 plain.setblocking(False)
                 while link.renegotiate_pending():
-                    select.select([plain], [], [], 30)
+                    is_readable(plain, 30)
                     with contextlib.suppress(SSL.WantReadError):
                         link.recv(1)
                 plain.setblocking(True)

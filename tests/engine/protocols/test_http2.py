@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-import select
 import threading
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -313,10 +313,10 @@ def test_a_stopping_server_waits_for_a_slow_download() -> None:
         before: object = -1
         while sent != before or not sent:  # Continue until the socket buffer is full.
             client.send(frame(PING, 0, 0, bytes(8)))
-            select.select([], [], [], 0.1)
+            time.sleep(0.1)
             sent, before = driver.engine.stats()["bytes_sent"], sent
         driver.engine.drain()
-        select.select([], [], [], 1.2)
+        time.sleep(1.2)
         assert client.read_stream(stream).body == body
         assert client.read_goaway() == NO_ERROR
         client.read_rest()

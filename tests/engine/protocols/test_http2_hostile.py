@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-import select
 import struct
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -159,7 +159,7 @@ def test_client_that_never_reads_its_rejections_is_disconnected() -> None:
             before: Any = driver.engine.stats()
             client.send(ping := frame(PING, 0, 0, bytes(8)))
             driver.wait_for_stat("bytes_received", before["bytes_received"] + len(ping))
-            select.select([], [], [], 0.1)
+            time.sleep(0.1)
             is_idle = driver.engine.stats()["bytes_sent"] == before["bytes_sent"]
             idle_rounds = idle_rounds + 1 if is_idle else 0
         for number in range(128, 40_000, 1000):
