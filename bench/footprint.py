@@ -23,7 +23,7 @@ from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bench.comparison.measure import Run, make_client_context, measure, prepare_load
+from bench.comparison.measure import RUN_ERRORS, Run, make_client_context, measure, prepare_load
 from bench.comparison.servers import NeuroCache, Origin
 from bench.comparison.site import HOST, VISIT_COUNT, Site
 from bench.cpu_time import read_process_tree
@@ -40,7 +40,6 @@ because the kernel reclaims them, which would hide a leak.
 """
 GROWTH_RUN_S_MIN: Final = 1_200
 """In a shorter run, the tables are still filling."""
-_RUN_ERRORS: Final = (OSError, RuntimeError, ValueError, KeyError, http.client.HTTPException)
 
 
 class DefaultNode(NeuroCache):
@@ -142,7 +141,7 @@ def _keep_measuring(
             for run in measure(node, site, rates, seconds):
                 rates = rates[1:]
                 yield run
-        except _RUN_ERRORS as error:
+        except RUN_ERRORS as error:
             rates = rates[1:]
             yield error
 
@@ -171,7 +170,7 @@ def run_load(
                 for name in ("status", "prediction", "policy")
             )
             gpt = prediction["next"]
-        except _RUN_ERRORS as error:
+        except RUN_ERRORS as error:
             yield f"the admin API failed at {sizes[-1]:.0f} MiB beyond the cache: {error!r}"
             continue
         ppo = {each["name"]: each["decisions"] for each in policy["learning"]["savings"]}

@@ -126,6 +126,7 @@ class Nginx(Server):
 
     name = "nginx"
     program = "nginx"
+    connections_max = 4_096
 
     def command(self) -> list[str]:
         """Configure one worker with keep-alive and no access log, and return the command."""
@@ -133,8 +134,8 @@ class Nginx(Server):
         user = "user root;" if os.geteuid() == 0 else ""
         config.write_text(f"""
 {user} daemon off; worker_processes 1; pid {self.folder}/nginx.pid;
-error_log {self.folder}/error.log; worker_rlimit_nofile 8192;
-events {{ worker_connections 4096; }}
+error_log {self.folder}/error.log; worker_rlimit_nofile {self.connections_max + 4_096};
+events {{ worker_connections {self.connections_max}; }}
 http {{
   access_log off; keepalive_requests 1000000000; keepalive_timeout 300s;
   client_body_temp_path {at}/body; proxy_temp_path {at}/proxy;

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gzip
 import http.client
+import itertools
 import json
 import os
 import random
@@ -21,8 +22,8 @@ from typing import TYPE_CHECKING, Final
 
 import zstandard
 
-from bench.comparison.site import HOST, pick_page
-from bench.compiler import find_c_compiler
+from bench.comparison.programs import build_load_generator
+from bench.comparison.site import HOST, PURGE_INTERVAL_S, pick_page
 from bench.cpu_time import read_process_tree
 from bench.results import print_progress
 from bench.servers import count_origin, read_text
@@ -34,12 +35,24 @@ if TYPE_CHECKING:
     from bench.comparison.servers import Cache
     from bench.comparison.site import Site
 
-PURGES_PER_S: Final = 5
+RUN_ERRORS: Final = (
+    OSError,
+    RuntimeError,
+    ValueError,
+    KeyError,
+    http.client.HTTPException,
+    subprocess.SubprocessError,
+)
+"""What a failing server or load generator can raise."""
+SATURATION_SHARE: Final = 0.4
+"""Duration of a run at saturation, relative to one at a fixed rate."""
+_FILL_RATE: Final = 2_500
 _FILL_REQUESTS_PER_MIB: Final = 250
 """The misses among these requests are about 1.5 times the size of the cache."""
-_FILL_S_PER_MIB: Final = 10 / 256
-"""nginx does not enforce the size of its cache during its first 10 s."""
-_SETTLE_S: Final = 2
+_SETTLE_S_MAX: Final = 10
+_READING_S: Final = 0.5
+_OVERTIME_S_MAX: Final = 120
+_MAINTENANCE_S: Final = 0.2
 
 
 @dataclass(frozen=True)
@@ -48,6 +61,13 @@ class Run:
 
     Attributes:
         rate: Requests per second; 0 is saturation.
+        requests: Pages and subresources that visitors needed. A used prefetch counts as one.
+        speculative_requests: Requests for speculation rules, and all prefetches.
+        waited_s: Sum of the times from a click to the last subresource of its page view.
+        p50_ms: Median of those times.
+        lock_wait_s: The part of `waited_s` that nginx may have spent polling its cache lock.
+        round_trips: Those between client and server that visitors waited for, without slow start.
+        outdated: Displayed pages that were older than the origin's version at the click.
         errors: Wrong responses and broken connections since the server started.
         sent_bytes: Bytes sent to clients, including headers and TLS.
         resumed: Connections that resumed a TLS session.
@@ -62,9 +82,17 @@ class Run:
     date: str
     seconds: float
     requests: int
+    speculative_requests: int
+    views: int
+    prefetched_views: int
+    waited_s: float
+    lock_wait_s: float
+    round_trips: int
+    outdated: int
     errors: int
     sent_bytes: int
     connections: int
+    http3_connections: int
     resumed: int
     p50_ms: float
     p99_ms: float
@@ -86,56 +114,68 @@ def make_client_context() -> ssl.SSLContext:
     return context
 
 
+class _Client(http.client.HTTPSConnection):
+    def __init__(self, cache: Cache) -> None:
+        super().__init__("127.0.0.1", cache.port, timeout=30, context=make_client_context())
+
+    def fetch(self, method: str, path: str) -> tuple[int, bytes]:
+        """Return the version and the decoded body of a response."""
+        self.request(
+            method, path, None, {"Host": HOST, "Accept-Encoding": "gzip, deflate, br, zstd"}
+        )
+        response = self.getresponse()
+        body, encoding = response.read(), response.headers["Content-Encoding"]
+        if encoding == "zstd":
+            body = zstandard.ZstdDecompressor().decompressobj().decompress(body)
+        elif encoding == "gzip":
+            body = gzip.decompress(body)
+        return int(response.headers.get("X-Version", 0)), body
+
+
 class Editor:
     """Changes and purges pages, then compares each page and one image with the origin's bytes."""
 
     def __init__(self, cache: Cache, site: Site) -> None:
-        self._client = http.client.HTTPSConnection(
-            "127.0.0.1", cache.port, timeout=60, context=make_client_context()
-        )
         self._cache, self._site = cache, site
         self.counts = Counter(purges=0, failed_purges=0)
         self.stopped = threading.Event()
 
-    def run(self) -> None:
+    def edit(self) -> None:
         """Edit pages, chosen by popularity, until `stopped` is set."""
-        rng, site, due_s = random.Random(3), self._site, time.monotonic()
-        with contextlib.closing(self._client):
-            while not self.stopped.wait(due_s - time.monotonic()):
-                due_s = max(due_s + 1 / PURGES_PER_S, time.monotonic() - 1)
-                page = pick_page(rng)
-                path, image = f"/{site.slugs[page]}/", rng.choice(list(site.list_images(page)))
-                version = int(read_text(self._cache.origin_port, f"/edit{path}"))
-                self._cache.purge(self._send, path)
-                self.counts["purges"] += 1
-                self.counts["failed_purges"] += any(
-                    self._send("GET", url) != site.make_body(url, version) for url in (path, image)
-                )
+        rng, site = random.Random(3), self._site
+        for client in self._repeat(PURGE_INTERVAL_S):
+            page = pick_page(rng)
+            path, image = f"/{site.slugs[page]}/", rng.choice(list(site.list_images(page)))
+            edited = int(read_text(self._cache.origin_port, f"/edit{path}"))
+            self._cache.purge(client.fetch, path)
+            version, body = client.fetch("GET", path)
+            self.counts["purges"] += 1
+            self.counts["failed_purges"] += body != site.make_body(
+                path, max(edited, version)
+            ) or client.fetch("GET", image)[1] != site.make_body(image)
 
-    def _send(self, method: str, path: str, extra: dict[str, str] | None = None) -> bytes:
-        headers = {"Host": HOST, "Accept-Encoding": "gzip, deflate, br, zstd", **(extra or {})}
-        self._client.request(method, path, headers=headers)
-        response = self._client.getresponse()
-        body, encoding = response.read(), response.headers["Content-Encoding"]
-        if encoding == "zstd":
-            return zstandard.ZstdDecompressor().decompressobj().decompress(body)
-        return gzip.decompress(body) if encoding == "gzip" else body
+    def maintain(self) -> None:
+        """Send the server's periodic requests until `stopped` is set."""
+        for client in self._repeat(_MAINTENANCE_S):
+            self._cache.maintain(client.fetch)
+
+    def _repeat(self, interval_s: float) -> Iterator[_Client]:
+        with contextlib.closing(_Client(self._cache)) as client:
+            for due_s in itertools.count(time.monotonic(), interval_s):
+                if self.stopped.wait(due_s - time.monotonic()):
+                    return
+                yield client
 
 
 def prepare_load(folder: Path, site: Site, visits: int) -> None:
     """Compile the load generator and write its plan, in the parent directory of the servers."""
-    source, libraries = (
-        Path(__file__).with_name("load.c"),
-        ("-lnghttp2", "-lssl", "-lcrypto", "-lm"),
-    )
-    command = [*find_c_compiler(), "-O2", "-o", f"{folder}/load", str(source), *libraries]
-    subprocess.run(command, check=True)
+    build_load_generator(folder / "load")
     (folder / "plan").write_text("".join(site.plan_visits(visits)))
 
 
 def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
     tree, native_ns, log = read_process_tree(cache.pid), 0, cache.folder / "access.log"
-    for pid in tree if cache.name == "neurocache" else ():
+    for pid in tree if cache.program == "neurocache" else ():
         with contextlib.suppress(OSError):  # Processes and threads can exit at any time.
             for thread in Path(f"/proc/{pid}/task").iterdir():
                 with contextlib.suppress(OSError):
@@ -153,40 +193,60 @@ def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
 
 
 def _measure_sizes(cache: Cache) -> dict[str, int]:
-    cache_bytes = cache.measure_cache_bytes()
-    memory_bytes = cache_bytes * cache.uses_page_cache
+    memory_bytes = 0
     for pid in read_process_tree(cache.pid):
         with contextlib.suppress(OSError):
             if found := re.search(r"Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text()):
                 memory_bytes += int(found[1]) << 10
+    cache_bytes = cache.measure_cache_bytes()
+    memory_bytes += cache_bytes * cache.uses_page_cache
     return {"cache_bytes": cache_bytes, "memory_bytes": memory_bytes}
+
+
+def _measure_lock_wait_s(cache: Cache, log_offset: int, log_bytes: int) -> float:
+    with (cache.folder / "access.log").open("rb") as log:
+        log.seek(log_offset)
+        return cache.measure_lock_wait_s(log.read(log_bytes))
+
+
+def _plan_phases(
+    cache: Cache, rates: Sequence[int], seconds: float
+) -> list[tuple[int, float, int]]:
+    """Return the rate, the minimum duration and the minimum requests of each phase."""
+    fill_requests = _FILL_REQUESTS_PER_MIB * (cache.disk_bytes >> 20)
+    phases = [(_FILL_RATE, fill_requests / _FILL_RATE, fill_requests * 9 // 10)]
+    for rate in rates:
+        run_s = seconds if rate else SATURATION_SHARE * seconds
+        settle_s = 1 if rate == phases[-1][0] else min(_SETTLE_S_MAX, run_s / 3)
+        # The third phase keeps the load constant while the counters and the memory are read.
+        phases += [(rate, settle_s, 1), (rate, run_s, 100), (rate, _READING_S, 1)]
+    return [*phases, (100, 60, 1)]
 
 
 def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> Iterator[Run]:
     """Fill a running cache, then yield a run for each rate. The traffic never pauses.
 
     Raises:
-        RuntimeError: The load generator failed. It prints the reason.
+        RuntimeError: The load generator failed or timed out. It prints the reason.
     """
     folder, editor = cache.folder.parent, Editor(cache, site)
-    cache_mib = cache.disk_bytes >> 20
-    phases = [f"0:{_FILL_S_PER_MIB * cache_mib}:{_FILL_REQUESTS_PER_MIB * cache_mib}"]
-    for rate in rates:
-        phases += [f"{rate}:{min(_SETTLE_S, seconds)}:1", f"{rate}:{seconds}:1"]
-    phases.append("100:60:1")  # Keeps the connections open while the last run is evaluated.
-    command = [f"{folder}/load", HOST, str(cache.port), f"{folder}/plan", *phases]
+    phases = _plan_phases(cache, rates, seconds)
+    command = [f"{folder}/load", HOST, str(cache.port), cache.protocols, f"{folder}/plan"]
+    command += [f"{folder}/versions", *(":".join(map(str, phase)) for phase in phases)]
     with ThreadPoolExecutor() as pool, subprocess.Popen(command, stdout=subprocess.PIPE) as load:
 
         def wait_for_phase() -> bytes:
             assert load.stdout is not None
-            if not (line := load.stdout.readline()):
-                raise RuntimeError(f"the load generator failed with {cache.title}")
-            return line
+            timeout_s = phases.pop(0)[1] + _OVERTIME_S_MAX
+            with contextlib.suppress(TimeoutError):
+                if line := pool.submit(load.stdout.readline).result(timeout_s):
+                    return line
+            raise RuntimeError(f"the load generator failed with {cache.title}")
 
-        editing = pool.submit(editor.run)
+        tasks = [pool.submit(editor.edit), pool.submit(editor.maintain)]
         try:
-            wait_for_phase()
             for rate in rates:
+                wait_for_phase()
                 wait_for_phase()
                 print_progress(f"measuring {cache.title}, PID {cache.pid}, in {cache.folder}")
                 before = _read_counters(cache, editor)
@@ -194,9 +254,11 @@ def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> I
                 after = _read_counters(cache, editor)
                 totals |= {name: after[name] - before[name] for name in after}
                 totals |= _measure_sizes(cache)
-                if editing.done():
-                    editing.result()
-                yield Run(cache.name, rate, time.strftime("%Y-%m-%d"), **totals)
+                lock_s = _measure_lock_wait_s(cache, before["log_bytes"], totals["log_bytes"])
+                for task in tasks:
+                    if task.done():
+                        task.result()
+                yield Run(cache.name, rate, time.strftime("%Y-%m-%d"), lock_wait_s=lock_s, **totals)
         finally:
             editor.stopped.set()
             load.kill()

@@ -1,25 +1,29 @@
-"""The origin of the comparison. It responds at once, and does not compress.
+"""The origin of the comparison. It has latency but unlimited capacity, and does not compress.
 
 `GET /count` returns the number of requests for the site. `GET /edit/PATH` changes a page and
 returns its new version. `X-Resource` names the path of a response, and whether it is private.
+`X-Version` is its version. The load generator compares that with the file VERSIONS, which has the
+current version of each page as a 32-bit integer.
 
-Usage: python -m bench.comparison.origin PORT
+Usage: python -m bench.comparison.origin PORT VERSIONS SEED
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import mmap
+import random
 import sys
 import time
-from collections import Counter
 from email.utils import formatdate
 from functools import lru_cache
+from pathlib import Path
 from typing import Final, cast
 
 import uvloop
 
-from bench.comparison.site import PAGE_TTL_S, Site
+from bench.comparison.site import CHANGE_INTERVALS_S, PAGE_COUNT, PAGE_TTL_S, Site
 
 _MEDIA_TYPES: Final = {
     "": "text/html; charset=utf-8",
@@ -35,28 +39,54 @@ _format_date: Final = lru_cache(1)(formatdate)
 class Origin:
     """The site, the versions of its pages and the request counter."""
 
-    def __init__(self) -> None:
+    def __init__(self, versions: Path, seed: int) -> None:
         self._site = Site()
-        self._versions: Counter[str] = Counter()
+        with versions.open("w+b") as file:
+            file.truncate(4 * PAGE_COUNT)
+            self._versions = memoryview(mmap.mmap(file.fileno(), 0)).cast("I")
+        self._latencies, self._changes = random.Random(seed), random.Random(f"changes {seed}")
         self._count = 0
 
-    def respond(self, head: str) -> list[bytes]:
-        """Return the parts of the response to a request head."""
+    async def change_pages(self) -> None:
+        """Keep changing pages without a purge, each at Poisson times."""
+        rng, due_s, step = self._changes, time.monotonic(), len(CHANGE_INTERVALS_S)
+        rates = [PAGE_COUNT / step / interval_s for interval_s in CHANGE_INTERVALS_S]
+        while True:
+            due_s += rng.expovariate(sum(rates))
+            await asyncio.sleep(due_s - time.monotonic())
+            (first,) = rng.choices(range(step), rates)
+            self._versions[rng.randrange(first, PAGE_COUNT, step)] += 1
+
+    def serve(self, head: str, transport: asyncio.Transport) -> None:
+        """Respond to a request. A 304 takes as long as a 200, because the page is rendered."""
         path = head.split(" ", 2)[1].partition("?")[0]
+        page = self._site.find_page(path.removeprefix("/edit"))
         if path == "/count":
-            return [_NUMBER % self._count]
-        if path.startswith("/edit/"):
-            path = path.removeprefix("/edit")
-            self._versions[path] += 1
-            return [_NUMBER % self._versions[path]]
-        self._count += 1
-        extension, version = path.partition(".")[2], self._versions[path]
+            transport.write(_NUMBER % self._count)
+        elif page is not None and path.startswith("/edit/"):
+            self._versions[page] += 1
+            transport.write(_NUMBER % self._versions[page])
+        else:
+            self._count += 1
+            latency_s = self._site.sample_latency_s(page, self._latencies)
+            asyncio.get_running_loop().call_later(
+                latency_s, self._send, transport, head, path, page
+            )
+
+    def _send(self, transport: asyncio.Transport, head: str, path: str, page: int | None) -> None:
+        if not transport.is_closing():
+            version = 0 if page is None else self._versions[page]
+            transport.writelines(self._make_response(head, path, version))
+
+    def _make_response(self, head: str, path: str, version: int) -> list[bytes]:
+        extension = path.partition(".")[2]
         tag = f'"version-{version}"'
         if not extension and "wordpress_logged_in" in head:
             headers = f"Cache-Control: private, no-store\r\nX-Resource: private {path}\r\n"
         else:
             headers = f"Cache-Control: public, max-age={86_400 if extension else PAGE_TTL_S}\r\n"
             headers += f"ETag: {tag}\r\nX-Resource: public {path}\r\n"
+        headers += f"X-Version: {version}\r\n"
         headers += f"Date: {_format_date(int(time.time()), usegmt=True)}\r\n"
         if tag in head:
             return [f"HTTP/1.1 304 Not Modified\r\n{headers}\r\n".encode()]
@@ -78,16 +108,16 @@ class _Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         *heads, self._received = (self._received + data.decode("latin-1")).split("\r\n\r\n")
         for head in heads:
-            self._transport.writelines(self._origin.respond(head))
+            self._origin.serve(head, self._transport)
 
 
-async def main(port: int) -> None:
+async def main(port: int, origin: Origin) -> None:
     """Listen on loopback until killed."""
-    origin, loop = Origin(), asyncio.get_running_loop()
+    loop = asyncio.get_running_loop()
     gc.freeze()  # A collection that scans the site would show in the latencies.
-    server = await loop.create_server(lambda: _Connection(origin), "127.0.0.1", port, backlog=1024)
-    await server.serve_forever()
+    server = await loop.create_server(lambda: _Connection(origin), "127.0.0.1", port, backlog=4096)
+    await asyncio.gather(server.serve_forever(), origin.change_pages())
 
 
 if __name__ == "__main__":
-    uvloop.run(main(int(sys.argv[1])))
+    uvloop.run(main(int(sys.argv[1]), Origin(Path(sys.argv[2]), int(sys.argv[3]))))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bench.comparison.measure import SATURATION_SHARE
 from bench.comparison.servers import CACHES
 
 if TYPE_CHECKING:
@@ -12,15 +13,22 @@ if TYPE_CHECKING:
 
     from bench.comparison.measure import Run
 
-OURS, NGINX = "neurocache", "nginx"
-RUNS_MIN, SECONDS_MIN = 3, 60
+OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx"
+RUNS_MIN, SECONDS_MIN = 3, 30
+WAIT_RATIO_MAX: Final = 0.7
+ORIGIN_RATIO_MAX: Final = 1.2
+OUTDATED_PERCENT_MAX: Final = 0.1
+MEMORY_MIB_MAX: Final = 200
+ROUND_TRIP_MS: Final = 50
 P99_RATIO_MAX: Final = 1.25
 PYTHON_PERCENT_MAX: Final = 10
 BUSY_PERCENT_MIN: Final = 85
 """Kernel threads take about 5% of a saturated core."""
 CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
-_COLORS: Final = dict(zip(CACHES, ("#4f46e5", "#0d9488", "#d97706", "#64748b"), strict=True))
+_COLORS: Final = dict(
+    zip(CACHES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
+)
 
 
 class Metric(NamedTuple):
@@ -36,27 +44,50 @@ class Metric(NamedTuple):
         return {name: median(each) for name, each in values.items() if each}
 
 
+WAIT: Final = Metric("Waiting time per page view (ms)", lambda run: 1e3 * run.waited_s / run.views)
+OUTDATED: Final = Metric("Outdated responses (%)", lambda run: 100 * run.outdated / run.requests, 3)
+ORIGIN: Final = Metric(
+    "Origin requests per 100", lambda run: 100 * run.origin_requests / run.requests, 1
+)
 CPU: Final = Metric("CPU time per request (µs)", lambda run: run.cpu_us / run.requests)
-P99: Final = Metric("p99 latency (ms)", lambda run: run.p99_ms, 1)
+MEMORY: Final = Metric(
+    "Memory beyond the cache (MiB)", lambda run: (run.memory_bytes - run.cache_bytes) / 2**20
+)
+BYTES: Final = Metric("Bytes sent per request", lambda run: run.sent_bytes / run.requests)
+P99: Final = Metric("p99 waiting time (ms)", lambda run: run.p99_ms)
+LOCK: Final = Metric(
+    "Waiting due to lock polling, at most (%)", lambda run: 100 * run.lock_wait_s / run.waited_s, 1
+)
 PYTHON: Final = Metric(
     "Python's share of the CPU time (%)", lambda run: 100 - 100 * run.native_us / run.cpu_us, 1
 )
 BUSY: Final = Metric("Use of the server's core (%)", lambda run: run.cpu_us / run.seconds / 1e4)
 CACHE_SIZE: Final = Metric("Real cache size (MiB)", lambda run: run.cache_bytes / 2**20)
+_HEADLINES: Final = (WAIT, OUTDATED, ORIGIN, CPU, MEMORY, BYTES)
 _COSTS: Final = (
-    CPU,
-    Metric("Median latency (ms)", lambda run: run.p50_ms, 1),
+    *_HEADLINES,
+    Metric("Median waiting time (ms)", lambda run: run.p50_ms, 1),
     P99,
-    Metric("Origin requests per 100", lambda run: 100 * run.origin_requests / run.requests, 1),
-    Metric("Bytes sent per request", lambda run: run.sent_bytes / run.requests),
-    Metric("Memory, including the cache (MiB)", lambda run: run.memory_bytes / 2**20),
+    Metric(
+        f"Waiting time at an RTT of {ROUND_TRIP_MS} ms (computed, ms)",
+        lambda run: WAIT.read(run) + ROUND_TRIP_MS * run.round_trips / run.views,
+    ),
 )
 _CONDITIONS: Final = (
+    Metric("Total waiting time (s)", lambda run: run.waited_s),
+    LOCK,
+    Metric("Outdated page views (%)", lambda run: 100 * run.outdated / run.views, 2),
+    Metric("Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views),
+    Metric(
+        "Rule files and prefetches per 100",
+        lambda run: 100 * run.speculative_requests / run.requests,
+    ),
     Metric("Requests per second", lambda run: run.requests / run.seconds),
     PYTHON,
     CACHE_SIZE,
     BUSY,
     Metric("Use of the load's core (%)", lambda run: run.load_us / run.seconds / 1e4),
+    Metric("HTTP/3 visits (%)", lambda run: 100 * run.http3_connections / max(1, run.connections)),
     Metric("Resumed TLS sessions (%)", lambda run: 100 * run.resumed / max(1, run.connections)),
     Metric("Purges per second", lambda run: run.purges / run.seconds, 1),
     Metric("Access log bytes per request", lambda run: run.log_bytes / run.requests),
@@ -68,8 +99,17 @@ def _name_rate(rate: int) -> str:
 
 
 def _group_by_rate(runs: Sequence[Run]) -> dict[str, list[Run]]:
-    rates = sorted({run.rate for run in runs})
+    rates = sorted({run.rate for run in runs}, reverse=True)
     return {_name_rate(rate): [run for run in runs if run.rate == rate] for rate in rates}
+
+
+def _is_full_length(run: Run) -> bool:
+    return run.seconds >= SECONDS_MIN * (1 if run.rate else SATURATION_SHARE)
+
+
+def summarize(run: Run) -> str:
+    """Return the main results of a run in one line."""
+    return "; ".join(f"{each.title}: {each.read(run):.{each.digits}f}" for each in _HEADLINES)
 
 
 def list_errors(runs: Sequence[Run]) -> Iterator[str]:
@@ -78,10 +118,10 @@ def list_errors(runs: Sequence[Run]) -> Iterator[str]:
         subject = f"{_name_rate(run.rate)}, {CACHES[run.server].title}"
         if run.errors:
             yield f"{subject} failed {run.errors:,} of {run.requests:,} requests."
-        if run.seconds >= SECONDS_MIN and run.log_bytes < LOG_LINE_BYTES_MIN * run.requests:
+        if _is_full_length(run) and run.log_bytes < LOG_LINE_BYTES_MIN * run.requests:
             yield f"{subject} did not log every request."
         # The other servers may store a fetch that was in progress during the purge.
-        if run.failed_purges > (0 if run.server == OURS else run.purges // 20 + 1):
+        if run.failed_purges > (0 if run.server in (OURS, PLAIN) else run.purges // 20 + 1):
             yield f"{subject} sent a wrong body after {run.failed_purges} of {run.purges} purges."
 
 
@@ -90,26 +130,39 @@ def list_missed_targets(runs: Sequence[Run]) -> Iterator[str]:
     if {run.rate == 0 for run in runs} != {True, False}:
         yield "The targets need runs at saturation and at a fixed rate."
     for title, group in _group_by_rate(runs).items():
-        complete = [run.server for run in group if run.seconds >= SECONDS_MIN]
-        if min(complete.count(OURS), complete.count(NGINX)) < RUNS_MIN:
-            yield f"{title}, NeuroCache or nginx has fewer than {RUNS_MIN} runs of {SECONDS_MIN} s."
-        if not {OURS, NGINX} <= {run.server for run in group}:
-            continue
-        medians = [metric.compute_medians(group) for metric in (CPU, P99, CACHE_SIZE)]
-        cpu, p99, size = (each[OURS] / each[NGINX] for each in medians)
-        if cpu >= 1:
-            yield f"{title}, the CPU time is {cpu:.2f} times nginx's."
-        if p99 > P99_RATIO_MAX:
-            yield f"{title}, the p99 is {p99:.2f} times nginx's."
-        if max(size, 1 / size) > CACHE_SIZE_RATIO_MAX:
-            yield f"{title}, the cache size is {size:.2f} times nginx's."
-        if group[0].rate:
-            continue
-        if (python := PYTHON.compute_medians(group)[OURS]) > PYTHON_PERCENT_MAX:
-            yield f"{title}, Python uses {python:.1f}% of the CPU time."
-        for name in (OURS, NGINX):
-            if (busy := BUSY.compute_medians(group)[name]) < BUSY_PERCENT_MIN:
-                yield f"{title}, {CACHES[name].title} uses only {busy:.0f}% of its core."
+        complete = [run.server for run in group if _is_full_length(run)]
+        if min(map(complete.count, (OURS, PLAIN, NGINX))) < RUNS_MIN:
+            yield f"{title}, NeuroCache or nginx has fewer than {RUNS_MIN} runs of full length."
+        if {OURS, PLAIN, NGINX} <= {run.server for run in group}:
+            yield from (f"{title}, {text}." for text in _check_rate(group))
+
+
+def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
+    def compare(metric: Metric, server: str = OURS) -> float:
+        medians = metric.compute_medians(runs)
+        return medians[server] / medians[NGINX]
+
+    if (cpu := compare(CPU, PLAIN)) >= 1:
+        yield f"the CPU time without learning is {cpu:.2f} times nginx's"
+    if (origin := compare(ORIGIN)) > ORIGIN_RATIO_MAX:
+        yield f"the origin requests are {origin:.2f} times nginx's"
+    if (outdated := OUTDATED.compute_medians(runs)[OURS]) > OUTDATED_PERCENT_MAX:
+        yield f"{outdated:.3f}% of the responses are outdated"
+    if (memory := MEMORY.compute_medians(runs)[OURS]) > MEMORY_MIB_MAX:
+        yield f"NeuroCache uses {memory:.0f} MiB beyond its cache"
+    if (p99 := compare(P99)) > P99_RATIO_MAX:
+        yield f"the p99 is {p99:.2f} times nginx's"
+    if max(size := compare(CACHE_SIZE), 1 / size) > CACHE_SIZE_RATIO_MAX:
+        yield f"the cache size is {size:.2f} times nginx's"
+    if runs[0].rate:
+        if (wait := compare(WAIT)) > WAIT_RATIO_MAX:
+            yield f"the waiting time is {wait:.2f} times nginx's, and the target is {WAIT_RATIO_MAX}"
+        return
+    if (python := PYTHON.compute_medians(runs)[PLAIN]) > PYTHON_PERCENT_MAX:
+        yield f"Python uses {python:.1f}% of the CPU time without learning"
+    for name in (OURS, PLAIN, NGINX):
+        if (busy := BUSY.compute_medians(runs)[name]) < BUSY_PERCENT_MIN:
+            yield f"{CACHES[name].title} uses only {busy:.0f}% of its core"
 
 
 def _render_table(runs: Sequence[Run]) -> str:
@@ -117,23 +170,27 @@ def _render_table(runs: Sequence[Run]) -> str:
     rows = [["", *(CACHES[name].title for name in servers)], ["---", *["---:"] * len(servers)]]
     losses = []
     for metric in (*_COSTS, *_CONDITIONS):
+        if metric is LOCK and not runs[0].rate:
+            continue  # At saturation, other hits can be as slow.
         values = metric.compute_medians(runs)
         cells = {name: f"{value:,.{metric.digits}f}" for name, value in values.items()}
         if metric is PYTHON:
-            cells = {name: cell * (name == OURS) for name, cell in cells.items()}
+            cells = {name: cell * (name in (OURS, PLAIN)) for name, cell in cells.items()}
         if metric in _COSTS and len(values) > 1:
             best = min(values, key=values.__getitem__)
+            if cells.get(OURS, cells[best]) != cells[best]:
+                winner = f"{cells[best]} ({CACHES[best].title})"
+                losses.append(f"- {metric.title}: {cells[OURS]}, compared with {winner}.")
             cells[best] = f"**{cells[best]}**"
-            if best != OURS and OURS in values:
-                subject, ratio = metric.title.partition(" (")[0], values[OURS] / values[best]
-                losses.append(f"- {subject}: {ratio:.2f} times {CACHES[best].title}'s.")
         rows.append([metric.title, *cells.values()])
-    for metric in (CPU, P99):
+    for metric in (WAIT, OUTDATED, CPU):
         texts = [[f"{metric.read(r):.{metric.digits}f}" for r in own] for own in servers.values()]
         rows.append([f"{metric.title}, each run", *map(", ".join, texts)])
     rows.append(["Runs", *(f"{len(own)} of {own[0].seconds:.0f} s" for own in servers.values())])
     lines = [f"| {' | '.join(row)} |" for row in rows]
-    return "\n".join(lines + ["", "NeuroCache loses in:", "", *losses] * bool(losses))
+    return "\n".join(
+        lines + ["", "With learning, NeuroCache loses in:", "", *losses] * bool(losses)
+    )
 
 
 def render_tables(runs: Sequence[Run]) -> str:
@@ -143,17 +200,17 @@ def render_tables(runs: Sequence[Run]) -> str:
 
 
 def render_chart(runs: Sequence[Run]) -> str:
-    """Render the CPU time and the p99 at each rate as SVG bars, on linear scales from 0."""
-    title = f"Mixed HTTPS traffic on a full cache, one core (lower is better), {runs[-1].date}"
+    """Render the main results at the fixed rate as SVG bars, on linear scales from 0."""
+    rate, group = next(iter(_group_by_rate(runs).items()))
+    title = f"Benefit and cost {rate.lower()} on one core (lower is better), {runs[-1].date}"
     parts, top = [f'<text x="16" y="26" font-size="15" font-weight="bold">{title}</text>'], 56
-    for rate, group in _group_by_rate(runs).items():
-        for left, metric in ((16, CPU), (376, P99)):
+    for row in ((WAIT, CPU), (OUTDATED, MEMORY), (ORIGIN, BYTES)):
+        for left, metric in zip((16, 376), row, strict=True):
             values = metric.compute_medians(group)
-            heading = f"{rate}: {metric.title}"
-            parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{heading}</text>')
+            parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{metric.title}</text>')
             for index, (name, value) in enumerate(values.items()):
-                x, y = left + 90, top + 10 + 18 * index
-                width, label = round(190 * value / max(values.values())), f'y="{y + 12}"'
+                x, y = left + 155, top + 10 + 18 * index
+                width, label = round(130 * value / (max(values.values()) or 1)), f'y="{y + 12}"'
                 parts += [
                     f'<text x="{left}" {label}>{CACHES[name].title}</text>',
                     f'<rect x="{x}" y="{y}" width="{width}" height="15" fill="{_COLORS[name]}"/>',

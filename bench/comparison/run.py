@@ -1,7 +1,7 @@
-"""Sustained mixed traffic on a full cache: NeuroCache, nginx, Varnish and Traffic Server.
+"""The benefit and the cost of NeuroCache, with and without learning, against nginx and Varnish.
 
-docs/benchmarks/comparison.md describes the method. The exit code is 1 if a response was wrong or,
-with `--check`, a target was missed.
+docs/benchmarks/comparison.md describes the method. The exit code is 1 if a run failed, a response
+was wrong or, with `--check`, a target was missed.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import argparse
 import contextlib
 import json
 import os
+import resource
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 from dataclasses import asdict
@@ -19,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bench.comparison import report
-from bench.comparison.measure import Run, measure, prepare_load
+from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
 from bench.comparison.servers import CACHES, NeuroCache, Origin
 from bench.comparison.site import VISIT_COUNT, Site
 from bench.results import PAGES, RESULTS_DIRECTORY, print_progress, write_section
@@ -35,8 +37,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add = parser.add_argument
     add("--servers", nargs="+", choices=tuple(CACHES), default=list(CACHES))
     add("--rates", nargs="+", type=int, default=[1_000, 0], help="requests/s; 0 is saturation")
-    add("--seconds", type=float, default=report.SECONDS_MIN, help="duration of one run")
-    add("--runs", type=int, default=report.RUNS_MIN, help="runs for each server and rate")
+    add("--seconds", type=float, default=report.SECONDS_MIN, help="duration at a fixed rate")
+    add("--runs", type=int, help="runs for each server and rate (default: 3, Varnish 1)")
+    add("--protocol", choices=("h2", "h3"), help="use it for all visits, to profile a server")
     add("--cache-mib", type=int, default=256)
     add("--visits", type=int, default=VISIT_COUNT, help="visits until the traffic repeats")
     add("--program", type=os.path.abspath, help="another build of neurocache")
@@ -48,8 +51,11 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     return parser.parse_args(arguments)
 
 
-def run_all(options: argparse.Namespace) -> Iterator[Run]:
-    """Measure one new server at a time on the first core, with everything else on the others."""
+def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
+    """Measure one new server at a time on the first core, with everything else on the others.
+
+    If a server fails, this yields a description and continues with the next one.
+    """
     cores, site = sorted(os.sched_getaffinity(0)), Site()
     with contextlib.ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="neurocache-bench-", dir=options.directory))
@@ -58,18 +64,32 @@ def run_all(options: argparse.Namespace) -> Iterator[Run]:
         prepare_load(folder, site, options.visits)
         stack.callback(os.sched_setaffinity, 0, cores)
         os.sched_setaffinity(0, cores[1:] or cores)
-        origin = Origin(folder / "origin", 0, cores[-1])
-        start(stack, origin)
-        for number in range(options.runs):
-            for name in reversed(options.servers) if number % 2 else options.servers:
+        counts = {name: options.runs or CACHES[name].runs for name in options.servers}
+        for number in range(max(counts.values())):
+            names = [name for name, count in counts.items() if number < count]
+            for name in reversed(names) if number % 2 else names:
+                origin = Origin(folder / "origin", 0, cores[-1])
+                origin.seed = number
                 cache = CACHES[name](folder / name, origin.port, cores[0])
                 cache.disk_bytes = options.cache_mib << 20
+                cache.protocols = options.protocol or cache.protocols
                 if isinstance(cache, NeuroCache):
                     cache.binary = options.program
-                with contextlib.ExitStack() as running:
-                    running.callback(shutil.rmtree, cache.folder, ignore_errors=True)
-                    start(running, cache)
-                    yield from measure(cache, site, options.rates, options.seconds)
+                try:
+                    with contextlib.ExitStack() as running:
+                        running.callback(shutil.rmtree, cache.folder, ignore_errors=True)
+                        start(running, origin, cache)
+                        yield from measure(cache, site, options.rates, options.seconds)
+                except RUN_ERRORS as error:
+                    yield f"Run {number + 1} of {cache.title} failed: {error!r}"
+
+
+def _enter_network_namespace() -> None:
+    """Restart this program with a private loopback device that has the MTU of Ethernet."""
+    if b" mtu 1500 " not in subprocess.check_output(["ip", "link", "show", "lo"]):
+        user = ["--map-current-user", "--keep-caps"] if os.geteuid() else []
+        script = 'ip link set lo up mtu 1500 && exec "$@"'
+        os.execvp("unshare", ["unshare", "--net", *user, "sh", "-c", script, "sh", *sys.orig_argv])
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -78,18 +98,27 @@ def main(arguments: list[str] | None = None) -> int:
     for name in options.servers:
         if text := CACHES[name].missing():
             raise SystemExit(text)
+    if arguments is None:  # After the downloads, which need the host's network.
+        _enter_network_namespace()
+    resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
+    errors = []
     options.results.parent.mkdir(parents=True, exist_ok=True)
     with options.results.open("a" if options.append else "w") as file:
-        for run in run_all(options) if options.runs else ():
-            print(json.dumps(asdict(run)), file=file, flush=True)
-            print_progress(f"{report.CPU.read(run):.0f} µs per request, p99 {run.p99_ms:.1f} ms")
+        for run in () if options.runs == 0 else run_all(options):
+            if isinstance(run, str):
+                errors.append(run)
+                print_progress(run)
+            else:
+                print(json.dumps(asdict(run)), file=file, flush=True)
+                print_progress(report.summarize(run))
     runs = [Run(**json.loads(line)) for line in options.results.read_text().splitlines()]
-    errors, missed = list(report.list_errors(runs)), list(report.list_missed_targets(runs))
+    errors += report.list_errors(runs)
+    missed = list(report.list_missed_targets(runs))
     conclusion = "\n".join(f"- {text}" for text in errors + missed)
     conclusion = conclusion or "All responses were valid, and all targets are met."
     text = f"{report.render_tables(runs)}\n\n## Checks\n\n{conclusion}"
     print(text)
-    if options.write:
+    if options.write and runs:
         write_section("comparison.md", "results", f"Measured on {runs[-1].date}.\n\n{text}")
         (PAGES.parent / "pictures" / "comparison.svg").write_text(report.render_chart(runs))
     return int(bool(errors or (options.check and missed)))

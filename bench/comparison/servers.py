@@ -1,4 +1,4 @@
-"""NeuroCache with the WordPress recipe, and three other caches that are configured for its job.
+"""NeuroCache with the WordPress recipe, and other caches that are configured for its job.
 
 Each terminates TLS and HTTP/2, logs every request, caches text in compressed form, revalidates
 expired pages, ignores tracking parameters, and bypasses the cache for logged-in users.
@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import shlex
-import shutil
 import subprocess
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bench import servers
+from bench.comparison.programs import DEBIAN_ROOT, locate_debian_program
 from bench.comparison.site import HOST
+from bench.compiler import find_c_compiler
 from bench.results import ROOT
 from bench.servers import Node, write_certificate
 from neuro.config.sites.recipes import RECIPES
@@ -32,6 +33,7 @@ class Origin(servers.Server):
     """The process of `bench.comparison.origin`."""
 
     name = "origin"
+    seed = 0
 
     def environment(self) -> dict[str, str]:
         """Make this checkout importable."""
@@ -39,7 +41,8 @@ class Origin(servers.Server):
 
     def command(self) -> list[str]:
         """Return the command that runs the module."""
-        return [sys.executable, "-m", "bench.comparison.origin", str(self.port)]
+        arguments = self.port, self.folder.with_name("versions"), self.seed
+        return [sys.executable, "-m", "bench.comparison.origin", *map(str, arguments)]
 
 
 class Cache(servers.Server):
@@ -47,19 +50,30 @@ class Cache(servers.Server):
 
     Attributes:
         uses_page_cache: Whether the cache takes memory that the kernel attributes to no process.
+        protocols: `h2`, `h3`, or `mixed` for HTTP/3 in half of the visits.
+        runs: The default number of runs.
     """
 
     title = ""
     cache_path = "cache"
     uses_page_cache = False
+    protocols = "mixed"
+    runs = 3
 
     def purge(self, send: Callable[..., object], path: str) -> None:
-        """Purge a URL by calling `send` with a method, a path and optional headers."""
+        """Purge a URL by calling `send` with a method and a path."""
         send("PURGE", path)
+
+    def maintain(self, send: Callable[..., object]) -> None:
+        """Send the requests that the server needs 5 times per second, if any."""
+
+    def measure_lock_wait_s(self, log: bytes) -> float:  # noqa: ARG002
+        """Return the time that the requests in a part of the access log spent polling a lock."""
+        return 0
 
     def measure_cache_bytes(self) -> int:
         """Return the space that the cache really occupies."""
-        command = ["nice", "-n19", "du", "-sB1", str(self.folder / self.cache_path)]
+        command = ["du", "-sB1", str(self.folder / self.cache_path)]
         # du reports an error for each file that is evicted while it runs.
         return int(subprocess.run(command, capture_output=True, check=False).stdout.split()[0])
 
@@ -69,6 +83,7 @@ class NeuroCache(Cache, Node):
 
     title = "NeuroCache"
     cache_path = "data/arena"
+    rules = RECIPES["wordpress"].rules
 
     def command(self) -> list[str]:
         """Write the configuration and return the command."""
@@ -76,14 +91,38 @@ class NeuroCache(Cache, Node):
         pem.chmod(0o600)
         self.config = (
             f'[admin]\npurge_from = ["127.0.0.1"]\n[[site]]\nhosts = ["{HOST}"]\n'
-            f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{RECIPES["wordpress"].rules}'
+            f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{self.rules}'
         )
         log = ("--access-log", "--access-log-file", f"{self.folder}/access.log")
         return [*Node.command(self), "--tls", f"{pem},{pem}", *log]
 
 
-class Nginx(Cache, servers.Nginx):
-    """nginx without third-party modules.
+class NeuroCacheWithoutLearning(NeuroCache):
+    """The same node without prediction, predictive delivery, a staleness budget and PPO."""
+
+    name = "neurocache-plain"
+    title = "NeuroCache, no learning"
+    rules = (
+        re.sub(
+            r"(?m)^(predictive_delivery|\[\[site.stale]]\noutdated_max) .*", "", NeuroCache.rules
+        )
+        + "\n[prediction]\nenabled = false\ntraining = false\n"
+        + "[policy]\nonline_learning = false\nadaptive_ttl = false\n"
+    )
+
+
+class DebianCache(Cache):
+    """A cache from the packages of Debian 13."""
+
+    @classmethod
+    def missing(cls) -> str:
+        """Download the packages if necessary. Raises `PackagesUnavailable` if that fails."""
+        locate_debian_program(cls.program)
+        return ""
+
+
+class Nginx(DebianCache, servers.Nginx):
+    """nginx with the purge module. It serves an expired response only if the origin fails.
 
     nginx compresses after its cache. To avoid that on each hit, misses for text pass through a
     second `server` that compresses them.
@@ -95,12 +134,14 @@ class Nginx(Cache, servers.Nginx):
 
     title = "nginx"
     uses_page_cache = True
+    connections_max = 12_288  # Each QUIC stream takes one.
+    stale = "proxy_cache_use_stale error timeout;"
     _timer_keys = itertools.count()
 
     def sites(self) -> str:
         """Return the configuration."""
         at, pem = self.folder, write_certificate(self)
-        keep_alive = "keepalive 256; keepalive_requests 1000000000;"
+        keep_alive = "keepalive 512; keepalive_requests 1000000000;"
         return f"""
   ssl_certificate {pem}; ssl_certificate_key {pem}; ssl_protocols TLSv1.3;
   open_file_cache max=1000; open_file_cache_min_uses 2; output_buffers 2 64k;
@@ -112,50 +153,73 @@ class Nginx(Cache, servers.Nginx):
   map $args $clean_args {{ ~^(.*){_TRACKING}(.*)$ $1$3; default $args; }}
   map $http_accept_encoding $encoding {{ ~gzip gzip; }}
   map $http_cookie $is_logged_in {{ ~wordpress_logged_in 1; }}
-  map $remote_addr $is_purge {{ 127.0.0.1 $http_x_purge; }}
+  log_format timed '$remote_addr - $remote_user [$time_local] "$request" $status $body_bytes_sent '
+    '"$http_referer" "$http_user_agent" $upstream_cache_status $request_time';
   gzip on; gzip_vary on; gzip_proxied any; gzip_types text/css text/javascript;
   proxy_http_version 1.1; proxy_buffers 16 64k; proxy_buffer_size 16k;
   proxy_set_header Connection ""; proxy_set_header Host $host;
   proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
   proxy_set_header X-Forwarded-Proto https;
-  server {{ listen unix:{at}/gzip.sock; location / {{ proxy_pass http://origin; }} }}
+  server {{ listen unix:{at}/gzip.sock backlog=4096; location / {{ proxy_pass http://origin; }} }}
   server {{
-    listen 127.0.0.1:{self.port} ssl http2 backlog=1024;
-    access_log {at}/access.log combined buffer=64k flush=1s;
+    listen 127.0.0.1:{self.port} ssl backlog=1024; http2 on;
+    listen 127.0.0.1:{self.port} quic reuseport rcvbuf=4m sndbuf=4m; quic_gso on;
+    add_header Alt-Svc 'h3=":{self.port}"; ma=86400';
+    access_log {at}/access.log timed buffer=64k flush=1s;
     proxy_cache main; proxy_cache_key $host$uri?$clean_args:$encoding; proxy_ignore_headers Vary;
-    proxy_cache_lock on; proxy_cache_revalidate on;
-    proxy_cache_use_stale error timeout updating; proxy_cache_background_update on;
-    proxy_cache_bypass $is_logged_in $is_purge; proxy_no_cache $is_logged_in;
+    proxy_cache_lock on; proxy_cache_revalidate on; {self.stale}
+    proxy_cache_bypass $is_logged_in; proxy_no_cache $is_logged_in;
     location / {{ if ($is_logged_in) {{ proxy_pass http://origin; }} proxy_pass http://gzip; }}
     location ^~ /wp-content/uploads/ {{ proxy_pass http://origin; }}
     location ~ ^/({_SHARED_PATHS})/ {{
-      proxy_cache_bypass $is_purge; proxy_no_cache 0; proxy_pass http://gzip;
+      proxy_cache_bypass 0; proxy_no_cache 0; proxy_pass http://gzip;
     }}
+    location = /purge {{ allow 127.0.0.1; deny all; proxy_cache_purge main $host$args?:gzip; }}
     location = /count {{ proxy_cache timer; proxy_cache_valid 1h; proxy_pass http://origin; }}
   }}"""
 
     def command(self) -> list[str]:
-        """Enable the JIT compiler for regular expressions, and return the command."""
-        return [*servers.Nginx.command(self), "-g", "pcre_jit on;"]
+        """Load the module, enable the JIT for regular expressions, and return the command."""
+        module = DEBIAN_ROOT / "usr/lib/nginx/modules/ngx_http_cache_purge_module.so"
+        arguments = [
+            *servers.Nginx.command(self)[1:],
+            "-g",
+            f'load_module "{module}"; pcre_jit on;',
+        ]
+        return locate_debian_program("nginx") + arguments
 
     def purge(self, send: Callable[..., object], path: str) -> None:
-        """Replace the cached page, because nginx has no purge, and add an object to `timer`."""
-        send("GET", path, {"X-Purge": "1"})
+        """Request the module's location."""
+        send("GET", f"/purge?{path}")
+
+    def maintain(self, send: Callable[..., object]) -> None:
+        """Add an object to the zone `timer`."""
         send("GET", f"/count?{next(self._timer_keys)}")
 
+    def measure_lock_wait_s(self, log: bytes) -> float:
+        """Count 500 ms, the period of `proxy_cache_lock`, for each hit that took at least that.
 
-class Varnish(Cache):
+        This is an upper bound, because a part of the last period was the wait for the origin.
+        """
+        return 0.5 * len(re.findall(rb'(?m)^(?!127\.0\.0\.1 ).*" HIT (?!0\.[0-4])', log))
+
+
+class StaleNginx(Nginx):
+    """nginx that serves an expired response of any age while it revalidates in the background."""
+
+    name = "nginx-stale"
+    title = "nginx, stale"
+    stale = "proxy_cache_use_stale error timeout updating; proxy_cache_background_update on;"
+
+
+class Varnish(DebianCache):
     """Varnish with malloc storage, behind its TLS terminator Hitch, and varnishncsa for the log."""
 
     name = "varnish"
     title = "Varnish"
     program = "varnishd"
-
-    @classmethod
-    def missing(cls) -> str:
-        """Also require Hitch."""
-        has_hitch = shutil.which("hitch", path=servers.SEARCH_PATH)
-        return super().missing() if has_hitch else "`hitch` is not installed"
+    protocols = "h2"
+    runs = 1
 
     def command(self) -> list[str]:
         """Write the VCL, and return a shell command that runs the three programs."""
@@ -178,94 +242,28 @@ sub vcl_backend_response {{
 """)
         at, pem = shlex.quote(str(self.folder)), shlex.quote(str(write_certificate(self)))
         user = "--user nobody --group nogroup" if os.geteuid() == 0 else ""
+        server, admin, logger, hitch = (
+            shlex.join(locate_debian_program(name))
+            for name in ("varnishd", "varnishadm", "varnishncsa", "hitch")
+        )
+        compiler = shlex.quote(f"exec {shlex.join(find_c_compiler())} -O2 -fpic -shared -o %o %s")
         script = f"""
-varnishd -F -j none -n {at}/work -f {at}/main.vcl -a {at}/proxy.sock,PROXY,mode=666 \
+{server} -F -j none -n {at}/work -f {at}/main.vcl -a {at}/proxy.sock,PROXY,mode=666 \
   -s cache=malloc,{self.disk_bytes} -p feature=+http2 -p gzip_level=1 -p default_keep=86400 \
-  -p thread_pools=1 -p thread_pool_min=1000 -p timeout_idle=300 &
-until varnishadm -n {at}/work status | grep -q running; do sleep 0.1; done
-varnishncsa -n {at}/work -w {at}/access.log &
-hitch --frontend '[127.0.0.1]:{self.port}' --backend {at}/proxy.sock --write-proxy-v2 {user} \
+  -p thread_pools=1 -p thread_pool_min=1000 -p timeout_idle=300 -p cc_command={compiler} &
+until {admin} -n {at}/work status | grep -q running; do sleep 0.1; done
+{logger} -n {at}/work -w {at}/access.log &
+{hitch} --frontend '[127.0.0.1]:{self.port}' --backend {at}/proxy.sock --write-proxy-v2 {user} \
   --alpn-protos h2,http/1.1 --backlog 1024 --ocsp-dir '' --log-level 0 {pem}
 wait"""
         return ["sh", "-c", script]
 
     def measure_cache_bytes(self) -> int:
         """Return the allocated bytes of the storage."""
-        command = ["varnishstat", "-n", f"{self.folder}/work", "-1", "-f", "SMA.cache.g_bytes"]
-        return int(subprocess.check_output(command).split()[1])
-
-
-class TrafficServer(Cache):
-    """Traffic Server with its bundled plugins. Its RAM cache can hold the whole disk cache."""
-
-    name = "trafficserver"
-    title = "Traffic Server"
-    program = "traffic_server"
-
-    def environment(self) -> dict[str, str]:
-        """Select the run root, which overrides all compiled-in directories."""
-        return {"TS_RUNROOT": str(self.folder)}
-
-    def command(self) -> list[str]:
-        """Write runroot.yaml and the configuration files, and return the command."""
-        folders = {
-            "prefix": self.folder, "exec_prefix": self.folder, "bindir": Path("/usr/bin"),
-            "sbindir": Path("/usr/bin"), "sysconfdir": self.folder / "etc",
-            "datadir": self.folder / "share", "includedir": self.folder / "include",
-            "libdir": Path("/usr/lib/trafficserver"),
-            "libexecdir": Path("/usr/lib/trafficserver/modules"),
-            "localstatedir": self.folder / "run", "runtimedir": self.folder / "run",
-            "logdir": self.folder, "mandir": self.folder / "man",
-            "infodir": self.folder / "info", "cachedir": self.folder / "cache",
-        }  # fmt: skip
-        lines = "".join(f"{name}: {path}\n" for name, path in folders.items())
-        (self.folder / "runroot.yaml").write_text(lines)
-        for name in ("sysconfdir", "localstatedir", "logdir", "cachedir", "datadir"):
-            folders[name].mkdir(exist_ok=True)
-        etc = folders["sysconfdir"]
-        combined = (
-            '%<chi> - - [%<cqtn>] "%<cqtx>" %<pssc> %<pscl> "%<{Referer}cqh>" "%<{User-Agent}cqh>"'
-        )
-        files = {
-            "ssl_multicert.config": f"dest_ip=* ssl_cert_name={write_certificate(self)}",
-            "remap.config": f"map https://{HOST}/ http://127.0.0.1:{self.origin_port}/",
-            "bypass.config": "cond %{READ_REQUEST_HDR_HOOK}\n"
-            "cond %{CLIENT-HEADER:Cookie} /wordpress_logged_in/\n"
-            f"cond %{{CLIENT-URL:PATH}} /^({_SHARED_PATHS.replace('/', '.')})/ [NOT]\n"
-            "set-config proxy.config.http.cache.http 0",
-            "compress.config": "cache true\nsupported-algorithms gzip\n"
-            "compressible-content-type text/*",
-            "plugin.config": f"header_rewrite.so {etc}/bypass.config\n"
-            "cachekey.so --exclude-match-params=^(utm_|gclid|fbclid)\n"
-            f"compress.so {etc}/compress.config",
-            "logging.yaml": f"logging:\n  formats: [{{name: combined, format: '{combined}'}}]\n"
-            "  logs: [{filename: access.log, format: combined}]",
-            "storage.config": f"{folders['cachedir']} {self.disk_bytes}",
-            "ip_allow.yaml": "ip_allow: [{apply: in, ip_addrs: 0/0, action: allow, methods: ALL}]",
-            "records.config": self._records(),
-        }
-        for name, text in files.items():
-            (etc / name).write_text(f"{text}\n")
-        return ["traffic_server"]
-
-    def _records(self) -> str:
-        values: dict[str, int | str] = {
-            "http.server_ports": f"{self.port}:ssl:ip-in=127.0.0.1",
-            "exec_thread.autoconfig": 0, "exec_thread.limit": 1, "exec_thread.affinity": 4,
-            "accept_threads": 1, "task_threads": 1, "cache.threads_per_disk": 8,
-            "cache.ram_cache.size": self.disk_bytes, "cache.ram_cache_cutoff": 8 << 20,
-            "log.logging_enabled": 3, "diags.debug.enabled": 0, "admin.user_id": "#-1",
-            "url_remap.remap_required": 1, "reverse_proxy.enabled": 1,
-            "http.cache.http": 1, "http.insert_response_via_str": 0, "http.wait_for_cache": 1,
-            "http.keep_alive_no_activity_timeout_in": 300, "net.connections_throttle": 30000,
-            "body_factory.enable_customizations": 0, "cache.agg_write_backlog": 64 << 20,
-        }  # fmt: skip
-        return "".join(
-            f"CONFIG proxy.config.{name} {'INT' if isinstance(value, int) else 'STRING'} {value}\n"
-            for name, value in values.items()
-        )
+        command = [*locate_debian_program("varnishstat"), "-n", f"{self.folder}/work", "-1"]
+        return int(subprocess.check_output([*command, "-I", "SMA.cache.g_bytes"]).split()[1])
 
 
 CACHES: Final[dict[str, type[Cache]]] = {
-    kind.name: kind for kind in (NeuroCache, Nginx, Varnish, TrafficServer)
+    kind.name: kind for kind in (NeuroCache, NeuroCacheWithoutLearning, Nginx, StaleNginx, Varnish)
 }

@@ -1,4 +1,7 @@
-"""The site and the visits of the comparison. Both are generated from fixed seeds."""
+"""The workload of the comparison: its site, origin and visits, generated from fixed seeds.
+
+docs/benchmarks/comparison.md gives the reason for each value, and must list every change.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,18 @@ if TYPE_CHECKING:
 HOST: Final = SECURE_HOST
 PAGE_COUNT: Final = 100_000
 CLIENT_COUNT: Final = 20_000
-PAGE_TTL_S: Final = 20
+TIME_SCALE: Final = 30
+"""TTLs, think times and changes run this much faster than real time. Latencies do not."""
+PAGE_TTL_S: Final = 600 // TIME_SCALE
+PURGE_INTERVAL_S: Final = 30 / TIME_SCALE
+CHANGE_INTERVALS_S: Final = tuple(hours * 3_600 / TIME_SCALE for hours in (6, 720, 720, 720))
+"""Mean time between a page's changes without a purge, by its number modulo 4."""
+THINK_SCALE_S, THINK_SHAPE, THINK_S_MAX = 30 / TIME_SCALE, 0.8, 600 / TIME_SCALE
+PAGE_LATENCY_S, FILE_LATENCY_S = 0.3, 0.03
+PAGE_SIGMA, REQUEST_SIGMA = 0.45, 0.3
+"""Log-normal spread of the latency between pages, and between the requests for one URL."""
+CHROMIUM_SHARE: Final = 0.7
+HTTP3_SHARE: Final = 0.5
 VISIT_COUNT: Final = 60_000
 PAGES_PER_VISIT: Final = 3
 RETURNING_SHARE: Final = 0.5
@@ -66,6 +80,7 @@ class Site:
         self._links = [[pick_page(rng) for _ in _CLICK_WEIGHTS] for _ in self.slugs]
         self._scales = [min(rng.lognormvariate(0, 0.9), 30) for _ in self.slugs]
         self._markup, self._noise = _make_markup(rng), rng.randbytes(_POOL_BYTES)
+        self._slowness = [rng.lognormvariate(0, PAGE_SIGMA) for _ in self.slugs]
         self._head = (
             "".join(
                 f'<link rel="stylesheet" href="{THEME}{name}">' * name.endswith(".css")
@@ -74,6 +89,15 @@ class Site:
             )
             + f'</head><body><img src="{THEME}logo.jpg">'
         )
+
+    def find_page(self, path: str) -> int | None:
+        """Return the number of the page at a path, or None for any other path."""
+        return self._numbers.get(path[1:-1])
+
+    def sample_latency_s(self, page: int | None, rng: random.Random) -> float:
+        """Return the origin's time to first byte for a page, or with None for a static file."""
+        median_s = FILE_LATENCY_S if page is None else PAGE_LATENCY_S * self._slowness[page]
+        return median_s * rng.lognormvariate(0, REQUEST_SIGMA)
 
     def list_images(self, page: int) -> dict[str, int]:
         """Return the size in bytes of each image on a page, by path."""
@@ -105,7 +129,7 @@ class Site:
         return head.encode() + self._markup[start : start + size]
 
     def plan_visits(self, count: int) -> Iterator[str]:
-        """Yield the lines of a plan for load.c, which describes the format."""
+        """Yield the lines of a plan. load/load.h describes the format."""
         rng, list_images = random.Random(2), functools.cache(self.list_images)
         kinds = {"css": "S", "js": "J", "woff2": "F", "jpg": "I"}
         theme = [
@@ -115,9 +139,11 @@ class Site:
         for _ in range(count):
             is_returning, client = rng.random() < RETURNING_SHARE, rng.randrange(CLIENT_COUNT)
             is_logged_in = client < CLIENT_COUNT * LOGGED_IN_SHARE
-            yield f"V {client} {'r' * is_returning}{'l' * is_logged_in}\n"
-            page = pick_page(rng)
-            yield f"P 0 /{self.slugs[page]}/{'?utm_source=mail' * (rng.random() < TRACKED_SHARE)}\n"
+            flags = "r" * is_returning + "l" * is_logged_in
+            flags += "c" * (rng.random() < CHROMIUM_SHARE) + "3" * (rng.random() < HTTP3_SHARE)
+            yield f"V {client} {flags}\n"
+            page, query = pick_page(rng), "?utm_source=mail" * (rng.random() < TRACKED_SHARE)
+            yield f"P {page} /{self.slugs[page]}/{query}\n"
             yield from () if is_returning else theme
             loaded: set[str] = set()
             while True:
@@ -126,10 +152,12 @@ class Site:
                     f"I {size} {url}\n" for url, size in images.items() if url not in loaded
                 )
                 loaded.update(images)
+                think_s = min(THINK_S_MAX, rng.weibullvariate(THINK_SCALE_S, THINK_SHAPE))
+                yield f"T {round(1_000 * think_s)} \n"
                 if rng.random() < 1 / PAGES_PER_VISIT:
                     break
                 (page,) = rng.choices(self._links[page], _CLICK_WEIGHTS)
-                yield f"P 0 /{self.slugs[page]}/\n"
+                yield f"P {page} /{self.slugs[page]}/\n"
 
     def _get_image_bytes(self, page: int, name: str) -> int:
         return int(_IMAGE_MEDIAN_BYTES[name] * self._scales[page])
