@@ -17,10 +17,7 @@ programs=(
     "mkfs.ext4|e2fsprogs|full, frozen and read-only file systems"
     "wrk|wrk|tests under load, and the comparison with other servers"
     "varnishd|varnish|Varnish in benchmarks"
-    "traffic_server|trafficserver|Traffic Server in benchmarks"
-    "hitch|hitch|Varnish in benchmarks"
-    "libssl.so|libssl-dev|the comparison with other servers"
-    "libnghttp2.so|libnghttp2-dev|the comparison with other servers"
+    "libnghttp2.so|libnghttp2-dev|a build with system libraries"
     "pkg-config|pkg-config|a build with system libraries"
     "etcd|etcd-server|etcd as the log store and in benchmarks"
     "etcdctl|etcd-client|etcd as the log store and in benchmarks"
@@ -83,24 +80,8 @@ apt_install() {
     apt-get install -qq -y --no-install-recommends "$@" </dev/null >/dev/null
 }
 
-# Debian 13 has no Traffic Server. This leaves the host's apt sources and package lists unchanged.
-install_from_debian_12() {
-    local directory mirror options
-    directory=$(mktemp -d)
-    chmod 755 "$directory"
-    mkdir "$directory/lists"
-    mirror=$(apt-get indextargets --format '$(REPO_URI)' | grep -m 1 '/debian/$' || true)
-    {
-        cat /etc/apt/sources.list 2>/dev/null || true
-        printf '\ndeb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] %s bookworm main\n' "$mirror"
-    } >"$directory/sources.list"
-    options=(-o "Dir::Etc::SourceList=$directory/sources.list" -o "Dir::State::Lists=$directory/lists")
-    apt-get "${options[@]}" update -qq </dev/null && apt_install "${options[@]}" --no-remove "$@" || true
-    rm -rf "$directory"
-}
-
 install_packages() {
-    local guard="" package names available=() unavailable=()
+    local guard="" package names available=()
     # policy-rc.d keeps Debian packages from starting their services. An existing one is left unchanged.
     if [[ ! -e /usr/sbin/policy-rc.d ]]; then
         guard=/usr/sbin/policy-rc.d
@@ -113,13 +94,9 @@ install_packages() {
     # apt installs nothing if one package is unknown.
     names=$(apt-cache pkgnames)
     for package; do
-        if grep -qxF "$package" <<<"$names"; then available+=("$package"); else unavailable+=("$package"); fi
+        if grep -qxF "$package" <<<"$names"; then available+=("$package"); fi
     done
     apt_install "${available[@]}" || true
-    # Mix releases only where every test must run.
-    if ((${#unavailable[@]})) && [[ ${NEUROCACHE_REQUIRE_ALL:-} == 1 ]]; then
-        install_from_debian_12 "${unavailable[@]}"
-    fi
     if [[ -n $guard ]]; then
         rm -f "$guard"
         trap - EXIT

@@ -156,7 +156,7 @@ def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
         yield f"the cache size is {size:.2f} times nginx's"
     if runs[0].rate:
         if (wait := compare(WAIT)) > WAIT_RATIO_MAX:
-            yield f"the waiting time is {wait:.2f} times nginx's, and the target is {WAIT_RATIO_MAX}"
+            yield f"the waiting time is {wait:.2f} times nginx's"
         return
     if (python := PYTHON.compute_medians(runs)[PLAIN]) > PYTHON_PERCENT_MAX:
         yield f"Python uses {python:.1f}% of the CPU time without learning"

@@ -16,30 +16,39 @@ from bench.comparison import measure, report, run
 from bench.comparison.servers import CACHES, Nginx
 from bench.cpu_time import cpu_time_us
 
-OURS = measure.Run(
-    server="neurocache", rate=0, date="2026-01-01", seconds=60, requests=600_000, errors=0,
-    sent_bytes=10**10, connections=100, resumed=50, p50_ms=1, p99_ms=12.5, cpu_us=60_000_000,
-    native_us=54_000_000, load_us=1, origin_requests=1, purges=300, failed_purges=0, log_bytes=1,
-    cache_bytes=100, memory_bytes=1,
+NGINX = measure.Run(
+    server="nginx", rate=0, date="2026-01-01", seconds=30, requests=100_000, speculative_requests=0,
+    views=10_000, prefetched_views=0, waited_s=1_000, lock_wait_s=0, round_trips=1, outdated=100,
+    errors=0, sent_bytes=10**10, connections=100, http3_connections=50, resumed=50, p50_ms=1,
+    p99_ms=10, cpu_us=30_000_000, native_us=27_000_000, load_us=1, origin_requests=10_000, purges=30,
+    failed_purges=0, log_bytes=1, cache_bytes=100 << 20, memory_bytes=300 << 20,
 )  # fmt: skip
-NGINX = replace(OURS, server="nginx", requests=500_000, p99_ms=10)
+OURS = replace(NGINX, server="neurocache", waited_s=700, origin_requests=12_000, p99_ms=12.5)
+PLAIN = replace(NGINX, server="neurocache-plain", requests=101_000)
 
 
 @pytest.mark.parametrize(
-    ("change", "missed"),
+    ("changed", "change", "missed"),
     [
-        ({"requests": 500_000}, "CPU time is 1.00 times"),
-        ({"p99_ms": 12.6}, "p99 is 1.26 times"),
-        ({"native_us": 53_000_000}, "Python uses 11.7%"),
-        ({"cache_bytes": 50}, "cache size is 0.50 times"),
-        ({"seconds": 120}, "only 50% of its core"),
-        ({"seconds": 59}, "fewer than 3 runs"),
+        (replace(OURS, rate=1_000), {"waited_s": 710}, "waiting time is 0.71 times"),
+        (OURS, {"origin_requests": 12_100}, "origin requests are 1.21 times"),
+        (OURS, {"outdated": 101}, "0.101% of the responses"),
+        (OURS, {"memory_bytes": 301 << 20}, "201 MiB beyond"),
+        (OURS, {"p99_ms": 12.6}, "p99 is 1.26 times"),
+        (OURS, {"cache_bytes": 200 << 20}, "cache size is 2.00 times"),
+        (OURS, {"seconds": 60}, "only 50% of its core"),
+        (OURS, {"seconds": 11}, "fewer than 3 runs"),
+        (PLAIN, {"requests": 100_000}, "without learning is 1.00 times"),
+        (PLAIN, {"native_us": 26_500_000}, "Python uses 11.7%"),
     ],
 )
-def test_each_missed_target_is_listed(change: dict[str, Any], missed: str) -> None:
-    others = [NGINX, replace(NGINX, rate=1_000), replace(OURS, rate=1_000)] * 3
-    assert not list(report.list_missed_targets([*others, OURS, OURS, OURS]))
-    (text,) = report.list_missed_targets([*others, OURS, *[replace(OURS, **change)] * 2])
+def test_each_missed_target_is_listed(
+    changed: measure.Run, change: dict[str, Any], missed: str
+) -> None:
+    good = [replace(each, rate=rate) for each in (OURS, PLAIN, NGINX) for rate in (0, 1_000)]
+    assert not list(report.list_missed_targets(good * 3))
+    bad = [replace(each, **change) if each == changed else each for each in good]
+    (text,) = report.list_missed_targets(good + bad * 2)
     assert missed in text
 
 
@@ -63,18 +72,37 @@ class NginxWithoutLogins(Nginx):
         )
 
 
+class NginxThatDoesNotStart(Nginx):
+    name = "broken"
+
+    def sites(self) -> str:
+        return "invalid;"
+
+
+class NginxWithOldVersions(Nginx):
+    name = "outdated"
+
+    def sites(self) -> str:
+        return f"proxy_hide_header X-Version; {super().sites()}"
+
+
 @pytest.mark.release
-@pytest.mark.needs("cc", "taskset", "nginx", "varnishd", "hitch", "traffic_server")
-def test_all_servers_respond_correctly_and_a_faulty_one_is_detected(
+@pytest.mark.timeout(300)
+@pytest.mark.needs("cc", "taskset", "du", "apt-get", "dpkg-deb")
+def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(measure, "_FILL_S_PER_MIB", 0)
     monkeypatch.setattr(measure, "_FILL_REQUESTS_PER_MIB", 4)
-    monkeypatch.setitem(CACHES, NginxWithoutLogins.name, NginxWithoutLogins)
+    monkeypatch.setattr(measure, "pick_page", lambda _: 0)
+    for kind in (NginxThatDoesNotStart, NginxWithoutLogins, NginxWithOldVersions):
+        monkeypatch.setitem(CACHES, kind.name, kind)
     file = tmp_path / "runs"
-    arguments = "--runs 1 --rates 0 --seconds 0.2 --visits 1000"
+    arguments = "--runs 1 --rates 1000 --seconds 2 --visits 1000"
     assert run.main([*arguments.split(), "--results", str(file)]) == 1
-    runs = [json.loads(line) for line in file.read_text().splitlines()]
-    assert {each["server"]: each["errors"] > 0 for each in runs} == {
-        name: name == "faulty" for name in CACHES
-    }
+    runs = {each["server"]: each for each in map(json.loads, file.read_text().splitlines())}
+    assert runs.keys() == CACHES.keys() - {"broken"}
+    assert runs["outdated"]["outdated"] > runs["nginx"]["outdated"]
+    for name, each in runs.items():
+        assert (each["errors"] > 0) == (name == "faulty"), name
+        assert (each["http3_connections"] > 0) == (name != "varnish"), name
+        assert (each["speculative_requests"] > 0) == (name == "neurocache"), name
