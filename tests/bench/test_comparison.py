@@ -87,7 +87,6 @@ class NginxWithOldVersions(Nginx):
 
 
 @pytest.mark.release
-@pytest.mark.timeout(300)
 @pytest.mark.needs("cc", "taskset", "du", "apt-get", "dpkg-deb")
 def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
