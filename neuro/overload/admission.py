@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.http.headers import Headers
+from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.errors import RequestShed
 from neuro.origins.client_networks import ClientCounts, networks_of
 from neuro.overload.client_history import ExpiringMap
@@ -266,9 +267,12 @@ class AdmissionController:
         limiter = self.limiter
         if limiter.is_expensive(elapsed_s):
             self._mark_expensive(_hash_client(info), _hash_url(info))
+        # The node's own requests accept HTML for any URL.
+        if (is_page := _accepts_html(info)) and info.client_address != ANONYMOUS_ADDRESS:
+            limiter.learn_page_latency(elapsed_s)
         is_suspected = limiter.has_backlog and not limiter.is_overloaded
-        if not (is_suspected and limiter.filter_long_poll(elapsed_s, is_page=_accepts_html(info))):
-            limiter.record_latency(elapsed_s * count, count)
+        if not (is_suspected and limiter.filter_long_poll(elapsed_s, is_page=is_page)):
+            limiter.record_latency(elapsed_s * count, count, is_page=is_page)
 
     def apply_history(self, priority: Priority, info: AnyRequest) -> Priority:
         """Return `priority`, with `is_expensive` set if the client or URL recently had slow

@@ -64,9 +64,7 @@ class AdmissionRegistry:
         controller = self._controllers.get(url)
         if controller is None:
             controller = self._controllers[url] = AdmissionController(url, self._clock)
-            controller.limiter.baseline_latency_s, controller.limiter.baseline_in_flight = (
-                self._saved.get(url, (0.0, 0.0))
-            )
+            controller.limiter.restore_baselines(*self._saved.get(url, (0.0, 0.0)))
             controller.limiter.add_listener(lambda: self._on_state_change(url))
         return controller
 
@@ -110,10 +108,7 @@ class AdmissionRegistry:
         self._file = data_dir / FILE_NAME
         self._saved = _read(self._file)
         for url in self._controllers.keys() & self._saved.keys():
-            (
-                self._controllers[url].limiter.baseline_latency_s,
-                self._controllers[url].limiter.baseline_in_flight,
-            ) = self._saved[url]
+            self._controllers[url].limiter.restore_baselines(*self._saved[url])
         feed.subscribe(pick=self._record_responses)
         self._task = keep_running(self._run, "save baseline latencies")
 
@@ -183,7 +178,7 @@ class AdmissionRegistry:
             if controller.limiter.baseline_latency_s
         }
         known = {
-            url: [limiter.baseline_latency_s, limiter.baseline_in_flight]
+            url: [limiter.baseline_latency_s, limiter.baseline_in_flight, limiter.page_baseline_s]
             for url, limiter in limiters.items()
         }
         idle = {url: row for url, row in self._saved.items() if url not in known}
@@ -220,4 +215,4 @@ def _read(file: Path) -> dict[str, list[float]]:
 
 
 def _is_valid(row: Sequence[float]) -> bool:
-    return len(row) == 2 and all(math.isfinite(each) and each >= 0 for each in row)
+    return len(row) in (2, 3) and all(math.isfinite(each) and each >= 0 for each in row)

@@ -8,6 +8,7 @@ throttled further.
 Latencies are medians, so a few expensive URLs or long polls do not affect them. If most requests
 are expensive, the remaining ("unaffected") requests decide: while they are fast, the origin has
 capacity. Long polls that outnumber all other requests are recognized by `filter_long_poll`.
+Pages also have a baseline of their own, because most responses may be far faster static files.
 
 Source: Brakmo and Peterson, TCP Vegas, 1995; Little's law for the initial limit.
 """
@@ -32,6 +33,8 @@ RECOVERY_S: Final = 60.0
 """Time without saturation after which the overload ends. Traffic surges have lulls."""
 LEARN_S: Final = 600.0
 """Time constant of the baseline, long enough not to absorb a surge that builds over minutes."""
+PAGE_SAMPLES: Final = 256
+"""The first pages, which have equal weight in their baseline."""
 
 WINDOW_COUNT: Final = 8
 WINDOW_S: Final = 0.25
@@ -77,6 +80,9 @@ class ConcurrencyLimiter:
         """Time to first byte under normal load; 0 until measured."""
         self.baseline_in_flight = 0.0
         """Average number of requests in flight under normal load."""
+        self.page_baseline_s = 0.0
+        """Geometric mean of the pages' time to first byte under normal load; 0 until measured."""
+        self._page_count, self._page_learned_s = 0, self.now_s()
         self.latency_s = 0.0
         self.responses_per_s = 0.0
         self.limit = 0
@@ -117,7 +123,26 @@ class ConcurrencyLimiter:
         self._is_enabled = is_enabled
         self._set(is_overloaded=self.is_overloaded)
 
-    def record_latency(self, elapsed_s: float, count: int = 1) -> None:
+    def restore_baselines(self, latency_s: float, in_flight: float, page_s: float = 0) -> None:
+        """Continue with the baselines from before a restart."""
+        self.baseline_latency_s, self.baseline_in_flight = latency_s, in_flight
+        self.page_baseline_s, self._page_count = page_s, PAGE_SAMPLES if page_s else 0
+
+    def learn_page_latency(self, elapsed_s: float) -> None:
+        """Update the baseline of pages with one time to first byte, unless load may explain it."""
+        elapsed_s, now_s = max(elapsed_s, 1 / _MS_PER_S), self.now_s()
+        baseline_s = self.page_baseline_s or elapsed_s
+        slow_s = _compute_slow_s(baseline_s)
+        if self.is_overloaded or (elapsed_s > slow_s and self.has_backlog):
+            return
+        weight = min(now_s - self._page_learned_s, ROUND_S_MAX) / LEARN_S
+        if self._page_count < PAGE_SAMPLES:
+            self._page_count += 1
+            weight = max(weight, 1 / self._page_count)
+        self.page_baseline_s = baseline_s * (min(elapsed_s, slow_s) / baseline_s) ** weight
+        self._page_learned_s = now_s
+
+    def record_latency(self, elapsed_s: float, count: int = 1, *, is_page: bool = False) -> None:
         """Record `count` responses whose times to first byte add up to `elapsed_s`.
 
         At the end of a window, this updates the overload state and the limit. Do not report server
@@ -131,7 +156,8 @@ class ConcurrencyLimiter:
         if not self.is_enforced or now_s - each_s >= self._begun_s:  # Sent under this limit.
             self._samples.append((each_s, count))
             self._sample_count += count
-            if each_s > self._slow_s and self.has_backlog:
+            baseline_s = max(self.baseline_latency_s, self.page_baseline_s * is_page)
+            if each_s > _compute_slow_s(baseline_s) and self.has_backlog:
                 self._backlogged_count += count
         passed_s = now_s - self._begun_s
         if not self._is_window_over(passed_s):
@@ -240,7 +266,7 @@ class ConcurrencyLimiter:
 
     @property
     def _slow_s(self) -> float:
-        return max(SLOW_FACTOR * self.baseline_latency_s, self.baseline_latency_s + SLOWDOWN_S_MIN)
+        return _compute_slow_s(self.baseline_latency_s)
 
     @property
     def _demand_count(self) -> int:
@@ -259,6 +285,12 @@ class ConcurrencyLimiter:
 
     def _is_window_over(self, passed_s: float) -> bool:
         if not self.is_enforced:
+            # A busy node reports a weighted sample, of which a few may be slow by chance.
+            if (
+                len(self._samples) < min(ROUND_COUNT, self._sample_count)
+                and passed_s < 2 * WINDOW_S
+            ):
+                return False
             haste = 2 if self._demand_count > 2 * self._backlog_threshold else 1
             return haste * self._sample_count >= WINDOW_COUNT and haste * passed_s >= WINDOW_S
         if passed_s >= ROUND_S_MAX:
@@ -320,6 +352,10 @@ class ConcurrencyLimiter:
             self.is_overloaded, self.is_enforced = state
             for listener in self._listeners:
                 listener()
+
+
+def _compute_slow_s(baseline_s: float) -> float:
+    return max(SLOW_FACTOR * baseline_s, baseline_s + SLOWDOWN_S_MIN)
 
 
 def _weighted_median(samples: list[tuple[float, int]]) -> float:

@@ -56,7 +56,7 @@ def node(origin: ScriptedOrigin, tmp_path: Path) -> Iterator[ServedNode]:
         await request.respond(b"page")
 
     (tmp_path / "data").mkdir()
-    (tmp_path / "data" / "baseline-latency").write_text(json.dumps({origin.url: [0.01, 0]}))
+    (tmp_path / "data" / "baseline-latency").write_text(json.dumps({origin.url: [0.01, 0, 0.01]}))
     with served(tmp_path, "--origin", origin.url, "--no-cluster") as running:
         yield running
 

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import random
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from bench.overload.run import measure, render
-from tests.engine.overload.surge_simulator import SURGES, simulate
+from neuro.overload.admission import AdmissionController
+from tests.engine.overload.surge_simulator import PAGE, PROGRAM, SURGES, simulate
 
 
 @pytest.mark.slow
@@ -35,6 +39,24 @@ def test_expensive_pages_under_normal_load_do_not_trigger_protection() -> None:
         .nodes[0]
         .controller.counts.requests
     )
+
+
+@pytest.mark.parametrize("page_share", [0.3, 1])
+async def test_busy_origin_with_varying_latencies_is_overloaded_only_once_it_slows_down(
+    page_share: float,
+) -> None:
+    rng, now_ms = random.Random(1), 0
+    clock: Any = SimpleNamespace(monotonic_ms=lambda: now_ms)
+    controller = AdmissionController("origin", clock)
+    controller.limiter.engine_in_flight = 100
+    while not controller.limiter.is_overloaded and now_ms < 70_000:
+        now_ms += 20  # The engine reports 50 of 500 responses per second.
+        headers, median_s = (PAGE, 0.3) if rng.random() < page_share else (PROGRAM, 0.03)
+        info: Any = SimpleNamespace(headers=headers, client_address="::1", method=b"GET", key=b"")
+        queued_s = 1.0 if now_ms > 60_000 else 0.0
+        controller.record_latency(info, median_s * rng.lognormvariate(0, 0.5) + queued_s, 10)
+    controller.close()
+    assert 60_000 < now_ms < 61_000
 
 
 def test_a_burst_of_long_polls_does_not_trigger_protection() -> None:
