@@ -31,6 +31,12 @@ WINDOW_MIN: Final = 1 / 16
 SLOWER_THAN: Final = 2.0
 """Multiple of the baseline latency at which an origin counts as busy."""
 SLOWER_BY_S: Final = 0.05
+SLOW_RESPONSES_MIN: Final = 3
+"""Consecutive slow responses from which the window shrinks, like LEDBAT's filter of the current
+delay. At an idle origin, some pages take twice as long as others too.
+"""
+CLEARLY_SLOWER_THAN: Final = 6.0
+"""Multiple of the baseline from which one response is enough."""
 BASELINES_MAX: Final = 16_384
 """Baseline latencies of URLs and URL patterns (about 3 MB), evicted in LRU order."""
 _BASELINE_RISE: Final = 0.02
@@ -68,6 +74,9 @@ class OriginWindow:
     rests_until_s: float = 0.0
     """End of the idle period that implements a window below 1."""
     paused_until_s: float = 0.0
+    slow_count: int = 0
+    slow_baseline_s: float = 0.0
+    """The number of consecutive slow responses, and the baseline of the last one."""
 
 
 @dataclass(slots=True)
@@ -196,8 +205,14 @@ class PrefetchQueue:
             return
         baseline_latency_s = self._update_baselines(request, status, latency_s)
         if latency_s > SLOWER_THAN * baseline_latency_s + SLOWER_BY_S:
-            state.window = max(WINDOW_MIN, state.window / 2)
+            state.slow_count, state.slow_baseline_s = state.slow_count + 1, baseline_latency_s
+            is_clear = latency_s > CLEARLY_SLOWER_THAN * baseline_latency_s
+            if is_clear or state.slow_count >= SLOW_RESPONSES_MIN:
+                state.window = max(WINDOW_MIN, state.window / 2)
         else:
+            # A fast static file does not show that the application has capacity.
+            if SLOWER_THAN * baseline_latency_s + SLOWER_BY_S >= state.slow_baseline_s:
+                state.slow_count = 0
             state.window = min(WINDOW_MAX, state.window + min(state.window, 1 / state.window))
         state.rests_until_s = now_s + latency_s * max(0.0, 1 / state.window - 1)
 

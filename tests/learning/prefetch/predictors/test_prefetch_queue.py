@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from neuro.learning.actions.prefetch_queue import (
@@ -58,6 +60,15 @@ def test_window_grows_while_latency_stays_low() -> None:
         counts.append(run(queue, 0, taken_s=0.02))
     assert counts[0] == 2
     assert counts[-1] == WINDOW_MAX
+
+
+def test_pages_that_differ_in_latency_do_not_look_like_congestion() -> None:
+    queue, rng, windows = PrefetchQueue(), random.Random(1), []
+    for name in range(900):
+        queue.offer(want(name), name)
+        run(queue, name, taken_s=0.3 * rng.lognormvariate(0, 0.5))
+        windows.append(queue.origins["o"].window)
+    assert sum(windows) / len(windows) > 12
 
 
 def test_queue_backs_off_from_a_slowing_origin() -> None:
@@ -167,5 +178,7 @@ def test_fast_responses_do_not_make_slow_pages_look_congested(fast: bytes, statu
         fetch(fast.replace(b"{n}", b"%d" % turn), turn, 0.001, status)
         fetch(b"/slow-page", turn, 0.4)
     assert queue.origins["o"].window == WINDOW_MAX
-    fetch(b"/slow-page", 600, 1.0)
+    for _ in range(3):
+        fetch(fast.replace(b"{n}", b"0"), 600, 0.001, status)
+        fetch(b"/slow-page", 600, 1.0)
     assert queue.origins["o"].window == WINDOW_MAX / 2
