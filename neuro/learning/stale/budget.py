@@ -74,6 +74,8 @@ _LATENCY_SAMPLES: Final = 256
 _TOUCH_REVALIDATIONS: Final = 30
 _TOUCHES_MAX: Final = 10.0
 """Burst of purges or POSTs that raise suspicion; after that, one per 30 revalidations does."""
+_BACKOFF_MAX: Final = 8
+"""That interval grows up to this factor while constant edits leave the other objects unchanged."""
 
 
 @dataclass(slots=True)
@@ -179,7 +181,7 @@ class StalenessBudget:
         # Per kind, the rates of objects never revalidated, never changed, and changed.
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
         self._suspicions = [_Suspicion() for _ in KINDS]
-        self._touches = _TOUCHES_MAX
+        self._touches, self._backoff = _TOUCHES_MAX, 1
         self._level = self._recent_income = self._paid_s = self._touched_s = 0.0
         self.one_in = PROJECTED_ONE_IN
         self.is_active = False
@@ -303,7 +305,7 @@ class StalenessBudget:
         age_s = now_s - cached.born_s
         if age_s <= 0:
             return
-        self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_REVALIDATIONS)
+        self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_REVALIDATIONS / self._backoff)
         if cached.born_s <= self._suspicions[cached.kind].deployed_s and is_changed:
             return  # A deployment says nothing about this object's rate.
         self._observe(cached, now_s, price, latency_s, is_changed=is_changed)
@@ -335,6 +337,7 @@ class StalenessBudget:
         is_same_edit = 0 <= now_s - self._touched_s < 1
         if not is_same_edit and self._touches >= 1:
             self._touches, self._touched_s, is_same_edit = self._touches - 1, now_s, True
+            self._backoff = min(_BACKOFF_MAX, self._backoff + 1) if self._touches < 1 else 1
         if is_same_edit:
             for suspicion in (self._suspicions[PAGE], self._suspicions[DATA]):
                 suspicion.since_s = suspicion.raised_s = now_s
@@ -403,6 +406,7 @@ class StalenessBudget:
         if not is_changed:
             suspicion.weight -= is_suspected and checked_s >= suspicion.raised_s
         elif self._find_risk(cached, now_s) < _UNLIKELY:
+            self._backoff = 1 if is_suspected else self._backoff
             suspicion.since_s = suspicion.since_s if is_suspected else now_s
             suspicion.raised_s = max(suspicion.raised_s, checked_s)
             suspicion.weight += _SUSPICION

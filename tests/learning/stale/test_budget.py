@@ -83,7 +83,7 @@ def test_requests_that_change_nothing_all_the_time_leave_most_of_the_gain() -> N
         held = CachedCopy(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
         served_stale += site.budget.may_serve_stale(held, site.now_s)
         site.budget.learn(held, site.now_s, is_changed=False)
-    assert 800 < served_stale < 1_000
+    assert 950 < served_stale < 1_000
 
 
 @pytest.mark.parametrize(("after_edit_s", "is_cleared"), [(-0.2, False), (0.2, True)])
