@@ -36,6 +36,7 @@ struct request {
     bool is_prefetch, is_clicked, is_compressed;
     int status, body_bytes;
     uint32_t version;
+    double last_byte_s;
     char identity[2 * PATH_BYTES], rules_path[PATH_BYTES];
     char rules[]; /* The body, only for kind R. */
 };
@@ -181,6 +182,7 @@ void on_body(request *stream, const uint8_t *data, size_t bytes) {
     if (stream->resource.kind == 'R' && stream->body_bytes + bytes < RULES_BYTES)
         memcpy(stream->rules + stream->body_bytes, data, bytes);
     stream->body_bytes += bytes;
+    if (bytes && stream->is_clicked) stream->last_byte_s = now_s();
 }
 
 static bool is_correct(const visitor *self, const request *stream) {
@@ -208,6 +210,8 @@ void on_end(visitor *self, request *stream, bool is_complete) {
         totals.requests++;
         if (!--self->pending_subresources) begin_reading(self);
     } else if (stream->is_clicked) {
+        /* A browser renders what has arrived, so a late end of the stream is not waiting time. */
+        if (is_valid && stream->last_byte_s) self->clicked_s += now_s() - stream->last_byte_s;
         if (stream->is_prefetch && !is_valid) request_page(self);
         else display(self, stream);
     } else if (is_valid) {
