@@ -80,6 +80,8 @@ def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
                         running.callback(shutil.rmtree, cache.folder, ignore_errors=True)
                         start(running, origin, cache)
                         yield from measure(cache, site, options.rates, options.seconds)
+                        # A graceful stop would wait for the clients that have just vanished.
+                        os.killpg(cache.pid, signal.SIGKILL)
                 except RUN_ERRORS as error:
                     yield f"Run {number + 1} of {cache.title} failed: {error!r}"
 
