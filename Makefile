@@ -33,8 +33,9 @@ PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --
 NICE := nice -n 10
 RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py
 
-# Only the command line selects a benchmark or soak test. WSL, for example, exports NAME.
+# Only the command line selects a benchmark, a soak test or an origin. WSL, for example, exports NAME.
 NAME :=
+ORIGIN :=
 SINCE :=
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -138,16 +139,15 @@ engine: $(ZIG_STAMP) sources
 sources: | $(PYTHON)
 	@$(PYTHON) build/sources.py
 
-# The lock excludes the build that `make serve` starts in the background.
+# The lock excludes `check-dashboard`, which installs the same packages.
 dashboard: $(NODE_STAMP)
 	@flock web $(NICE) $(PYTHON) build/dashboard.py
 
 tools: build $(TOOLS_STAMP)
 
-# Do not delay the first start for the dashboard. If it is missing, the demo builds it in the background.
-serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; stop with Ctrl-C
-	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native
-	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
+serve: ## run the demo with three nodes, or with ORIGIN=URL one node in front of your site; stop with Ctrl-C
+	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native dashboard
+	@exec $(BIN)/neurocache $(if $(ORIGIN),serve --origin '$(ORIGIN)' --data build/out/node,test start --demo) $(SERVE_ARGS)
 
 test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME
 	@$(RUN_TESTS) default

@@ -281,6 +281,14 @@ class Navigation:
         """Return a prediction for each page view since the last call."""
     def use_predictions(self, page_views: list[NextPages]) -> None:
         """Add the results of `pop_page_views` to `prefetch`, and score them at the next click."""
+    def list_recent_clicks(
+        self,
+    ) -> list[tuple[float, Url | None, Url | None, float, Url | None, int]]:
+        """Return the last 32 clicks that followed a prediction of GPT-2, oldest first.
+
+        Each has its time, the page before it, the likeliest next page and its probability, the
+        actual next page, and its rank among the 4 likeliest or else 0. None is a removed URL.
+        """
     def predict_pages(self, history: list[int], with_inputs: bool) -> NextPages | None:
         """Predict from the key hashes of some views, oldest first, without using any session.
 

@@ -59,6 +59,7 @@ cdef enum:
     PARSE_WORK = 30
     CLIENT_WORK_MAX = 1200  # per minute, without spare budget
     ENDED_MAX = 4096
+    RECENT_CLICKS = 32
     BUSY_RECORDS = 64  # records in one batch from which the node is busy
     SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
@@ -68,6 +69,11 @@ cdef double HORIZON_S_MIN = 2  # With a shorter TTL, a prefetch cannot arrive in
 cdef double HORIZON_STEP = 0.02  # relative change per request
 
 SESSION_GAP_S = GAP_S
+
+ctypedef struct ScoredClick:  # It has IDs, so it cannot keep an erased URL.
+    double at_s
+    uint32_t page, predicted, opened, rank
+    float probability
 
 ctypedef struct Allowance:
     bint has_spare, is_scarce
@@ -102,6 +108,8 @@ cdef class Navigation:
     cdef double time_scale, horizon_s_max
     cdef Allowance general, protected
     cdef bint is_busy
+    cdef ScoredClick recent_clicks[RECENT_CLICKS]  # a ring
+    cdef int64_t recent_count
     cdef uint64_t decisions[<int>DECISION_COUNT]
 
     def __cinit__(self, int64_t bytes_max, double horizon_s=300, double time_scale=1):
@@ -184,11 +192,27 @@ cdef class Navigation:
 
     def use_predictions(self, list page_views not None):
         cdef NextPages pages
+        cdef int i
         for pages in page_views:
             pages.session.predicted_view = pages.view_count
             pages.find_top(pages.probabilities, pages.session.model_top)
             pages.find_top(pages.rule, pages.session.rule_top)
+            pages.session.top_probability = 0
+            for i in range(len(pages.urls) if pages.is_from_model else 0):
+                if pages.probabilities[i] > pages.session.top_probability:
+                    pages.session.top_probability = pages.probabilities[i]
             self.prefetch.add_next_pages(pages)
+
+    def list_recent_clicks(self):
+        cdef ScoredClick click
+        cdef int64_t i
+        found = []
+        for i in range(max(0, self.recent_count - <int64_t>RECENT_CLICKS), self.recent_count):
+            click = self.recent_clicks[i % RECENT_CLICKS]
+            found.append((click.at_s / self.time_scale, self.urls.get(click.page),
+                          self.urls.get(click.predicted), click.probability,
+                          self.urls.get(click.opened), click.rank))
+        return found
 
     def pop_sequence_steps(self):
         found, self.sequence_steps = self.sequence_steps, []
@@ -347,12 +371,8 @@ cdef class Navigation:
     cdef int learn_view(self, Session session, Url page, bint is_due, bint with_inputs) except -1:
         cdef double now_s = self.urls.now_s
         cdef list history = session.list_history(self.urls, page.host)
-        cdef int i
         if session.predicted_view and session.predicted_view == session.view_count:
-            self.clicks += 1
-            for i in range(TOP_COUNT):
-                self.model_hits += session.model_top[i] == page.id
-                self.rule_hits += session.rule_top[i] == page.id
+            self.score_click(session, page)
         session.add_view(page.id, now_s)
         if session.is_bot:
             return 0
@@ -363,6 +383,21 @@ cdef class Navigation:
             self.charge(session, page, VIEW_WORK)
             self.add_page_view(session, [page, *history[:PAGES_MAX - 1]], with_inputs)
         return 0
+
+    cdef void score_click(self, Session session, Url page) noexcept:
+        """Compare a click with the prediction that was made after the previous view."""
+        cdef int i, rank = 0
+        for i in range(TOP_COUNT):
+            if session.model_top[i] == page.id:
+                rank = i + 1
+            self.rule_hits += session.rule_top[i] == page.id
+        self.clicks += 1
+        self.model_hits += rank > 0
+        if session.top_probability > 0:
+            self.recent_clicks[self.recent_count % RECENT_CLICKS] = ScoredClick(
+                self.urls.now_s, session.page_step.id, session.model_top[0], page.id, rank,
+                session.top_probability)
+            self.recent_count += 1
 
     cdef int add_page_view(self, Session session, list history, bint with_inputs) except -1:
         cdef NextPages pages = self.page_candidates.reuse(history)

@@ -75,6 +75,7 @@ cdef class Session:
     cdef uint32_t predicted_view  # the number of the view that these pages were predicted after
     cdef uint32_t model_top[TOP_COUNT]
     cdef uint32_t rule_top[TOP_COUNT]
+    cdef float top_probability  # of model_top[0], or 0 if GPT-2 did not make the prediction
 
     def __dealloc__(self):
         PyMem_Free(self.seen)

@@ -2,15 +2,21 @@
 
 import string
 from collections.abc import Awaitable
+from functools import partial
 from typing import Annotated, Final, TypeVar
 from urllib.parse import quote
 
 from fastapi import Query
-from pydantic import Field
+from pydantic import Field, TypeAdapter, ValidationError
 
 from neuro.admin.explain_routes import ExplainRequest
+from neuro.admin.request_history_routes import Node
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.explain.query_parser import ExplainInvalid
+from neuro.peers.node_requests import LEARNING_PATH
+from neuro.server.learning_report import query_learning
+from neuro.server.reports.member_queries import MemberQuery, query_members
+from neuro.telemetry.schemas.learning import LearningReport, NodeLearning
 from neuro.telemetry.schemas.prediction import Forgotten, Patterns, Prediction, Successors
 
 PATTERNS_DEFAULT: Final = 20
@@ -22,6 +28,8 @@ _OFF: Final = (
     "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
 )
 _ERRORS: Final = {409: "Prediction is disabled"}
+_MEMBER_TIMEOUT_S: Final = 2
+_MEMBER_REPLY: Final = TypeAdapter(NodeLearning)
 
 _T = TypeVar("_T")
 
@@ -67,6 +75,25 @@ async def list_patterns(
 async def get_prediction(services: Services) -> Json[Prediction]:
     """Get prefetch results and the remaining prefetch budgets."""
     return Json(services.edge.describe_prediction() or {"enabled": False})
+
+
+@router.route("GET", "/api/v1/learning", Access.READ)
+async def get_learning(
+    services: Services,
+    node: Node = 0,
+    start: Annotated[str, Query(max_length=2_048, description="URL of the first page")] = "",
+) -> Json[LearningReport]:
+    """Get each member's navigation paths, recent GPT-2 predictions and PPO results."""
+    read = partial(query_learning, services.identity.id, services.edge, services.policy)
+    query = MemberQuery(LEARNING_PATH, read, {"start": start}, _MEMBER_TIMEOUT_S)
+    report: LearningReport = {"nodes": [], "gaps": []}
+    for member, (reply, error) in (await query_members(services, query, node)).items():
+        try:
+            report["nodes"].append(_MEMBER_REPLY.validate_python(reply))
+        except ValidationError:
+            error = error or "its reply has an unknown format"
+            report["gaps"].append({"node": member, "error": error})
+    return Json(report)
 
 
 @router.route("POST", "/api/v1/prediction/next", Access.READ, errors=_ERRORS)

@@ -25,9 +25,8 @@ _TYPES: Final = {
 _IMMUTABLE: Final = "public, max-age=31536000, immutable"
 _BUILD_COMPLETE_MARKER: Final = "sources.txt"
 _MISSING: Final = b"""<!doctype html><html lang="en"><title>NeuroCache</title>
-<meta http-equiv="refresh" content="3"><h1>The dashboard is not built yet</h1>
-<p><code>make build</code> builds it. <code>make serve</code> also builds it, and prints any build
-error in its terminal. This page reloads automatically.
+<h1>The dashboard is not built yet</h1>
+<p>Run <code>make build</code>, then reload this page.
 The node's status is also available <a href="api/v1/status">as JSON</a>."""
 
 

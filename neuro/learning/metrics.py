@@ -278,7 +278,7 @@ def learning_metrics(decisions: Iterable[LearnedDecision]) -> Iterator[Metric]:
     )
     reward = GaugeMetricFamily(
         "neurocache_policy_reward",
-        "Client waits avoided minus their cost since the node started, for the `learned` and the "
+        "Misses avoided minus their cost since the node started, for the `learned` and the "
         "`baseline` policy on the same outcomes, and for the one in effect (`chosen`). For "
         "`duration`, it is a projection without a staleness budget",
         labels=["decision", "policy"],

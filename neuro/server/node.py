@@ -26,12 +26,18 @@ from neuro.learning.train.model_sync import run_model_sync
 from neuro.learning.train.service import TrainingService
 from neuro.learning.tuning.service import TuningService
 from neuro.overload.metrics import OverloadCollector
-from neuro.peers.node_requests import ACCESS_LOG_PATH, ADVICE_PATH, REQUEST_HISTORY_PATH
+from neuro.peers.node_requests import (
+    ACCESS_LOG_PATH,
+    ADVICE_PATH,
+    LEARNING_PATH,
+    REQUEST_HISTORY_PATH,
+)
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.handover_changes import HandoverChanges
+from neuro.server.learning_report import query_learning
 from neuro.server.reload import Reloader
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.member_monitor import MemberMonitor
@@ -249,6 +255,7 @@ class Node:
         stack.push_async_callback(history.stop)
         logs = {ACCESS_LOG_PATH: access_log.follow, REQUEST_HISTORY_PATH: history.query}
         logs[ADVICE_PATH] = edge.advice.query
+        logs[LEARNING_PATH] = partial(query_learning, identity.id, edge, self.policy)
         cluster = await self._join_cluster(stack, edge, store, logs)
         readiness = self._make_readiness(cluster, edge)
         dns = self._publish_readiness(stack, edge, readiness)

@@ -1,4 +1,4 @@
-"""Counters of the waits that a node has avoided and of its origin requests, for the analytics."""
+"""Counters of the misses that a node has avoided and of their cost, for the analytics."""
 
 from __future__ import annotations
 
@@ -37,6 +37,12 @@ class SavingsCounter:
         return {
             "origin_requests": sum(each["requests"] for each in origins),
             "origin_bytes": sum(each["bytes_received"] for each in origins),
+            "origin_responses": sum(sum(each["first_byte"]) for each in origins),
+            "origin_wait_ms": sum(each["first_byte_sum_us"] for each in origins) // 1_000,
+            "background_bytes": sum(each["fetched_bytes"] for each in prefetches + refreshes),
+            "background_used_bytes": sum(each["used_bytes"] for each in prefetches + refreshes),
+            # In steps of 100 ms, so that an idle node has nothing to store.
+            "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
             "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
             "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),

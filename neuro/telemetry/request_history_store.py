@@ -3,7 +3,7 @@
 | Table | Content |
 |---|---|
 | `requests`, `durations` | Sampled requests and latency histograms |
-| `totals`, `savings` | Exact counts by site, and of avoided waits, for each period of each span |
+| `totals`, `savings` | Exact counts by site, and of avoided misses, for each period of each span |
 | `rates` | The dashboard's request rates of the last day |
 
 Exact counts first go to a database in memory, and move to the file with the next successful write.

@@ -7,6 +7,7 @@ started them was interrupted.
 
 from __future__ import annotations
 
+import os
 import secrets
 import shlex
 import signal
@@ -33,7 +34,7 @@ from neuro.testbed.http_client import fetch_json, has_discovered_all
 from neuro.testbed.port_reservation import reserve_port, share_reservations
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from neuro.telemetry.schemas.status import Status
@@ -107,26 +108,36 @@ class LocalCluster:
             origin_url=origin_url or f"http://127.0.0.1:{origin_port}",
             origin_port=origin_port,
             memory=memory,
-            created_at=datetime.now(UTC).isoformat(timespec="seconds"),
             nodes=nodes,
         )
         cluster = cls(location, state)
-        cluster._write_token()
-        if transport == "quic":
-            cluster._make_certificates()
-        for node in nodes:
-            node.command = cluster._make_command(node)
+        cluster.prepare(f"test-{state.name}", ("--origin", state.origin_url))
         return cluster
 
-    def start(self, report: Callable[[str], None] = lambda _: None) -> None:
+    def prepare(self, cluster_name: str, site_args: Sequence[str]) -> None:
+        """Build the nodes' command lines, and write the credentials that they refer to."""
+        self.state.created_at = datetime.now(UTC).isoformat(timespec="seconds")
+        self._write_token()
+        if self.state.transport == "quic":
+            self._make_certificates()
+        for node in self.state.nodes:
+            node.command = self._make_command(node, cluster_name, site_args)
+
+    def start(
+        self, report: Callable[[str], None] = lambda _: None, origin_role: Sequence[str] = ()
+    ) -> None:
         """Start all processes, and wait until every node is ready and has discovered its peers.
+
+        Args:
+            origin_role: Name and arguments of a helper to run instead of the plain demo origin.
 
         Raises:
             NotReady: A node timed out or exited. The message includes the end of its log.
         """
         self.save()
         if self.state.origin_port:
-            self.state.origin = self.spawn_role("origin", str(self.state.origin_port))
+            role = origin_role or ("origin", str(self.state.origin_port))
+            self.state.origin = self.spawn_role(*role)
             self.save()
         for node in self.state.nodes:
             self.spawn_node(node.id)
@@ -136,12 +147,12 @@ class LocalCluster:
         self._wait_for_discovery()
 
     def stop(self) -> list[str]:
-        """Stop all processes and delete the cluster's directory.
+        """Stop all processes except the calling one, and delete the cluster's directory.
 
         Returns:
             Descriptions of the processes that had to be killed with SIGKILL.
         """
-        processes = self.state.processes()
+        processes = [each for each in self.state.processes() if each.pid != os.getpid()]
         for process in processes:
             if process.signal(signal.SIGTERM):
                 process.signal(signal.SIGCONT)
@@ -242,12 +253,14 @@ class LocalCluster:
 
     # -- Commands, files and helper processes
 
-    def _make_command(self, node: NodeState) -> list[str]:
+    def _make_command(
+        self, node: NodeState, cluster_name: str, site_args: Sequence[str]
+    ) -> list[str]:
         """Build the `neurocache` arguments for one node, as an operator would type them."""
         host = "127.0.0.1"
         peers = ",".join(f"{each.id}={host}:{each.raft}/{each.client}" for each in self.state.nodes)
         args = [
-            *("serve", "--id", str(node.id), "--origin", self.state.origin_url),
+            *("serve", "--id", str(node.id), *site_args),
             *("--edge", f"{host}:{node.edge}", "--admin", f"{host}:{node.admin}"),
             *(
                 "--memory",
@@ -264,7 +277,7 @@ class LocalCluster:
                 "--local-writes",
             ),
             *("--set", f"sharing.public_url=http://{host}:{node.edge}"),
-            *("--set", f"cluster.name=test-{self.state.name}", "--peers", peers),
+            *("--set", f"cluster.name={cluster_name}", "--peers", peers),
         ]
         if node.content != node.raft + CONTENT_PORT_OFFSET:
             args += ["--content-bind", f"{host}:{node.content}"]
@@ -299,7 +312,7 @@ class LocalCluster:
         return TlsFiles(directory / "ca.pem", directory / f"{name}.pem", directory / f"{name}.key")
 
     def spawn_role(self, role: str, *args: str) -> ProcessId:
-        """Start a helper process (see `subprocess_roles`). The caller must save the returned ID."""
+        """Start a helper process (see `helper_entry_points`). The caller must save its ID."""
         return spawn(
             [*program_command(), "test", ROLE_SUBCOMMAND, role, *args],
             directory=self.location.directory,
@@ -313,10 +326,12 @@ class LocalCluster:
         return share_reservations(port for node in self.state.nodes for port in node.ports)
 
     def _tail(self, node_id: int) -> str:
+        return self.read_log_tail(f"node-{node_id}")
+
+    def read_log_tail(self, component: str) -> str:
+        """Return the last lines of a process's log, indented for an error message."""
         with suppress(OSError):
-            text = self.location.log_path(f"node-{node_id}").read_text(
-                encoding="utf-8", errors="replace"
-            )
+            text = self.location.log_path(component).read_text(encoding="utf-8", errors="replace")
             return "\n  ".join(text.splitlines()[-_LOG_TAIL_LINES:])
         return "no log file"
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from typing import Final
 
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.errors import PortsTaken
-from neuro.testbed.port_reservation import reserve_ports
+from neuro.testbed.port_reservation import reserve_port, reserve_ports
 from neuro.util.port_owner import find_port_owner
 
 EDGE_BASE: Final = 8079
@@ -58,6 +59,14 @@ def check_free(nodes: list[NodeState], *, origin_port: int) -> None:
             "ports already in use: " + "; ".join(taken),
             hint="stop the other process, or use `--auto-ports` to pick free ports",
         )
+
+
+def prefer_port(port: int) -> int:
+    """Return `port` if it is free, and otherwise a newly reserved one."""
+    # A browser would reach another program that listens only on the IPv6 address of localhost.
+    with contextlib.suppress(OSError), socket.create_connection(("::1", port), timeout=1):
+        return reserve_port()
+    return port if _is_free(port) else reserve_port()
 
 
 def _is_free(port: int) -> bool:

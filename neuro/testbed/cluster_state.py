@@ -200,6 +200,9 @@ class ClusterLocation:
 
     def remove(self) -> None:
         """Delete the cluster's directory and all its contents."""
+        # Once the lock file is gone, another command can lock a new one. It must find no cluster.
+        with contextlib.suppress(OSError):
+            (self.directory / _FILE_NAME).unlink()
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def log_path(self, component: str) -> Path:

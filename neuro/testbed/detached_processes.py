@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -46,6 +48,11 @@ class ProcessId:
 
     pid: int = 0
     started_ticks: int = 0
+
+    @classmethod
+    def of_current_process(cls) -> ProcessId:
+        """Return the identity of the calling process."""
+        return cls(os.getpid(), _find_started_ticks(os.getpid()) or 0)
 
     def is_running(self) -> bool:
         """Whether the process still exists, even if it is paused."""
@@ -147,6 +154,18 @@ def program_command() -> list[str]:
     return [sys.executable, "-P", "-m", "neuro.cli.main"]
 
 
+def format_program() -> str:
+    """Return how to start this program in another shell, which may lack a virtual environment."""
+    command = program_command()
+    if getattr(sys, "frozen", False):
+        found = shutil.which("neurocache")
+        if found and Path(found).resolve() == Path(command[0]):
+            return "neurocache"
+    elif (script := Path(sys.executable).with_name("neurocache")).exists():
+        command = [str(script)]
+    return shlex.join(command)
+
+
 def program_environment() -> dict[str, str]:
     """Return the environment for a child process, without node settings or PyInstaller's paths."""
     preserved = (
@@ -168,13 +187,13 @@ def program_environment() -> dict[str, str]:
 
 
 def find_orphans(directory: Path, mark: str) -> Iterator[ProcessId]:
-    """Yield processes whose working directory is under `directory` and that have the argument
-    `mark`.
+    """Yield other processes whose working directory is under `directory` and that have the
+    argument `mark`.
 
     This finds processes whose parent died before it could save their IDs.
     """
     for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit():
+        if not entry.name.isdigit() or int(entry.name) == os.getpid():
             continue
         try:
             cwd = (entry / "cwd").readlink()

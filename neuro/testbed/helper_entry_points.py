@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 import uvloop
 
 from neuro.testbed.cluster_state import ClusterLocation
-from neuro.testbed.demo_origin import Origin
+from neuro.testbed.demo.origin import Origin
+from neuro.testbed.detached_processes import ProcessId
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -29,6 +30,8 @@ def run_role(args: Sequence[str]) -> int:
     name, *rest = args
     if name == "origin":
         return _run_until_stopped(Origin().serve(int(rest[0])))
+    if name == "demo":
+        return _run_demo_helper(Path(rest[0]), *map(int, rest[1:]))
     if name == "monitor":
         from neuro.testbed.monitoring.monitor import run_monitor  # noqa: PLC0415 (imports most of the rest)
         from neuro.testbed.monitoring.prometheus_grafana import ToolPorts  # noqa: PLC0415
@@ -42,6 +45,15 @@ def run_role(args: Sequence[str]) -> int:
 
         return _run_until_stopped(run_job(sys.stdin.buffer, sys.stdout))
     raise ValueError(name)
+
+
+def _run_demo_helper(directory: Path, site_port: int, dashboard_port: int, *owner: int) -> int:
+    from neuro.testbed.cluster import LocalCluster  # noqa: PLC0415 (imports most of the rest)
+    from neuro.testbed.demo_cluster import Demo  # noqa: PLC0415
+
+    cluster = LocalCluster.open(ClusterLocation(directory.name, directory.parent))
+    demo = Demo(cluster, site_port, dashboard_port)
+    return _run_until_stopped(demo.run_helper(ProcessId(*owner)))
 
 
 def _run_until_stopped(work: Coroutine[Any, Any, None]) -> int:

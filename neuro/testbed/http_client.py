@@ -10,7 +10,7 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.testbed.demo_origin import STATS_PATH
+from neuro.testbed.demo.origin import STATS_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -1,32 +1,29 @@
-"""Smoke tests of `make serve` and the single binary."""
+"""The demo of `make serve` and of the single binary, from its banner to its last process."""
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
 import signal
 import subprocess
-import sys
+import time
 from pathlib import Path
 
 import pytest
-import smoke
+from playwright.async_api import Browser, Page, expect
 
-import processes
-from tests.support.node_process import wait_until
+from neuro.testbed.http_client import fetch, fetch_until_hit
+from tests.operations.web import browser as web
+from tests.support.demo import RunningDemo, running_demo
+from tests.support.node_process import DEADLINE_S, SLOW_POLL_S, wait_until
 from tests.support.ports import reserve_ports
 from tests.support.program import find_single_binary
 from tests.support.programs import environment_program
-from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 
-
-def test_installed_program_passes_the_smoke_test() -> None:
-    assert "; hit" in smoke.smoke(environment_program("neurocache"))
-
-
-def test_single_binary_passes_the_smoke_test() -> None:
-    assert "; hit" in smoke.smoke(str(find_single_binary()))
+POSITIVE = re.compile(r"^[1-9]")
 
 
 def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
@@ -35,46 +32,103 @@ def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
     assert said.endswith('recipe = "django"\n')
 
 
-def read_predicted_pages(edge: int, rules_path: str) -> list[str]:
-    rules = json.loads(processes.fetch(edge, rules_path, visitor=9).body)["prefetch"]
-    return [url for rule in rules if rule["eagerness"] == "immediate" for url in rule["urls"]]
+def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_path: Path) -> None:
+    with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
+        assert "simulated visitors" in demo.banner
+        assert b"assets/" in fetch(demo.dashboard, "/").body
+        miss, hit = fetch(demo.site, "/hello"), fetch_until_hit(demo.site, "/hello")
+        assert (miss.is_hit, hit.is_hit, hit.body) == (False, True, miss.body)
+        fetch(demo.site, "/cache/hello.txt", method="PUT", body=b"Hello")
+        assert fetch(demo.site, "/cache/hello.txt").body == b"Hello"
+
+        def has_learned() -> bool:
+            nodes = demo.read("learning")["nodes"]
+            rows = [row for node in nodes if node["links"] for row in node["predictions"]]
+            return len(nodes) == 3 and any(row["opened"] == row["predicted"] for row in rows)
+
+        wait_until(has_learned, "a correct prediction", poll_s=SLOW_POLL_S)
+        leader = demo.read("status")["store"]["leader"]
+        demo.paste(demo.stop_leader)
+        assert b"Slow Trails" in fetch(demo.site, "/").body
+        assert leader in [gap["node"] for gap in demo.read("learning")["gaps"]]
+        demo.paste(demo.restart)
+        assert len(demo.list_processes()) > 5
+        demo.process.kill()
+        wait_until(lambda: not demo.list_processes(), "no process is left", poll_s=SLOW_POLL_S)
+    assert not list(tmp_path.rglob("node-*"))
 
 
-def test_demo_says_what_to_try_and_one_signal_ends_both_processes(tmp_path: Path) -> None:
-    edge, admin = reserve_ports(2)
-    demo = subprocess.Popen(
-        [
-            *(sys.executable, str(ROOT / "packaging" / "demo" / "serve.py")),
-            *(f"--edge=127.0.0.1:{edge}", f"--admin=127.0.0.1:{admin}", f"--data={tmp_path}"),
-            *("--raft-bind=127.0.0.1:0", "--client-bind=127.0.0.1:0"),
-        ],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        text=True,
-    )
-    assert demo.stdout is not None
-    try:
-        said = ""
-        while "Press Ctrl-C to stop" not in said:
-            line = demo.stdout.readline()
-            assert line, f"the demo ended early with status {demo.wait()}: {said}"
-            said += line
-        assert f"http://localhost:{edge}/" in said
-        assert b"Harbor Post" in processes.fetch(edge, "/").body
-        before = int(processes.fetch(edge, "/api/count").body.split(b":")[1].strip(b" }\n"))
-        processes.fetch(edge, "/")
-        after = int(processes.fetch(edge, "/api/count").body.split(b":")[1].strip(b" }\n"))
-        assert after == before + 1, "the page came from the origin again"
-        rules = processes.fetch(edge, "/tour/1.html", visitor=9).headers["Speculation-Rules"]
-        wait_until(
-            lambda: read_predicted_pages(edge, rules.strip('"'))[:1] == ["/tour/2.html"],
-            "the node predicts the tour",
-        )
-        demo.send_signal(signal.SIGINT)
-        assert demo.wait(60) == 0
-    finally:
-        demo.kill()
-        demo.wait()
-        demo.stdout.close()
-    with pytest.raises(OSError, match="refused"):
-        processes.fetch(edge, "/")
+@pytest.mark.release
+@pytest.mark.parametrize("how", ["SIGTERM", "SIGHUP", "test stop"])
+def test_no_process_outlives_the_demo(tmp_path: Path, how: str) -> None:
+    with running_demo([environment_program("neurocache")], tmp_path, "--auto-ports") as demo:
+        if how == "test stop":
+            demo.paste(demo.stop_leader.removesuffix("--node leader"))
+        else:
+            demo.process.send_signal(signal.Signals[how])
+        assert demo.process.wait(DEADLINE_S) == (-signal.SIGHUP if how == "SIGHUP" else 0)
+        wait_until(lambda: not demo.list_processes(), "no process is left", poll_s=SLOW_POLL_S)
+
+
+async def see_learning(page: Page) -> None:
+    await page.get_by_text("Demo with simulated visitors").wait_for()
+    await page.get_by_text(re.compile(r"\b[1-9][\d,]* objects from other nodes")).wait_for()
+    await page.get_by_role("table", name="GPT-2").get_by_text("correct").first.wait_for()
+    await page.get_by_role("group", name="Graph").get_by_text("/alps/", exact=True).wait_for()
+    counts = page.get_by_role("table", name="PPO decisions").locator("tbody td:nth-child(3)")
+    await expect(counts).to_have_text([POSITIVE] * 3)
+    await expect(page.locator(".savings dd").first).to_have_text(POSITIVE)
+
+
+async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
+    """The browser has another application's cookie, and does not hover."""
+    page = await browser.new_page()
+    await page.context.add_cookies([{"name": "sid", "value": "1", "url": "http://localhost/"}])
+    await page.goto(f"http://localhost:{demo.site}/")
+    async with asyncio.timeout(DEADLINE_S):
+        while "before you clicked" not in await page.inner_text("#delivery"):
+            await asyncio.sleep(1)
+            async with page.expect_navigation():
+                await page.locator("nav a").first.dispatch_event("click")
+    await page.close()
+
+
+async def see_an_election(page: Page, demo: RunningDemo) -> None:
+    """The leader is first moved to node 1, which serves the open dashboard and the site."""
+    status, program = demo.read("status"), demo.stop_leader.partition(" test ")[0]
+    if status["store"]["leader"] != 1:
+        nodes = json.loads(demo.paste(f"{program} test status -o json"))
+        demo.paste(f"{program} ctl members transfer 1 --endpoints {nodes[0]['client']}")
+    await page.get_by_text("node 1 elected leader").wait_for()
+    demo.paste(demo.stop_leader)
+    await page.get_by_text(re.compile("2 of 3 nodes up.*node [23] elected leader")).wait_for()
+    assert fetch(demo.site, "/").status == 200
+    hits = demo.read("analytics")["total"]["hits"]
+    wait_until(lambda: demo.read("analytics")["total"]["hits"] > hits + 100, "hits", poll_s=1)
+    assert demo.read("analytics")["total"]["status_5xx"] == 0
+    demo.paste(demo.restart)
+    await page.get_by_text("3 of 3 nodes up").wait_for()
+
+
+@pytest.mark.release
+@pytest.mark.needs("chromium")
+async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path: Path) -> None:
+    async with web.open_browser() as browser:
+        started_s = time.monotonic()
+        with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
+            page = await web.open_page(browser, f"http://localhost:{demo.dashboard}/#/learning")
+            errors = web.collect_errors(page)
+            await see_learning(page)
+            learned_s, cpu_s = time.monotonic(), demo.read_cpu_s()
+            assert not await web.find_accessibility_violations(page)
+            await feel_a_predicted_click(browser, demo)
+            await asyncio.sleep(20)
+            cores = (demo.read_cpu_s() - cpu_s) / (time.monotonic() - learned_s)
+            print(f"learned after {learned_s - started_s:.0f} s, with {cores:.2f} cores")
+            assert learned_s - started_s <= 60
+            assert cores <= 0.5
+            await see_an_election(page, demo)
+            assert not errors
+            demo.process.send_signal(signal.SIGINT)
+            assert demo.process.wait(DEADLINE_S) == 0
+            assert not demo.list_processes()

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from neuro.testbed.demo_origin import make_body, make_response
+from neuro.testbed.demo.origin import make_body, make_response
 from neuro.testbed.http_client import fetch, fetch_json
 from tests.support.cluster import Cluster
 from tests.support.node_process import ServedNode

@@ -10,6 +10,7 @@ import { resolveScope } from "./logic/scope.ts";
 import { useSession } from "./logic/session.ts";
 import { type Page, PAGES } from "./pages/index.ts";
 import { LoginPage } from "./components/cli_command.tsx";
+import { DemoNotice } from "./components/demo_notice.tsx";
 import { ErrorNotice } from "./components/prose.tsx";
 import { ScopeSelector, WithSite } from "./components/scope_selector.tsx";
 import { ThemeButton } from "./components/theme.tsx";
@@ -51,6 +52,7 @@ function Content({ page, ...props }: { page: Page; live: LiveEvent; history: His
         <h1>{page.title}</h1>
         <ScopeSelector scope={scope} coverage={page} members={members} />
       </div>
+      {props.live.is_demo && <DemoNotice live={props.live} />}
       {scope.site ? <WithSite key={scope.site} name={scope.site} show={show} /> : show(null)}
     </>
   );

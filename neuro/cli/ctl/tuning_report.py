@@ -47,7 +47,7 @@ def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[s
 
 
 def _describe_learning(learning: "Learning") -> Iterator[str]:
-    yield "learned policies (PPO); reward is client waits avoided, minus their cost"
+    yield "learned policies (PPO); reward is misses avoided, minus their cost"
     if not learning["is_on"]:
         yield "  `policy.online_learning` is off, so they are neither trained nor used"
     for each in learning["decisions"]:

@@ -5,6 +5,7 @@ Data goes to stdout; progress and errors go to stderr.
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from typing import Annotated, Any, Final, Literal
 
@@ -13,10 +14,13 @@ import typer
 from neuro.cli import exit_codes
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_rows
+from neuro.cli.test.demo import format_banner, stopping_at_exit
 from neuro.cli.test.options import MemoryOption, NameOption
 from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.cluster import LocalCluster, format_command
 from neuro.testbed.cluster_state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
+from neuro.testbed.demo_cluster import Demo
+from neuro.testbed.detached_processes import format_program
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
 from neuro.util.units import format_size_rounded
@@ -35,6 +39,7 @@ def print_progress(text: str) -> None:
 @app.command(
     "start",
     examples=[
+        "test start --demo",
         "test start -n 3",
         "test start -n 3 --name other --auto-ports",
         "test start --node 2",
@@ -42,6 +47,12 @@ def print_progress(text: str) -> None:
 )
 def start(
     *,
+    demo: Annotated[
+        bool,
+        typer.Option(
+            "--demo", help="Run 3 nodes, a slow site and simulated visitors until Ctrl-C."
+        ),
+    ] = False,
     name: NameOption = None,
     nodes: Annotated[
         int, typer.Option("--nodes", "-n", metavar="N", help="Number of nodes, 1 to 9.")
@@ -55,25 +66,26 @@ def start(
     origin: Annotated[
         str | None, typer.Option(metavar="URL", help="Origin to use instead of the demo origin.")
     ] = None,
-    demo_origin: Annotated[
-        bool, typer.Option("--demo-origin", help="Start the demo origin. This is the default.")
-    ] = False,
     memory: MemoryOption = _MEMORY,
-    node_id: Annotated[
-        int | None,
-        typer.Option("--node", metavar="ID", help="Start a stopped node of an existing cluster."),
+    stopped: Annotated[
+        str | None,
+        typer.Option("--node", metavar="ID", help="Start this node again, or all `stopped` ones."),
     ] = None,
 ) -> None:
     """Start a cluster of real nodes, and print the command that runs each node."""
-    if node_id is not None:
-        is_changed = (nodes, transport, memory) != (_NODE_COUNT, "tcp", _MEMORY)
-        if is_changed or auto_ports or origin or demo_origin:
+    is_changed = (nodes, transport, memory, origin) != (_NODE_COUNT, "tcp", _MEMORY, None)
+    if stopped is not None:
+        if is_changed or auto_ports or demo:
             fail("`--node` can be combined only with `--name`", "the node keeps its options")
-        _start_node(select_cluster(name), node_id)
+        _start_nodes(select_cluster(name), stopped)
         return
-    if origin and demo_origin:
-        fail("`--origin` cannot be combined with `--demo-origin`", "omit one of them")
     location = ClusterLocation(name or DEFAULT_NAME)
+    if demo:
+        if is_changed:
+            hint = "omit `--demo` for a cluster without simulated visitors"
+            fail("`--demo` can be combined only with `--name` and `--auto-ports`", hint)
+        _run_demo(location, has_auto_ports=auto_ports)
+        return
     with location.locked():
         remove_leftovers(location)
         cluster = plan_or_remove(
@@ -96,17 +108,35 @@ def start(
     print_progress(f"     neurocache test stop{_name_option(location)}")
 
 
-def _start_node(location: ClusterLocation, node_id: int) -> None:
+def _run_demo(location: ClusterLocation, *, has_auto_ports: bool) -> None:
+    with contextlib.ExitStack() as stack:
+        with location.locked():
+            remove_leftovers(location)
+            print_progress("starting the demo")
+            demo = Demo.plan(location, print_progress, has_auto_ports=has_auto_ports)
+            stack.enter_context(stopping_at_exit(demo))
+            demo.start()
+        print(format_banner(demo, _name_option(location)), flush=True)
+        demo.wait()
+    print_progress("\nthe demo has stopped")
+
+
+def _start_nodes(location: ClusterLocation, text: str) -> None:
+    if text != "stopped" and not text.isdecimal():
+        fail(f"invalid node `{text}`", "pass a node ID, or `stopped`")
     location.load()  # Locking would create the directory of a cluster that does not exist.
     with location.locked():
         cluster = LocalCluster.open(location)
-        node = cluster.state.find_node(node_id)
-        if node.process.is_running():
-            raise LocalClusterError(f"node {node_id} is already running")
-        print(format_command(node))
-        cluster.spawn_node(node_id)
-        cluster.wait_until_ready(node_id)
-    print_progress(f"node {node_id} is ready")
+        chosen = cluster.state.nodes if text == "stopped" else [cluster.state.find_node(int(text))]
+        if not (nodes := [node for node in chosen if not node.process.is_running()]):
+            subject = "every node" if text == "stopped" else f"node {text}"
+            raise LocalClusterError(f"{subject} is already running")
+        for node in nodes:
+            print(format_command(node))
+            cluster.spawn_node(node.id)
+        for node in nodes:
+            cluster.wait_until_ready(node.id)
+            print_progress(f"node {node.id} is ready")
 
 
 def _name_option(location: ClusterLocation) -> str:
@@ -125,7 +155,7 @@ def remove_leftovers(location: ClusterLocation) -> None:
     if old.state.is_running:
         raise LocalClusterError(
             f"cluster `{location.name}` is already running",
-            hint=f"neurocache test stop{_name_option(location)}, or choose another `--name`",
+            hint=f"{format_program()} test stop{_name_option(location)}, or use another `--name`",
         )
     print_progress(f"cleaning up cluster `{location.name}`, which is no longer running")
     old.stop()
@@ -243,4 +273,4 @@ def _stop_node(location: ClusterLocation, text: str) -> None:
         if not cluster.stop_node(node_id):
             print_progress(f"had to kill node {node_id}")
     print_progress(f"node {node_id} stopped")
-    print_progress(f"undo: neurocache test start --node {node_id}{_name_option(location)}")
+    print_progress(f"undo: {format_program()} test start --node {node_id}{_name_option(location)}")

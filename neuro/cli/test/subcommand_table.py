@@ -17,6 +17,7 @@ _PANELS: Final = {
     },
 }
 _EXAMPLES: Final = (
+    "test start --demo",
     "test start -n 3",
     "test status",
     "test test",

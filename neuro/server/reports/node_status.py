@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import neuro
+from neuro.config.sections.cluster import DEMO_CLUSTER_NAME
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES
 from neuro.telemetry.schemas import SCHEMA_VERSION
@@ -79,13 +80,15 @@ def describe_status(services: NodeServices) -> Status:
 
 def describe_live(services: NodeServices) -> LiveEvent:
     """Return the once-per-second dashboard update: rates, alerts and status."""
-    status = describe_status(services)
+    status, peers = describe_status(services), services.edge.peers
     return {
         "now": services.clock.wall_ms() / 1_000,
         "points": services.monitors.sampler.history.newest(),
         "alerts": status["alerts"],
         "overload": services.edge.overload.describe(),
         "status": status,
+        "objects_from_peers": 0 if peers is None else peers.stats()["sent"]["entry"],
+        "is_demo": services.reloader.loaded.config.cluster.name == DEMO_CLUSTER_NAME,
         "prediction": services.edge.describe_prediction() or {"enabled": False},
         "policy": services.policy.describe(),
     }

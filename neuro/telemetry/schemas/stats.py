@@ -47,6 +47,8 @@ class LiveEvent(TypedDict):
     points: Annotated[list[Point | None], "The newest point of each tier of the history"]
     alerts: list[Alert]
     status: Status
+    objects_from_peers: Annotated[int, "Objects received from other nodes since the node started"]
+    is_demo: Annotated[bool, "Whether the node belongs to `neurocache test start --demo`"]
     prediction: Prediction
     overload: NotRequired[Overload]
     policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]
@@ -165,10 +167,15 @@ class TrafficPeriod(Traffic):
 
 
 class Savings(TypedDict):
-    """Waits for an origin that were avoided, and the origin requests that this took."""
+    """The misses that learning has avoided, and what that has cost."""
 
     origin_requests: Annotated[int, "All requests to origins, including background requests"]
     origin_bytes: Annotated[int, "Bytes received from origins"]
+    origin_responses: int
+    origin_wait_ms: Annotated[int, "Total time to first byte of those responses"]
+    background_bytes: Annotated[int, "Body bytes of prefetch and refresh-ahead"]
+    background_used_bytes: Annotated[int, "Of these, bytes that are known to have been used"]
+    learning_cpu_ms: Annotated[int, "CPU time of learning, without training jobs"]
     prefetches: int
     prefetch_avoided: int
     refreshes: Annotated[int, "Requests of refresh-ahead"]
@@ -176,11 +183,11 @@ class Savings(TypedDict):
     hits_lost: Annotated[int, "Misses caused by fetching an object early"]
     stale_avoided: Annotated[int, "Responses served under a staleness budget"]
     stale_outdated: Annotated[int, "Of these, responses whose content had changed"]
-    stale_projected: Annotated[int, "Waits that a budget would have avoided on sites without one"]
+    stale_projected: Annotated[int, "Misses that a budget would have avoided on sites without one"]
 
 
 class SavingsTotal(Savings):
-    """Avoided waits and origin requests, with the client requests of the same period."""
+    """Misses avoided and their cost, with the client requests of the same period."""
 
     requests: int
 

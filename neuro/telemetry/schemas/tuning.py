@@ -106,7 +106,7 @@ class PolicyScore(TypedDict):
 
     successes: Annotated[int, "Times that it chose to act, and acting avoided a wait"]
     failures: Annotated[int, "Times that it chose to act in vain"]
-    reward: Annotated[float, "Waits avoided, weighted by origin latency, minus their cost"]
+    reward: Annotated[float, "Misses avoided, weighted by origin latency, minus their cost"]
 
 
 class LearningCurvePoint(TypedDict):

@@ -12,7 +12,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.checks.runner import Check, Run, require
-from neuro.testbed.demo_origin import make_body
+from neuro.testbed.demo.origin import make_body
 from neuro.testbed.errors import Unsupported
 from neuro.testbed.http_client import Response, fetch, fetch_origin_stats, fetch_until_hit
 

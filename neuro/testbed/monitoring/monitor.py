@@ -18,17 +18,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.cluster import READY_DEADLINE_S, LocalCluster
+from neuro.testbed.cluster_port_assignment import prefer_port
 from neuro.testbed.errors import LocalClusterError, NotReady
+from neuro.testbed.failover_proxy import start_failover_proxy
 from neuro.testbed.monitoring.prometheus_grafana import (
     ToolPorts,
     choose_tool_ports,
     run_tools,
 )
-from neuro.testbed.port_reservation import reserve_port
 from neuro.util.linux_process import find_worker_pid
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from neuro.telemetry.schemas.status import Status
     from neuro.testbed.cluster_state import ClusterLocation
@@ -41,7 +42,6 @@ DASHBOARD_PORT: Final = 3_000
 """Preferred port of the dashboard proxy, next to the nodes' client ports (3000 + node ID)."""
 _POLL_S: Final = 0.05
 _HOST: Final = "127.0.0.1"
-_BLOCK_BYTES: Final = 1 << 16
 COLUMNS: Final = (
     "id", "role", "term", "commit", "applied", "lag", "objects", "bytes", "hit_ratio", "health",
     "pid",
@@ -101,16 +101,10 @@ async def run_monitor(
     """
     nodes = [node.admin for node in LocalCluster.open(location).state.nodes]
     async with (
-        await start_dashboard_proxy(port, lambda: _find_admin_ports(location)),
+        await start_failover_proxy(port, nodes),
         run_tools(location.directory, tool_ports, nodes),
     ):
         await _sample_forever(location, interval_s)
-
-
-def _find_admin_ports(location: ClusterLocation) -> list[int]:
-    """Return the admin ports of the nodes that are running."""
-    nodes = LocalCluster.open(location).state.nodes
-    return [node.admin for node in nodes if node.process.is_running()]
 
 
 async def _sample_forever(location: ClusterLocation, interval_s: float) -> None:
@@ -165,7 +159,7 @@ def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, ToolPo
             hint="neurocache test monitor stop",
         )
     (cluster.location.directory / _SUMMARY_NAME).unlink(missing_ok=True)
-    port, tool_ports = choose_port(), choose_tool_ports()
+    port, tool_ports = prefer_port(DASHBOARD_PORT), choose_tool_ports()
     arguments = (interval_s, port, tool_ports.prometheus, tool_ports.grafana)
     args = (str(cluster.location.directory), *map(str, arguments))
     cluster.state.monitor = cluster.spawn_role("monitor", *args)
@@ -209,57 +203,6 @@ def stop_monitor(cluster: LocalCluster) -> dict[str, Any]:
 def samples_path(location: ClusterLocation) -> Path:
     """Return the path of the JSON lines file that holds the monitor's samples."""
     return location.directory / _SAMPLES_NAME
-
-
-# -- Dashboard proxy: one address that forwards to any running node.
-
-
-def choose_port() -> int:
-    """Return `DASHBOARD_PORT` if it is free, and otherwise a newly reserved port."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((_HOST, DASHBOARD_PORT))
-        except OSError:
-            return reserve_port()
-    return DASHBOARD_PORT
-
-
-async def start_dashboard_proxy(
-    port: int, find_ports: Callable[[], Sequence[int]]
-) -> asyncio.Server:
-    """Start a TCP proxy on `port` that forwards to the first reachable port from `find_ports`.
-
-    Raises:
-        OSError: `port` is in use.
-    """
-
-    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        for target in find_ports():
-            try:
-                node = await asyncio.open_connection(_HOST, target)
-            except OSError:
-                continue
-            directions = {
-                asyncio.create_task(_copy_stream(reader, node[1])),
-                asyncio.create_task(_copy_stream(node[0], writer)),
-            }
-            # Close both connections as soon as either side closes.
-            await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
-            for direction in directions:
-                direction.cancel()
-            node[1].close()
-            break
-        writer.close()
-
-    return await asyncio.start_server(forward, _HOST, port)
-
-
-async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.suppress(OSError):
-        while block := await reader.read(_BLOCK_BYTES):
-            writer.write(block)
-            await writer.drain()
 
 
 # -- Per-node rows for `neurocache test status`.

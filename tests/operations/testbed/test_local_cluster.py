@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.main import main
+from neuro.testbed.demo.visitors import simulate_visitors
 from neuro.testbed.port_reservation import share_reservations
 from tests.operations.web.browser import (
     PAGES,
@@ -29,7 +30,6 @@ from tests.operations.web.browser import (
     open_page,
     walk,
 )
-from tests.operations.web.demo_traffic import visit
 from tests.support.child_processes import log_directories
 from tests.support.node_process import SLOW_POLL_S, clean_environment, wait_until
 
@@ -142,7 +142,9 @@ def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
 @pytest.mark.needs("chromium")
 async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
-    visitors = asyncio.create_task(visit([node["edge"] for node in nodes], worker_count=3))
+    visitors = asyncio.create_task(
+        simulate_visitors([node["edge"] for node in nodes], "shop.test", 10)
+    )
     root = f"http://127.0.0.1:{nodes[0]['admin']}/"
     try:
         async with open_browser() as browser:

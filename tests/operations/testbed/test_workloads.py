@@ -12,7 +12,7 @@ import pytest
 
 from neuro.errors import UnitError
 from neuro.testbed.bench import parse_target
-from neuro.testbed.demo_origin import default_body_size, make_body, make_response
+from neuro.testbed.demo.origin import default_body_size, make_body, make_response
 from neuro.testbed.errors import LocalClusterError, Unsupported
 from neuro.testbed.load.stats import (
     BUCKET_COUNT,

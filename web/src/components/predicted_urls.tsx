@@ -12,11 +12,9 @@ const ROWS = 8;
 interface Props {
   url: string;
   makeLink: (url: string) => string;
-  /** Show the table even if there are no predictions. */
-  showWhenEmpty?: boolean;
 }
 
-export function NextRequests({ url, makeLink, showWhenEmpty }: Props) {
+export function NextRequests({ url, makeLink }: Props) {
   const [found, setFound] = useState<Successors["successors"]>([]);
   useEffect(() => {
     let isMounted = true;
@@ -25,12 +23,12 @@ export function NextRequests({ url, makeLink, showWhenEmpty }: Props) {
     );
     return () => { isMounted = false; };
   }, [url]);
-  if (found.length === 0 && !showWhenEmpty) return null;
+  if (found.length === 0) return null;
   return (
     <Table
       caption={`Predicted next requests after ${url.replace("http://", "")}`}
       columns={["URL", "Probability", "Cached"]}
-      empty="No predictions yet. Too few clients have made another request after this URL."
+      empty=""
       rows={found.slice(0, ROWS).map((row) => ({
         key: row.url,
         cells: [

@@ -1,22 +1,38 @@
 // The misses that prediction and the staleness budget have avoided, and their cost in origin requests.
 
 import type { SavingsTotal } from "../logic/api_types.ts";
-import { count, percent } from "../logic/format.ts";
+import { bytes, count, latency, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
+import { summarizeSavings } from "../logic/learning_report.ts";
 import { offloadRatio, ratio } from "../logic/time_series.ts";
 import { RatioBar, Table } from "./table.tsx";
+import { Tiles } from "./tiles.tsx";
+
+/** The waiting time saved, followed by its costs. */
+export function SavingsTiles({ savings }: { savings: SavingsTotal }) {
+  const { avoided, extra } = summarizeSavings(savings).total;
+  const extraBytes = Math.max(0, savings.background_bytes - savings.background_used_bytes);
+  const meanWaitS = (ratio(savings.origin_wait_ms, savings.origin_responses) ?? 0) / 1_000;
+  const formatTime = (seconds: number) => (seconds >= 60 && seconds < 3_600 ? `${(seconds / 60).toFixed(1)} min` : seconds > 0 ? latency(seconds) : "0 s");
+  const formatShare = (part: number, all: number, noun: string) => (all ? `${percent(Math.min(1, part / all))} of ${noun}` : `no ${noun} yet`);
+  return (
+    <div className="savings">
+      <Tiles
+        tiles={[
+          ["Waiting time saved, estimated", formatTime(avoided * meanWaitS), avoided ? `${count(avoided)} misses avoided, at about ${latency(meanWaitS)} each` : "no misses avoided yet"],
+          ["Extra origin requests", count(extra), formatShare(extra, savings.origin_requests, "origin requests")],
+          ["Extra origin bytes", bytes(extraBytes), formatShare(extraBytes, savings.origin_bytes, "origin bytes")],
+          ["Outdated responses", count(savings.stale_outdated), formatShare(savings.stale_outdated, savings.requests, "responses")],
+          ["CPU time of learning", formatTime(savings.learning_cpu_ms / 1_000), "without training jobs"],
+        ]}
+      />
+    </div>
+  );
+}
 
 export function SavingsTables({ savings }: { savings: SavingsTotal }) {
-  const { requests, origin_requests, stale_avoided, stale_projected } = savings;
-  // A background request that avoids a wait replaces the client's own request, and is not extra.
-  const describe = (name: string, avoided: number, sent: number) => ({ name, avoided, extra: Math.max(0, sent - avoided) });
-  const rows = [
-    describe("Prefetch", savings.prefetch_avoided, savings.prefetches),
-    describe("Refresh-ahead", Math.max(0, savings.refresh_avoided - savings.hits_lost), savings.refreshes),
-    describe(`Staleness budget${stale_avoided ? ` (${count(savings.stale_outdated)} outdated)` : ""}`, stale_avoided, 0),
-  ];
-  const sum = (field: "avoided" | "extra") => rows.reduce((total, row) => total + row[field], 0);
-  const total = { name: "Total", avoided: sum("avoided"), extra: sum("extra") };
+  const { requests, origin_requests, stale_outdated, stale_projected } = savings;
+  const { rows, total } = summarizeSavings(savings);
   const load: [string, string][] = [
     ["Requests", count(requests)],
     ["Origin requests", count(origin_requests)],
@@ -26,7 +42,8 @@ export function SavingsTables({ savings }: { savings: SavingsTotal }) {
   return (
     <div className="columns">
       <Table
-        caption="Misses avoided" columns={["Mechanism", "Misses avoided", "Extra origin requests"]} isProse empty=""
+        caption="Misses avoided" note={stale_outdated > 0 && `Outdated responses: ${count(stale_outdated)}`}
+        columns={["Mechanism", "Misses avoided", "Extra origin requests"]} isProse empty=""
         rows={[...rows, total].map(({ name, avoided, extra }) => ({
           key: name,
           cells: [name === total.name ? <b>{name}</b> : name, <RatioBar ratio={ratio(avoided, total.avoided) ?? 0} text={count(avoided)} />, count(extra)],

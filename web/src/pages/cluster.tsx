@@ -18,7 +18,7 @@ import type { PageProps } from "./index.ts";
 
 const DNS_LABELS: Record<string, string> = { live: "in rotation", silent: "removed", unready: "removed: not ready", unreached: "removed: unreachable" };
 
-export function Cluster({ live: { status, now } }: PageProps) {
+export function Cluster({ live: { status, now, objects_from_peers } }: PageProps) {
   const { store, members } = status;
   const own = Number(status.id);
   const [action, setAction] = useState<Action | null>(null);
@@ -49,15 +49,16 @@ export function Cluster({ live: { status, now } }: PageProps) {
             ],
           };
         })}
-        footer={<Command text="neurocache ctl status" />}
+        footer={<>{members.length > 1 && `This node has received ${plural(objects_from_peers, "object")} from its peers. `}<Command text="neurocache ctl status" /></>}
       />
       <div className="columns">
         {members.length > 1 && members.length <= TOPOLOGY_NODES_MAX && <Topology members={members} own={own} roundTrips={roundTrips} />}
         {store && <Tiles tiles={listQuorumTiles(status, store)} />}
       </div>
+      {store && members.length > 1 && <LeaderHistory terms={store.terms} now={now} />}
       {!store && !status.shared && <p className="notice">This node runs without a cluster. To create one, use <code>neurocache up</code> and <code>neurocache join</code>.</p>}
       {!can_operate && <LoginHint purpose="manage nodes" />}
-      {(store || status.shared) && <Folded title="Replication internals"><Internals status={status} now={now} /></Folded>}
+      {(store || status.shared) && <Folded title="Replication internals"><Internals status={status} /></Folded>}
       {action && <ActionDialog action={action} onEnd={(text) => { setAction(null); setDone(text); }} />}
       {isAdding && (
         <Dialog title="Add a node" onClose={() => setAdding(false)}>
@@ -110,7 +111,7 @@ function JoinCommand() {
   );
 }
 
-function Internals({ status: { store, shared }, now }: { status: Status; now: number }) {
+function Internals({ status: { store, shared } }: { status: Status }) {
   return (
     <>
       {store && (
@@ -138,7 +139,6 @@ function Internals({ status: { store, shared }, now }: { status: Status; now: nu
           />
         )}
       </div>
-      {store && <LeaderHistory terms={store.terms} now={now} />}
     </>
   );
 }

@@ -1,7 +1,7 @@
-// The Learning page: the misses that prefetching and the staleness budget avoid in the selected
-// scope, and the models of this node: what they predict, and how accurately.
+// The Learning page: the waiting time saved and its cost, the site's navigation, and the results of
+// GPT-2 and PPO on the selected nodes. The details of this node's models are folded.
 
-import type { LiveEvent, Outcomes, Policy, Stale } from "../logic/api_types.ts";
+import type { LearningReport, LiveEvent, Outcomes, Policy, Stale } from "../logic/api_types.ts";
 import { bytes, count, NONE, percent, signed } from "../logic/format.ts";
 import { ratio } from "../logic/time_series.ts";
 import { useAnalytics } from "../components/analytics.tsx";
@@ -9,8 +9,12 @@ import { Command } from "../components/cli_command.tsx";
 import { DecisionSavingsTable } from "../components/learning/decision_savings.tsx";
 import { Folded } from "../components/folded.tsx";
 import { LearnedPolicies } from "../components/learning/learned_policies.tsx";
-import { ModelAccuracy, NavigationGraph, PolicyDetails, PredictionDetails } from "../components/learning/learning_details.tsx";
-import { SavingsTables } from "../components/savings.tsx";
+import { PolicyDetails, PredictionDetails } from "../components/learning/learning_details.tsx";
+import { NavigationCard } from "../components/learning/navigation_card.tsx";
+import { RecentPredictions } from "../components/learning/recent_predictions.tsx";
+import { ErrorNotice, Prose } from "../components/prose.tsx";
+import { usePoll } from "../components/use_poll.ts";
+import { SavingsTables, SavingsTiles } from "../components/savings.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
 import { type Tile, Tiles } from "../components/tiles.tsx";
 import { TrainingTable } from "../components/learning/training.tsx";
@@ -25,7 +29,11 @@ interface Source {
 
 export function Learning({ live, query, scope }: PageProps) {
   const { data, notices } = useAnalytics(scope);
+  const from = query.get("from") ?? "";
+  const { data: report, errorText } = usePoll<LearningReport>(`learning?${new URLSearchParams({ node: String(scope.node), start: from })}`, 4_000);
+  const gaps = report?.gaps.filter((gap) => !data?.gaps.some(({ node }) => node === gap.node));
   const { prediction } = live;
+  const ofNode = live.status.members.length > 1 ? ` of node ${live.status.id}` : "";
   const policy = live.policy?.knobs ? live.policy : null;
   if (!prediction.enabled && !policy?.stale?.active.requests) {
     return <p className="notice">Prediction is disabled on this node, and no site has a staleness budget. To enable prediction, start the node without <code>--set prediction.enabled=false</code>.</p>;
@@ -38,17 +46,30 @@ export function Learning({ live, query, scope }: PageProps) {
         </p>
       )}
       {notices}
-      {data && <SavingsTables savings={data.savings} />}
-      <h2>Models of node {live.status.id}, since it started</h2>
-      {prediction.next && <NavigationGraph from={query.get("from")} />}
-      {prediction.next && <ModelAccuracy next={prediction.next} />}
-      {policy?.learning && <DecisionSavingsTable savings={policy.learning.savings} />}
-      <PredictiveDelivery live={live} />
+      {gaps?.map(({ node, error }) => <p key={node} className="muted" role="status"><Prose text={`The models of node ${node} are missing: ${error}`} /></p>)}
+      {data && <SavingsTiles savings={data.savings} />}
+      <ErrorNotice text={errorText} />
+      {report && report.nodes.length > 0 && (
+        <>
+          {report.nodes.some((node) => node.accuracy) && <NavigationCard nodes={report.nodes} from={from} />}
+          <div className="columns">
+            <RecentPredictions nodes={report.nodes} />
+            <DecisionSavingsTable nodes={report.nodes} />
+          </div>
+        </>
+      )}
       {policy?.stale && <StalenessAdvice stale={policy.stale} />}
-      {prediction.training && <TrainingTable tasks={prediction.training} />}
-      {prediction.enabled && <Folded title="Prediction details"><Sources live={live} policy={policy} /><PredictionDetails prediction={prediction} /></Folded>}
+      <Folded title="Misses avoided, by mechanism">{data && <SavingsTables savings={data.savings} />}</Folded>
+      {prediction.enabled && (
+        <Folded title={`Prediction details${ofNode}`}>
+          <PredictiveDelivery live={live} />
+          <Sources live={live} policy={policy} />
+          {prediction.training && <TrainingTable tasks={prediction.training} />}
+          <PredictionDetails prediction={prediction} />
+        </Folded>
+      )}
       {policy && (
-        <Folded title="Policy details">
+        <Folded title={`Policy details${ofNode}`}>
           {policy.learning && <LearnedPolicies learning={policy.learning} policy={policy} />}
           <PolicyDetails policy={policy} now={live.now} />
         </Folded>

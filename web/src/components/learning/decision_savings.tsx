@@ -1,25 +1,27 @@
 // The waiting time that each of PPO's decisions has saved, compared with its baseline policy.
 
-import type { DecisionSavings } from "../../logic/api_types.ts";
-import { count, signedSeconds } from "../../logic/format.ts";
+import type { NodeLearning } from "../../logic/api_types.ts";
+import { capitalize, count, signedSeconds } from "../../logic/format.ts";
+import { mergeDecisions } from "../../logic/learning_report.ts";
 import { Table } from "../table.tsx";
 import { State } from "../tiles.tsx";
 
-export function DecisionSavingsTable({ savings }: { savings: DecisionSavings[] }) {
+export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
+  const nameDecider = (active: number) => (active === 0 ? "baseline" : active === nodes.length ? "PPO" : `PPO on ${active} of ${nodes.length}`);
   return (
     <Table
-      caption="Waiting time saved by PPO" textColumns={[1]} wideColumns={[2]} isProse empty="None"
-      columns={["Decision", "Learned policy", "Decisions", "Waiting time saved"]}
-      rows={savings.map(({ name, title, baseline, decisions, saved_s, is_active, note }) => ({
+      caption="PPO decisions" note="Compared with fixed rules, since startup" textColumns={[1]} wideColumns={[1]} isProse empty="None"
+      columns={["Decision", "In effect", "Count", "Time saved"]}
+      rows={mergeDecisions(nodes).map(({ name, title, baseline, decisions, saved_s, activeCount, note }) => ({
         key: name,
         cells: [
-          <>{title}<span className="muted block">Baseline: {baseline}</span></>,
-          <><State tone={is_active ? "good" : "neutral"} text={is_active ? "active" : "not active"} />{note && <span className="muted block">{note}</span>}</>,
+          <>{title}<span className="muted block">Baseline: {baseline}</span>{note && <span className="muted block">{capitalize(note)}</span>}</>,
+          <State tone={activeCount ? "good" : "neutral"} text={nameDecider(activeCount)} />,
           count(decisions),
           <b>{signedSeconds(saved_s)}</b>,
         ],
       }))}
-      footer="Estimated for this node since its start, compared with the baseline on the same requests. A negative time means that the baseline would have saved more."
+      footer="Estimated on the same requests; negative if the baseline would have saved more. A node uses the baseline while that is better."
     />
   );
 }

@@ -38,7 +38,7 @@ export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { le
         }))}
         footer={
           <>
-            Reward is client waits avoided, minus their cost. Both policies are scored on the same outcomes.{" "}
+            Reward is misses avoided, minus their cost. Both policies are scored on the same outcomes.{" "}
             {is_on ? "The recent reward determines which one decides." : "The baseline decides, because policy.online_learning is off."}{" "}
             Without a staleness budget, the rewards of the duration decision are a projection.
           </>

@@ -1,18 +1,12 @@
 // Sections of the Learning page: the state of the predictors, and the knobs.
 
-import { type CSSProperties, useEffect, useState } from "react";
-import { callApi } from "../../logic/admin_api_client.ts";
-import type { Knob, Policy, Prediction, RequestSummary, Stale, Successors } from "../../logic/api_types.ts";
+import type { CSSProperties } from "react";
+import type { Knob, Policy, Prediction, Stale } from "../../logic/api_types.ts";
 import { age, bytes, clock, count, percent, tick } from "../../logic/format.ts";
-import { makeHref } from "../../logic/hash_router.ts";
 import { ratio } from "../../logic/time_series.ts";
-import { Graph } from "./next_requests_graph.tsx";
-import { NextRequests } from "../predicted_urls.tsx";
 import { Prose } from "../prose.tsx";
-import { useTop } from "../scope_selector.tsx";
 import { Name, RatioBar, Table } from "../table.tsx";
 import { Tiles } from "../tiles.tsx";
-import { usePoll } from "../use_poll.ts";
 
 const KNOB_CHANGES_SHOWN = 20;
 const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from origins", latency: "minimize client waiting time" };
@@ -22,20 +16,6 @@ const BUDGET_LABELS: [string, string][] = [
 /** Request count buckets, as in neuro/learning/actions/refresh_ahead.py. */
 const CURRENT_BUCKETS = ["0", "1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const PREVIOUS_BUCKETS = ["0", "1", "2", "3–4", "5–7", "8–11", "12+"];
-
-export function ModelAccuracy({ next }: { next: NonNullable<Prediction["next"]> }) {
-  const makeRow = (name: string, recall: number | null) => ({ key: name, cells: [name, <RatioBar ratio={recall ?? 0} text={percent(recall)} />] });
-  return (
-    <Table
-      caption="Model accuracy" note={`How many of ${count(next.clicks)} clicks went to one of the 4 likeliest pages`}
-      columns={["Predictor", "Correct"]} empty="Accuracy appears when visitors have followed links"
-      rows={next.clicks ? [
-        ...(next.model.name ? [makeRow(`GPT-2, ${next.model.name === "pretrained" ? "pretrained" : "fine-tuned"}`, next.recall)] : []),
-        makeRow(`Hand rule, on the counts of ${count(next.urls)} URLs`, next.rule_recall),
-      ] : []}
-    />
-  );
-}
 
 export function PredictionDetails({ prediction: { refresh, budgets = {}, threshold = 0 } }: { prediction: Prediction }) {
   return (
@@ -51,36 +31,6 @@ export function PredictionDetails({ prediction: { refresh, budgets = {}, thresho
       {refresh && <ReuseProbabilities rows={refresh.probabilities} />}
     </>
   );
-}
-
-/** The predicted next requests after `from`, or else after a popular URL or a front page. */
-export function NavigationGraph({ from }: { from: string | null }) {
-  const { data } = useTop(null, 15_000);
-  const past = usePoll<RequestSummary>("requests?kind=all&span=day", 600_000).data;
-  const [start, setStart] = useState("");
-  useEffect(() => {
-    const urls = [...data?.urls.map(({ name }) => name) ?? [], ...past?.urls.map(({ value }) => value) ?? []];
-    if (!start && !from) void findStart(urls).then((found) => setStart((old) => old || found));
-  }, [data, past, from]);
-  const url = from ?? start;
-  if (!url) return <p className="notice">The navigation graph appears here when several visitors have followed links.</p>;
-  const makeLink = (next: string) => makeHref("learning", { from: next });
-  return (
-    <>
-      <Graph url={url} makeLink={makeLink} />
-      <div className="graph-table"><NextRequests url={url} makeLink={makeLink} showWhenEmpty /></div>
-    </>
-  );
-}
-
-/** Return the first URL that has successors, or an empty string. Most popular URLs are not pages. */
-async function findStart(urls: string[]): Promise<string> {
-  const frontPages = urls.flatMap((url) => /^https?:\/\/[^/]+\//.exec(url) ?? []);
-  for (const url of new Set([...frontPages, ...urls.filter((each) => each.startsWith("http"))])) {
-    const found = await callApi<Successors>("prediction/next", { url }).catch(() => null);
-    if (found?.successors.length) return url;
-  }
-  return "";
 }
 
 function ReuseProbabilities({ rows }: { rows: number[][] }) {

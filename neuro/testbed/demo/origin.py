@@ -1,7 +1,7 @@
-"""Demo origin for tests and benchmarks: an HTTP server that generates a body for any path.
+"""The demo origin: an HTTP server for the demo site, which generates a body for any other path.
 
-Bodies are derived from the path, so a response can be verified byte for byte without contacting the
-origin. Query parameters control the response:
+Those bodies are derived from the path, so tests and benchmarks can verify a response byte for byte
+without contacting the origin. Query parameters control the response:
 
     bytes=N     Body size (default: 256 bytes to 32 KiB, derived from the path).
     ttl=N       Cache-Control max-age in seconds (default: 1 hour); 0 sends `no-store`.
@@ -19,10 +19,13 @@ import contextlib
 import hashlib
 import json
 import re
+import time
 import zlib
 from functools import lru_cache
 from typing import Final, cast
 from urllib.parse import parse_qs, urlsplit
+
+from neuro.testbed.demo.site import Resource, find_resource
 
 STATS_PATH: Final = "/_stats"
 _TTL_S: Final = 3_600
@@ -56,17 +59,24 @@ def make_response(target: str) -> tuple[bytes, bytes, int]:
     tags = [parts.path.strip("/").partition("/")[0] or "root"]
     if "tag" in query:
         tags.append(query["tag"])
+    policy = f"public, max-age={ttl_s}" if ttl_s else "no-store"
+    delay_ms = min(_read_number(query.get("delay"), 0), _DELAY_MS_MAX)
     body = make_body(parts.path, size)
+    return _encode(Resource(body, "application/octet-stream", policy, delay_ms), tags)
+
+
+def _encode(resource: Resource, tags: list[str]) -> tuple[bytes, bytes, int]:
+    body = resource.body
     lines = [
         "HTTP/1.1 200 OK",
-        "Content-Type: application/octet-stream",
+        f"Content-Type: {resource.media_type}",
         f"Content-Length: {len(body)}",
-        f"Cache-Control: {f'public, max-age={ttl_s}' if ttl_s else 'no-store'}",
+        f"Cache-Control: {resource.cache_control}",
         f'ETag: "{zlib.crc32(body):08x}"',
         f"Surrogate-Key: {' '.join(tags)}",
     ]
     head = ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1", errors="replace")
-    return head, body, min(_read_number(query.get("delay"), 0), _DELAY_MS_MAX)
+    return head, body, resource.delay_ms
 
 
 def _make_not_modified(head: bytes) -> bytes:
@@ -118,7 +128,7 @@ class _Connection(asyncio.Protocol):
             self._respond(
                 tokens[1].decode("latin-1"),
                 is_head=tokens[0] == b"HEAD",
-                etag=b"" if etag is None else etag[1],
+                etag=b"" if etag is None else etag[1].removeprefix(b"W/"),
             )
 
     def _respond(self, target: str, *, is_head: bool, etag: bytes) -> None:
@@ -128,7 +138,8 @@ class _Connection(asyncio.Protocol):
             self._send(head % len(text) + text)
             return
         self._origin.request_count += 1
-        head, body, delay_ms = make_response(target)
+        resource = find_resource(target, time.time())
+        head, body, delay_ms = _encode(resource, ["site"]) if resource else make_response(target)
         if etag and b"\r\nETag: " + etag + b"\r\n" in head:
             head, is_head = _make_not_modified(head), True
         self._origin.body_bytes += 0 if is_head else len(body)

@@ -1,0 +1,68 @@
+"""Runs `neurocache test start --demo`, and uses it only through what its banner prints."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from neuro.testbed.http_client import fetch
+from tests.support.node_process import DEADLINE_S, clean_environment
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+
+class RunningDemo:
+    """The foreground process of a demo that has printed its banner."""
+
+    def __init__(self, process: subprocess.Popen[str], environment: dict[str, str]) -> None:
+        self.process, self.environment, self.banner = process, environment, ""
+        assert process.stdout is not None
+        while "Press Ctrl-C" not in self.banner:
+            line = process.stdout.readline()
+            assert line, f"the demo ended with status {process.wait()}: {self.banner}"
+            self.banner += line
+        self.site, self.dashboard = map(int, re.findall(r"localhost:(\d+)", self.banner))
+        self.stop_leader, self.restart = re.findall(r".* --node .*", self.banner)
+
+    def paste(self, command: str) -> str:
+        """Run a command in a shell that has neither the checkout nor its environment in PATH."""
+        environment = self.environment | {"PATH": os.defpath}
+        return subprocess.check_output(command, shell=True, cwd="/", env=environment, text=True)
+
+    def read(self, path: str) -> Any:
+        """Get a document of the admin API through the dashboard's address."""
+        headers = {"X-NeuroCache-Action": "1"}
+        response = fetch(self.dashboard, f"/api/v1/{path}", headers=headers, timeout_s=DEADLINE_S)
+        return json.loads(response.body)
+
+    def list_processes(self) -> list[Path]:
+        """Return the /proc directories of all processes that have inherited the environment."""
+        mark, found = f"XDG_STATE_HOME={self.environment['XDG_STATE_HOME']}".encode(), []
+        for entry in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if mark in (entry / "environ").read_bytes().split(b"\0"):
+                    found.append(entry)
+        return found
+
+    def read_cpu_s(self) -> float:
+        """Return the CPU time of those processes and of the children that they have reaped."""
+        stats = [(each / "stat").read_text().rpartition(")")[2] for each in self.list_processes()]
+        return sum(int(n) for each in stats for n in each.split()[11:15]) / os.sysconf("SC_CLK_TCK")
+
+
+@contextlib.contextmanager
+def running_demo(program: Sequence[str], directory: Path, *args: str) -> Iterator[RunningDemo]:
+    """Start a demo that keeps its state in `directory`, and stop it afterward."""
+    environment = {**clean_environment(), "XDG_STATE_HOME": str(directory)}
+    command = [*program, "test", "start", "--demo", *args]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield RunningDemo(process, environment)
+        finally:
+            process.terminate()

@@ -1,0 +1,43 @@
+// GPT-2's latest predictions with their outcomes, and its accuracy compared with the hand rule.
+
+import { useState } from "react";
+import type { NodeLearning, RecentPrediction } from "../../logic/api_types.ts";
+import { percent, plural } from "../../logic/format.ts";
+import { pathOf, sumOf } from "../../logic/learning_report.ts";
+import { Table } from "../table.tsx";
+import { State } from "../tiles.tsx";
+
+const ROWS = 6;
+const OUTCOMES = ["wrong", "correct", "2nd choice", "3rd choice", "4th choice"];
+
+export function RecentPredictions({ nodes }: { nodes: NodeLearning[] }) {
+  const [paused, setPaused] = useState<RecentPrediction[] | null>(null);
+  const rows = paused ?? nodes.flatMap((node) => node.predictions).sort((a, b) => b.at_s - a.at_s).slice(0, ROWS);
+  const scores = nodes.flatMap((node) => node.accuracy ?? []);
+  const clicks = sumOf(scores, (each) => each.clicks);
+  const format = (name: "recall" | "rule_recall") => percent(sumOf(scores, (each) => each[name] * each.clicks) / clicks);
+  const model = scores.find((each) => each.model.name)?.model.name;
+  return (
+    <div className="predictions">
+      <Table
+        caption="Recent GPT-2 predictions" note={model && (model === "pretrained" ? "Pretrained model" : "Fine-tuned model")}
+        action={rows.length > 0 && <button type="button" className="quiet" onClick={() => setPaused(paused ? null : rows)}>{paused ? "Resume" : "Pause"}</button>}
+        columns={["Page", "Likeliest next page", "Outcome"]} textColumns={[1]}
+        empty={model ? "Predictions appear when visitors follow links." : `GPT-2 is not running: ${scores[0]?.model.error || "next-page prediction is disabled"}`}
+        rows={rows.map(({ page, predicted, probability, opened, rank }, index) => ({
+          key: String(index),
+          cells: [
+            <span title={page}>{pathOf(page)}</span>,
+            <span title={predicted}><span className="muted">{Math.round(100 * probability)}%</span> {pathOf(predicted)}</span>,
+            <span title={`The visitor opened ${opened || "a page that is not shown"}`}>
+              <State tone={rank === 1 ? "good" : rank ? "neutral" : "warn"} text={OUTCOMES[rank] ?? ""} />
+            </span>,
+          ],
+        }))}
+        footer={clicks > 0 && (
+          <><b>{format("recall")}</b> of {plural(clicks, "click")} since startup went to one of the 4 likeliest pages. With the hand rule alone: {format("rule_recall")}.</>
+        )}
+      />
+    </div>
+  );
+}
