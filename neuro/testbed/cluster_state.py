@@ -44,7 +44,7 @@ class NodeState:
 
     @property
     def ports(self) -> list[int]:
-        """The ports that are assigned to the node."""
+        """The ports that are assigned to the node, in the order of its fields."""
         return [self.edge, self.client, self.raft, self.admin, self.content]
 
     @property

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.config.sections.cluster import DEMO_CLUSTER_NAME
 from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster import READY_DEADLINE_S, LocalCluster
-from neuro.testbed.cluster_state import ClusterState, NodeState
+from neuro.testbed.cluster_state import ClusterState
 from neuro.testbed.demo.origin import Origin
 from neuro.testbed.demo.visitors import simulate_visitors
 from neuro.testbed.detached_processes import ProcessId
@@ -27,6 +27,7 @@ from neuro.testbed.port_reservation import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from neuro.telemetry.schemas.status import Status
     from neuro.testbed.cluster_state import ClusterLocation
 
 NODE_COUNT: Final = 3
@@ -34,6 +35,7 @@ CACHE_MIB: Final = 12
 SITE_PORT: Final = 8080
 DASHBOARD_PORT: Final = 9000
 _POLL_S: Final = 0.2
+_ORIGIN_CHECK_S: Final = 1.0
 _CONFIG: Final = """\
 # A fine-tuning job would occupy a core for minutes. PPO's online learning stays on.
 [prediction]
@@ -82,10 +84,10 @@ class Demo(NamedTuple):
                 report(f"port {port} is in use, so the demo uses {chosen} instead")
             return chosen
 
-        nodes = [
-            NodeState(node.id, *map(choose, (SITE_PORT + node.id, *node.ports[1:])))
-            for node in cluster_port_assignment.plan_default(NODE_COUNT)
-        ]
+        nodes = cluster_port_assignment.plan_default(NODE_COUNT)
+        for node in nodes:
+            node.edge = SITE_PORT + node.id
+            node.edge, node.client, node.raft, node.admin, node.content = map(choose, node.ports)
         port = reserve_port()
         state = ClusterState(
             name=location.name,
@@ -156,11 +158,24 @@ class Demo(NamedTuple):
                 origin.cancel()
 
     async def _send_visitors(self) -> None:
-        nodes = self.cluster.state.nodes
-
-        def is_formed() -> bool:
-            return any(has_discovered_all(self.cluster.status(n.id), len(nodes)) for n in nodes)
-
-        while not await asyncio.to_thread(is_formed):
+        """Start once the cluster has formed. Pause while the user has configured another origin."""
+        state = self.cluster.state
+        ports, host = [node.edge for node in state.nodes], f"localhost:{self.site_port}"
+        while not any(has_discovered_all(each, len(ports)) for each in await self._read_statuses()):
             await asyncio.sleep(_POLL_S)
-        await simulate_visitors([node.edge for node in nodes], f"localhost:{self.site_port}")
+        async with asyncio.TaskGroup() as group:
+            visitors = None
+            while True:
+                urls = {
+                    row["url"] for each in await self._read_statuses() for row in each["origins"]
+                }
+                if urls == {state.origin_url}:
+                    visitors = visitors or group.create_task(simulate_visitors(ports, host))
+                elif visitors is not None:
+                    visitors.cancel()
+                    visitors = None
+                await asyncio.sleep(_ORIGIN_CHECK_S)
+
+    async def _read_statuses(self) -> list[Status]:
+        reads = (asyncio.to_thread(self.cluster.status, n.id) for n in self.cluster.state.nodes)
+        return [each for each in await asyncio.gather(*reads) if each and "origins" in each]

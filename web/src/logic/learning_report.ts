@@ -2,9 +2,8 @@
 
 import type { DecisionSavings, NavigationLink, NodeLearning, SavingsTotal } from "./api_types.ts";
 
-const PAGES_MAX = 13;
 const DEPTH_MAX = 4;
-const PAGES_PER_DEPTH_MAX = 5;
+const PAGES_PER_DEPTH_MAX = 4;
 
 export const sumOf = <T>(items: T[], read: (item: T) => number) => items.reduce((total, item) => total + read(item), 0);
 
@@ -46,7 +45,7 @@ export function selectPaths(links: NavigationLink[], start: string): NavigationL
   const pages = new Map([[start, { depth: 0, probability: 1 }]]);
   const countAt = (depth: number) => [...pages.values()].filter((page) => page.depth === depth).length;
   const chosen: NavigationLink[] = [];
-  while (pages.size < PAGES_MAX) {
+  for (;;) {
     const [best] = links.flatMap((link) => {
       const from = pages.get(link.source);
       if (!from || pages.has(link.target) || countAt(from.depth + 1) >= PAGES_PER_DEPTH_MAX) return [];

@@ -21,7 +21,7 @@ export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
           <b>{signedSeconds(saved_s)}</b>,
         ],
       }))}
-      footer="Estimated on the same requests; negative if the baseline would have saved more. A node uses the baseline while that is better."
+      footer="Estimated on the same requests; negative if the baseline would have saved more. A node returns to the baseline if PPO is clearly worse."
     />
   );
 }
