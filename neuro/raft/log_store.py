@@ -7,7 +7,7 @@ Source: dissertation sections 3.5 and 5.1.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 
 from neuro.raft.types import ENTRY_OVERHEAD_BYTES, Entry, LogIndex, Term
@@ -120,6 +120,12 @@ class LogStore:
             return 0
         base = self.base_index
         return self._totals[high - base] - self._totals[low - base - 1]
+
+    def count_ending_at(self, high: LogIndex, bytes_max: int) -> int:
+        """Return how many consecutive entries that end at `high` fit in `bytes_max`."""
+        check(self.base_index <= high <= self.last_index, "range lies within the log")
+        stop = high - self.base_index
+        return stop - bisect_left(self._totals, self._totals[stop] - bytes_max)
 
     def last_with_term_at_most(self, index: LogIndex, term: Term) -> LogIndex:
         """Return the largest index <= `index` whose term is <= `term`, or else the base index.

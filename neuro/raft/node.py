@@ -346,6 +346,11 @@ class Node:
         base = log.store.base_index
         return SnapshotMeta(base, log.store.term_at(base) or 0, log.configuration_at(base))
 
+    def count_last_applied(self, bytes_max: int) -> int:
+        """Return how many of the log's most recently applied entries fit in `bytes_max`."""
+        log = self._core.log
+        return log.store.count_ending_at(log.applied_index, bytes_max)
+
     def suggest_compaction(self, entry_count_kept: int, catch_up_bytes_max: int) -> LogIndex:
         """Return the index up to which to compact the log, keeping entries for lagging peers.
 

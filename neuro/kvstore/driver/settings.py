@@ -16,8 +16,15 @@ class DriverSettings:
     """A snapshot is taken after this many entries or bytes. It costs as much CPU as a few thousand
     writes, and the log between snapshots is kept in memory.
     """
+    quiet_snapshot_ms: int = 600_000
+    quiet_log_bytes: int = 2 << 20
+    """With few writes, the log would take a day to reach those limits. After this time, it is
+    enough that the new entries use this much memory, and more than the size of the last snapshot.
+    """
     entry_count_kept: int = 5_000
-    """Entries kept after a snapshot, for peers that lag slightly."""
+    """Entries kept after a snapshot, for peers that lag slightly. Fewer are kept if they are larger
+    than both `quiet_log_bytes` and the snapshot.
+    """
     space_reserve_bytes: int = 64 << 20
     """Free disk space below which only commands that free space are accepted."""
     proposals_pending_max: int = 100_000

@@ -30,6 +30,8 @@ repair it. Beyond that, bounding memory matters more, and the corruption is pers
 
 VERIFY_PAUSE_MS: Final = 60_000
 """Minimum interval between verifications of a snapshot that could not be sent to a peer."""
+_ENTRY_OBJECT_BYTES: Final = 200
+"""Memory of the Python objects of a log entry."""
 _log = logging.getLogger("neuro.kvstore")
 
 
@@ -43,7 +45,7 @@ class Snapshotter:
         self._task: asyncio.Task[StoredSnapshot] | None = None
         self._restoring: asyncio.Task[None] | None = None
         self._verifying: asyncio.Task[None] | None = None
-        self._verify_ms = driver.now_ms
+        self._verify_ms = self._begun_ms = driver.now_ms
         self._resume_ms = driver.now_ms
         """No snapshot is due before this time, because the last one failed."""
         self._syncing: asyncio.Task[None] | None = None
@@ -73,9 +75,15 @@ class Snapshotter:
             since >= factor * settings.snapshot_entry_count
             or driver.applier.bytes_since_snapshot >= factor * settings.snapshot_log_bytes
         )
+        if not driver.is_corrupt and driver.now_ms - self._begun_ms >= settings.quiet_snapshot_ms:
+            memory_bytes = driver.applier.bytes_since_snapshot + since * _ENTRY_OBJECT_BYTES
+            is_much |= memory_bytes >= self._choose_quiet_bytes(latest)
         if not is_much or self._task is not None or driver.node.is_installing:
             return False
         return driver.now_ms >= self._resume_ms
+
+    def _choose_quiet_bytes(self, snapshot: StoredSnapshot | None) -> int:
+        return max(self._driver.settings.quiet_log_bytes, snapshot.size_bytes if snapshot else 0)
 
     def begin(
         self, *, is_urgent: bool = False, is_requested: bool = False
@@ -87,7 +95,7 @@ class Snapshotter:
                 entries must not be readable. May use the disk space reserve.
             is_requested: An operator requested the snapshot. May also use the reserve.
         """
-        applier = self._driver.applier
+        applier, self._begun_ms = self._driver.applier, self._driver.now_ms
         meta = self._driver.node.make_snapshot_meta(applier.applied_index)
         control, chunks = applier.freeze()
         store, verify = self._store.write, applier.machine.verify
@@ -191,7 +199,8 @@ class Snapshotter:
         driver.node.set_snapshot(stored.meta)
         entry_count_kept = catch_up_bytes = 0
         if not is_urgent:
-            entry_count_kept = driver.settings.entry_count_kept
+            fitting_count = driver.node.count_last_applied(self._choose_quiet_bytes(stored))
+            entry_count_kept = min(driver.settings.entry_count_kept, fitting_count)
             # Beyond this size, sending the snapshot is faster than sending the log.
             catch_up_bytes = max(driver.settings.snapshot_log_bytes, stored.size_bytes)
         kept = driver.node.suggest_compaction(entry_count_kept, catch_up_bytes)

@@ -233,6 +233,23 @@ async def test_snapshots_compact_the_log_and_the_rest_is_replayed(
     assert group.items(1) == [b"y" * 500] * 1000 + [b"last"]
 
 
+@pytest.mark.parametrize("is_quiet", [True, False])
+async def test_log_with_few_writes_is_compacted_early(
+    make_group: MakeGroup, is_quiet: bool
+) -> None:
+    group = make_group(1, quiet_snapshot_ms=0 if is_quiet else 10**9, quiet_log_bytes=2_000)
+    member = await group.start(1)
+    await group.settled_leader()
+    await asyncio.gather(*(member.propose(b"y") for _ in range(300)))
+    assert (member.applier.bytes_since_snapshot < 2_000) == is_quiet
+    await member.take_snapshot()
+    snapshot, store = member.storage.snapshots.latest, member.node._core.log.store
+    assert snapshot is not None
+    assert 0 < store.base_index < snapshot.meta.index
+    kept_bytes = store.size_bytes(store.base_index + 1, snapshot.meta.index)
+    assert kept_bytes <= max(2_000, snapshot.size_bytes)
+
+
 async def test_members_are_added_promoted_replaced_and_removed(make_group: MakeGroup) -> None:
     group = make_group(3)
     await group.start_all()
