@@ -39,7 +39,7 @@ from neuro.kvstore.mtls.certificates import CertificateError, is_witness, read_i
 from neuro.kvstore.mtls.trust_store import has_signed
 from neuro.kvstore.replica.interfaces import format_member_address, split_member_address
 from neuro.kvstore.server.handlers import parse_flag, parse_number
-from neuro.util.tasks import sleep_until_tick
+from neuro.util.tasks import Watcher
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -260,12 +260,19 @@ class JoinServer:
 
     async def run_admission_loop(self) -> None:
         """While leader, apply the membership changes for redeemed tokens. Runs until canceled."""
+        node, is_busy = self._driver.node, False
+        watcher = Watcher(self._driver.member_changes, POLL_S)
         while True:
-            await sleep_until_tick(POLL_S)
-            if self._driver.node.leader == self._driver.node.id:
-                with contextlib.suppress(NeuroCacheError):  # The next poll or leader retries.
+            await watcher.wait(is_busy=is_busy)
+            is_busy = node.is_change_pending
+            if node.leader == node.id:
+                try:
                     await self.update_keys()
-                await asyncio.gather(*map(self._admit, self._read().known.values()))
+                except NeuroCacheError:  # The next tick or leader retries.
+                    is_busy = True
+                tokens, now_s = self._read().known.values(), int(time.time())
+                is_busy |= any(plan_changes(each, self._configuration, now_s) for each in tokens)
+                await asyncio.gather(*map(self._admit, tokens))
                 await self._delete_expired()
 
     async def update_keys(self) -> None:

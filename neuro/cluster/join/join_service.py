@@ -20,7 +20,7 @@ from neuro.cluster.join.removal_check import RemovalCheck
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import RaftError
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.tasks import Watcher, keep_running
 from neuro.util.units import unmap_ipv4
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class JoinService:
             client_issue=ca.issue_client,
             client_revoke=ca.revoke_client,
         )
-        self._unsubscribe = secrets.watch(partial(self._install_stored_list, ca))
+        self._unsubscribe = secrets.watch(partial(self._on_secrets_change, ca))
         self._install_stored_list(ca)
         self._tasks += [
             keep_running(partial(self._import_ca, ca), "replicate cluster CA"),
@@ -121,6 +121,10 @@ class JoinService:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_sendall(client, response)
 
+    def _on_secrets_change(self, ca: ManagedCa) -> None:
+        self._driver.member_changes.notify()  # The join tokens may have changed.
+        self._install_stored_list(ca)
+
     def _install_stored_list(self, ca: ManagedCa) -> None:
         state = ca.find()
         if state is None or state.key_list is None or state is self._installed:
@@ -134,9 +138,10 @@ class JoinService:
             _log.warning("saving cluster CA key failed", extra={"reason": str(error)})
 
     async def _block_abandoned_ids(self, server: JoinServer) -> None:
+        watcher = Watcher(self._driver.member_changes, POLL_S)
         while True:
             self._transport.block_nodes(server.list_abandoned_ids())
-            await sleep_until_tick(POLL_S)
+            await watcher.wait()
 
     async def _import_ca(self, ca: ManagedCa) -> None:
         while (state := ca.find()) is None or state.key_list is None:

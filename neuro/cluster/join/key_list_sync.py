@@ -35,7 +35,7 @@ from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.kvstore.transport import DialState
-from neuro.util.tasks import finish_in_thread, sleep_until_tick
+from neuro.util.tasks import Watcher, finish_in_thread
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
@@ -84,6 +84,7 @@ class KeyListSync:
         self._transport.channel_factory.accept_keys(key_list)
         self._is_unsaved.set()
         self.has_changed.set()
+        self._driver.member_changes.notify()
 
     def receive(self, request: JoinRequest) -> bool:
         """Handle a pushed list, and return whether this member now has it or a newer one."""
@@ -108,9 +109,11 @@ class KeyListSync:
 
     async def run_leader_watch(self) -> None:
         """Record when this member last had a leader, until canceled."""
+        node, watcher = self._driver.node, Watcher(self._driver.member_changes, POLL_S)
         while True:
-            await asyncio.sleep(RETRY_S)
-            if self._driver.node.leader:
+            had_leader = bool(node.leader)
+            await watcher.wait()
+            if had_leader or node.leader:
                 self._had_leader_s = time.monotonic()
 
     async def run_save_loop(self) -> None:
@@ -131,13 +134,14 @@ class KeyListSync:
     async def run_push_loop(self) -> None:
         """Push the list to each member that lacks it or cannot be connected to, until canceled."""
         pushes: dict[int, asyncio.Task[None]] = {}
+        watcher = Watcher(self._driver.member_changes, POLL_S)
         async with asyncio.TaskGroup() as group:
             while True:
-                await sleep_until_tick(POLL_S)
+                await watcher.wait(is_busy=bool(pushes))
                 node, key_list = self._driver.node, self.current
+                pushes = {peer: task for peer, task in pushes.items() if not task.done()}
                 if key_list is None or node.is_removed:
                     continue
-                pushes = {peer: task for peer, task in pushes.items() if not task.done()}
                 links = self._transport.peers()
                 failing = {link.node for link in links if link.state is DialState.WAITING}
                 for peer in {*node.configuration.members()} - {node.id, *pushes}:

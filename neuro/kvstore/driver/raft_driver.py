@@ -114,7 +114,7 @@ class Driver(Generic[ResultT]):
         self.waiters: Waiters[ResultT] = Waiters()
         self.vote_gate = VoteGate(storage.identity, bootstrap.initial_members)
         self.listeners: tuple[ReplicaListener, ...] = ()
-        self.member_changes = Changes()  # Notified when the configuration or the leader changes.
+        self.member_changes = Changes()  # The configuration, the leader or the members' keys.
         self.leader_change_count = self.restore_count = 0
         self.client_port = 0  # 0 until the client API is listening.
         self.ended: asyncio.Future[str] = self.loop.create_future()
