@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from array import array
 from pathlib import Path
 
@@ -205,6 +206,23 @@ async def test_file_has_no_personal_or_erased_url(tmp_path: Path) -> None:
     assert narrowed.count_next("/a") == {}
 
 
+async def test_save_makes_no_copy_of_the_table(tmp_path: Path) -> None:
+    site, count = Visitors(), 4_000
+    for number in range(count):
+        url = site.objects.add(HOST + b"/%d/" % number + b"page/" * 40, is_document=False)
+        site.urls.restore_url(url, [1] * 8)
+    file = await open_file(tmp_path, site)
+    file.is_unsaved = True
+    tracemalloc.start()
+    try:
+        assert await file.save()
+        assert tracemalloc.get_traced_memory()[1] < (tmp_path / FILE_NAME).stat().st_size / 2
+    finally:
+        tracemalloc.stop()
+    await open_file(tmp_path, restored := Visitors())
+    assert len(restored.urls) == count
+
+
 async def test_damaged_file_is_ignored_and_replaced(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -218,7 +236,7 @@ async def test_damaged_file_is_ignored_and_replaced(
         [HOST + b"/a", True, 0, 0, [], numbers, []],
         None,
     ):
-        table_file._write_body(tmp_path / FILE_NAME, msgpack.packb(row))
+        table_file._write_body(tmp_path / FILE_NAME, [msgpack.packb(row)])
         if row is None:
             (tmp_path / FILE_NAME).write_bytes(b"neurocache")
         caplog.clear()

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
+from collections.abc import Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 _BLOCK_BYTES = 512  # The unit of st_blocks on every file system.
 
@@ -15,9 +18,16 @@ def replace_file(path: Path, content: bytes) -> None:
     Raises:
         OSError: The file cannot be written.
     """
+    with replacing_file(path) as file:
+        file.write(content)
+
+
+@contextlib.contextmanager
+def replacing_file(path: Path) -> Iterator[BinaryIO]:
+    """Like `replace_file`, for content that is written in parts."""
     temporary = path.with_name(path.name + ".new")
     with temporary.open("wb") as file:
-        file.write(content)
+        yield file
         file.flush()
         os.fsync(file.fileno())
     temporary.replace(path)

@@ -2,12 +2,14 @@
 
 It has a format tag, a CRC-32 and one MessagePack array per URL. It contains no sessions, no client
 IDs, and no URL that only one client has requested. Request times are rounded to 10 minutes. The
-table is read and written in small steps, so that the event loop stays responsive.
+table is read and written in small steps, so that the event loop stays responsive. A save
+holds only one step in memory, because the heap would keep the size of a complete copy.
 """
 
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
 import zlib
 from functools import partial
@@ -15,10 +17,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from neuro.engine.storage.atomic_files import replace_file
+from neuro.engine.storage.atomic_files import replacing_file
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
     from neuro.learning.sessions.object_reader import ObjectReader
@@ -75,9 +78,8 @@ class TableFile:
                 return True
             self.is_unsaved, is_saved, pause_s = False, False, SAVE_S_MAX
             try:
-                body = await self._encode()
-                await finish_in_thread(partial(_write_body, self._file, body))
-                is_saved, pause_s = True, max(SAVE_S_MIN, len(body) / SAVED_BYTES_PER_S)
+                size_bytes = await self._write(self._file)
+                is_saved, pause_s = True, max(SAVE_S_MIN, size_bytes / SAVED_BYTES_PER_S)
             except OSError as error:
                 _log.warning("counts not saved", extra={"reason": str(error)})
             finally:
@@ -105,26 +107,35 @@ class TableFile:
                 file.unlink()
         return len(found)
 
-    async def _encode(self) -> bytes:
-        urls = self._urls.list_shared()
+    async def _write(self, file: Path) -> int:
+        """Write in a thread, which has the event loop encode each step. Return the size."""
+        loop, urls = asyncio.get_running_loop(), self._urls.list_shared()
         if len(urls) > URLS_MAX:
             urls = sorted(urls, key=lambda url: -url.visits)[:URLS_MAX]
-        rows = []
-        for count, url in enumerate(urls, 1):
+        if not urls and not await asyncio.to_thread(file.exists):
+            return 0
+        steps = (
+            self._encode(urls[i : i + URLS_AT_ONCE]) for i in range(0, len(urls), URLS_AT_ONCE)
+        )
+        parts = (asyncio.run_coroutine_threadsafe(step, loop).result() for step in steps)
+        return await finish_in_thread(partial(_write_body, file, parts))
+
+    async def _encode(self, urls: list[Url]) -> bytes:
+        rows, packer = [], msgpack.Packer()
+        for url in urls:
             url_id, (visits, requested_s, *numbers), relations = self._urls.export_url(url)
             numbers = [visits, requested_s // _TIME_STEP_S * _TIME_STEP_S, *numbers]
             head = url.key, url.is_document, url.size_bytes, max(0.0, url.ttl_s)
-            rows.append(msgpack.packb((*head, url_id, numbers, relations)))
-            if count % URLS_AT_ONCE == 0:
-                await asyncio.sleep(0)
+            rows.append(packer.pack((*head, url_id, numbers, relations)))
         return b"".join(rows)
 
     async def _restore(self, body: bytes) -> None:
         """Read the rows twice, because counts refer to URLs in later rows."""
         by_saved_id: dict[int, Url] = {}
         for restore in (self._restore_url, self._restore_counts):
-            rows = msgpack.Unpacker(max_array_len=_ITEMS_MAX, max_buffer_size=BYTES_MAX)
-            rows.feed(body)
+            rows = msgpack.Unpacker(
+                io.BytesIO(body), max_array_len=_ITEMS_MAX, max_buffer_size=BYTES_MAX
+            )
             try:
                 for count, row in enumerate(rows, 1):
                     restore(row, by_saved_id)
@@ -151,19 +162,26 @@ class TableFile:
             self._urls.restore_counts(by_saved_id[url_id], relations, by_saved_id)
 
 
-def _make_header(body: bytes) -> bytes:
-    return _TAG + zlib.crc32(body).to_bytes(4)
+def _make_header(checksum: int) -> bytes:
+    return _TAG + checksum.to_bytes(4)
 
 
 def _read_body(file: Path) -> bytes:
     with file.open("rb") as stream:
-        header, body = stream.read(len(_make_header(b""))), stream.read(BYTES_MAX)
-    if header != _make_header(body):
+        header, body = stream.read(len(_make_header(0))), stream.read(BYTES_MAX)
+    if header != _make_header(zlib.crc32(body)):
         raise ValueError("wrong format tag or checksum")
     return body
 
 
-def _write_body(file: Path, body: bytes) -> None:
-    if body or file.exists():
-        file.parent.mkdir(exist_ok=True)
-        replace_file(file, _make_header(body) + body)
+def _write_body(file: Path, parts: Iterable[bytes]) -> int:
+    file.parent.mkdir(exist_ok=True)
+    checksum = size_bytes = 0
+    with replacing_file(file) as stream:
+        stream.write(_make_header(checksum))
+        for part in parts:
+            checksum = zlib.crc32(part, checksum)
+            size_bytes += stream.write(part)
+        stream.seek(0)
+        stream.write(_make_header(checksum))
+    return size_bytes
