@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from neuro.engine.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
 from neuro.origins.client_networks import networks_of
+from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -61,10 +62,11 @@ class ExpiringMap(Generic[T]):
     Entries are dropped earlier if the map is full.
     """
 
-    def __init__(self, ttl_s: float) -> None:
+    def __init__(self, ttl_s: float, kind: type[T] | None = None) -> None:
+        """With the `kind` of a `RecordTable`, an entry takes about 1/5 of the memory."""
         self._half_s = ttl_s / 2
-        self._new: dict[int, T] = {}
-        self._old: dict[int, T] = {}
+        self._kind = kind
+        self._new, self._old = self._make_table(), self._make_table()
         self._rotated_s = 0.0
 
     def __len__(self) -> int:
@@ -73,20 +75,25 @@ class ExpiringMap(Generic[T]):
     def get(self, name: int, now_s: float) -> T | None:
         """Return the value for a key, or None if it is missing or expired."""
         self._age(now_s)
-        return self._new.get(name, self._old.get(name))
+        return self._old.get(name) if (value := self._new.get(name)) is None else value
 
     def put(self, name: int, value: T, now_s: float) -> None:
         """Store a value and restart its expiry time."""
         self._age(now_s)
-        self._old.pop(name, None)
+        if self._old.get(name) is not None:
+            del self._old[name]
         self._new[name] = value
         if 2 * len(self._new) >= REMEMBERED_MAX:
-            self._old, self._new, self._rotated_s = self._new, {}, now_s
+            self._old, self._new, self._rotated_s = self._new, self._make_table(), now_s
+
+    def _make_table(self) -> dict[int, T] | RecordTable[T]:
+        return {} if self._kind is None else RecordTable(self._kind, REMEMBERED_MAX)
 
     def _age(self, now_s: float) -> None:
         halves, rest_s = divmod(now_s - self._rotated_s, self._half_s)
         if halves >= 1:
-            self._old, self._new = self._new if halves == 1 else {}, {}
+            self._old = self._new if halves == 1 else self._make_table()
+            self._new = self._make_table()
             self._rotated_s = now_s - rest_s
 
 
@@ -148,8 +155,8 @@ class ClientHistory:
         self._clock = clock
         self.cookies = QueueCookies(clock)
         # Separate tables, so that a flood of one-time clients cannot evict returning clients.
-        self._seen: ExpiringMap[int] = ExpiringMap(2 * DAY_S)
-        self._returning: ExpiringMap[bool] = ExpiringMap(7 * DAY_S)
+        self._seen = ExpiringMap(2 * DAY_S, int)
+        self._returning = ExpiringMap(7 * DAY_S, bool)
         self._shed_at: ExpiringMap[float] = ExpiringMap(240.0)
         self._retried: ExpiringMap[bool] = ExpiringMap(3_600.0)
         self._holders: ExpiringMap[tuple[int, ...]] = ExpiringMap(3_600.0)

@@ -8,6 +8,7 @@ recorded, because the engine serves them without Python.
 from __future__ import annotations
 
 from collections import OrderedDict
+from sys import intern
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class DecisionLog:
         known = self._events.pop(name, ())
         if len(known) >= self._events_max:
             known = known[1:]
+        cache_status, reason = intern(cache_status), intern(reason)
         event = Decision(self._clock.wall_ms(), cache_status, reason, status, origin, causes)
         self._events[name] = (*known, event)
         if len(self._events) > self._keys_max:

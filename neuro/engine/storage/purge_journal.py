@@ -64,6 +64,7 @@ class PurgeJournal:
         self._lock = threading.Lock()
         self._failure: OSError | None = None
         self.records: list[PurgeRecord] = []
+        """The records that the file had when it was opened, until the first compaction."""
         self.is_damaged = False
         self._size_bytes = self._load(path.read_bytes() if path.exists() else b"")
         self._synced_sequence = self._next_sequence - 1
@@ -154,7 +155,6 @@ class PurgeJournal:
                 self._failure = error
                 raise
             self._size_bytes += len(encoded)
-            self.records.append(record)
             return record
 
     def make_record(self, kind: int, payload: bytes) -> PurgeRecord:
@@ -211,7 +211,7 @@ class PurgeJournal:
             self._file.seek(len(content))
             self._size_bytes = len(content)
             self._synced_sequence = self._next_sequence - 1
-            self.records = records
+            self.records = []
             self.is_damaged = False
             self._failure = None
 

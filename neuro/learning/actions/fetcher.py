@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 _NODE_PATH_PREFIX: Final = b"/.neurocache/"
 """Prefix of the paths that the node serves itself; they never reach an origin."""
-PUBLIC_KEYS_MAX: Final = 32_768
+PUBLIC_KEYS_MAX: Final = 8_192
 PUBLIC_KEY_BYTES_MAX: Final = 256
 """Limits on the keys for which the result of the site's rules is remembered."""
 UNFETCHABLE_S: Final = 10.0

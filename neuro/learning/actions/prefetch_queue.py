@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import primary_of
 from neuro.learning.stale.change_history import url_pattern
+from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.prediction import FetchQueue
@@ -38,7 +39,7 @@ delay. At an idle origin, some pages take twice as long as others too.
 CLEARLY_SLOWER_THAN: Final = 6.0
 """Multiple of the baseline from which one response is enough."""
 BASELINES_MAX: Final = 16_384
-"""Baseline latencies of URLs and URL patterns (about 3 MB), evicted in LRU order."""
+"""Baseline latencies of URLs and URL patterns (about 0.3 MB)."""
 _BASELINE_RISE: Final = 0.02
 _BASELINE_FALL: Final = 0.1
 """Weights of a slower and of a faster response in a baseline, which follows lasting changes."""
@@ -108,7 +109,7 @@ class PrefetchQueue:
         self._waiting: dict[bytes, PrefetchRequest] = {}
         self._running: set[bytes] = set()
         self._clients: OrderedDict[int, tuple[float, int]] = OrderedDict()
-        self._baselines_s: OrderedDict[int, float] = OrderedDict()
+        self._baselines_s = RecordTable(float, BASELINES_MAX)
         self.origins: dict[str, OriginWindow] = {}
         self.rejected: dict[str, int] = {"twice": 0, "full": 0, "client": 0, "paused": 0, "late": 0}
         """Dropped requests by reason."""
@@ -244,14 +245,12 @@ class PrefetchQueue:
         expected_s = latency_s
         for name in (url_pattern(url.split(b"/", 3)[-1]), url):
             slot = hash((request.origin, status, name))
-            if (baseline_s := self._baselines_s.pop(slot, None)) is None:
+            if (baseline_s := self._baselines_s.get(slot)) is None:
                 baseline_s = latency_s
             else:
                 expected_s = baseline_s
             weight = _BASELINE_RISE if latency_s > baseline_s else _BASELINE_FALL
             self._baselines_s[slot] = baseline_s + weight * (latency_s - baseline_s)
-            if len(self._baselines_s) > BASELINES_MAX:
-                self._baselines_s.popitem(last=False)
         return expected_s
 
     def _advance_clock(self, now_s: float) -> None:
@@ -277,6 +276,9 @@ class PrefetchQueue:
         if now_s - begun_s >= self._client_window_s:
             begun_s, count = now_s, 0
         self._clients[client] = (begun_s, count + 1)
-        if len(self._clients) > _CLIENTS_MAX:
+        while (
+            len(self._clients) > _CLIENTS_MAX
+            or now_s - next(iter(self._clients.values()))[0] > self._client_window_s
+        ):
             self._clients.popitem(last=False)
         return count < CLIENT_FETCHES_MAX

@@ -23,6 +23,7 @@ from zlib import crc32
 from neuro.learning.actions.prefetch_budget import Outcomes
 from neuro.learning.actions.refresh_history import REFRESH, REPEATS_MAX, RequestHistory
 from neuro.learning.ppo.learner import Learner
+from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -177,7 +178,7 @@ class RefreshAhead:
         self._budget = budget
         self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
         self._order: list[tuple[float, int, TrackedObject]] = []
-        self._histories: OrderedDict[int, RequestHistory] = OrderedDict()
+        self._histories = RecordTable(RequestHistory, objects_max)
         """By key hash. They outlast the tracking of an object."""
         self._mean_latency_s = 0.0
         self._entered = self._swept = 0
@@ -289,6 +290,7 @@ class RefreshAhead:
         self._mean_latency_s += (latency_s - self._mean_latency_s) * weight
         if (history := self._histories.get(hash(key))) is not None:
             history.latency_s = latency_s
+            self._histories[hash(key)] = history
 
     def record_failed(self, due: DueRefresh) -> None:
         """Record a refresh without a usable response, and charge its cost."""
@@ -357,7 +359,7 @@ class RefreshAhead:
         is_popular = history.is_popular(state, hits, activity)
         if hits:
             history.add_lifetime(state, hits, requested_s)
-            self._store_history(state.key, history)
+            self._histories[hash(state.key)] = history
         tracked.is_over = True
         self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
         # Requests within the stale window would not wait, so they add no benefit.
@@ -433,12 +435,6 @@ class RefreshAhead:
             if tracked.record is None:  # The budget would have stopped the other policy too.
                 choice = choice._replace(baseline_acts=False, learned_acts=False, acts=False)
         return _Forecast(forecast.cell, forecast.until_s, choice, forecast.benefit)
-
-    def _store_history(self, key: bytes, history: RequestHistory) -> None:
-        self._histories[hash(key)] = history
-        self._histories.move_to_end(hash(key))
-        if len(self._histories) > self._objects_max:
-            self._histories.popitem(last=False)
 
     def _find_requested_s(self, tracked: TrackedObject, hits: int) -> float:
         """Return the time of the last of an object's `hits`, or infinity if there were none."""

@@ -12,6 +12,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
+import msgpack
+
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.headers import Headers
@@ -43,9 +45,9 @@ ANCHORS_MAX: Final = 256
 LINK_BYTES_MAX: Final = 1_024
 NEW_SUBRESOURCES_MAX: Final = 512
 KNOWN_VISITS: Final = 4
-LINK_MEMORY_SHARE: Final = 1 / 4
+LINK_MEMORY_SHARE: Final = 1 / 6
 """Memory for the links of recent pages as text, relative to that of the counts."""
-_LINK_OVERHEAD_BYTES: Final = 48
+_PAGE_OVERHEAD_BYTES: Final = 144
 
 
 class PageReader:
@@ -60,8 +62,9 @@ class PageReader:
         self._objects = objects
         self._excluded = excluded
         self._new_subresources: list[str] = []
-        self._links: OrderedDict[bytes, tuple[bytes, ...]] = OrderedDict()
+        self._links: OrderedDict[bytes, bytes] = OrderedDict()  # MessagePack arrays.
         self._link_bytes = 0
+        self._packer = msgpack.Packer(buf_size=LINK_BYTES_MAX)
 
     def classify(self, url: Url, header_lines: bytes) -> None:
         """Mark what a newly cached object of a URL needs, before the URL is updated from it."""
@@ -101,9 +104,10 @@ class PageReader:
 
     def get_links(self, page: Url) -> tuple[bytes, ...] | None:
         """Return the cache keys of a page's links in document order, or None if not remembered."""
-        if (links := self._links.get(page.key)) is not None:
-            self._links.move_to_end(page.key)
-        return links
+        if (packed := self._links.get(page.key)) is None:
+            return None
+        self._links.move_to_end(page.key)
+        return tuple(msgpack.unpackb(packed))
 
     def read_links(self, page: Url, handle: int) -> tuple[bytes, ...]:
         """Like `get_links`, but read them from a cached version of the page."""
@@ -158,15 +162,15 @@ class PageReader:
         links = tuple(key for key in keys if key != page.key and len(key) <= LINK_BYTES_MAX)
         self._urls.set_links(page, [self._slab.hash(key)[0] for key in links])
         self._drop_links(page.key)
-        self._links[page.key] = links
-        self._link_bytes += _count_bytes(page.key, links)
+        self._links[page.key] = packed = self._packer.pack(links)
+        self._link_bytes += _count_bytes(page.key, packed)
         while self._link_bytes > LINK_MEMORY_SHARE * self._urls.bytes_max:
             self._drop_links(next(iter(self._links)))
         return links
 
     def _drop_links(self, key: bytes) -> None:
-        if (links := self._links.pop(key, None)) is not None:
-            self._link_bytes -= _count_bytes(key, links)
+        if (packed := self._links.pop(key, None)) is not None:
+            self._link_bytes -= _count_bytes(key, packed)
 
 
 def read_start(pinned: Object, bytes_max: int = HTML_BYTES_MAX) -> bytes:
@@ -177,5 +181,5 @@ def read_start(pinned: Object, bytes_max: int = HTML_BYTES_MAX) -> bytes:
     return start
 
 
-def _count_bytes(key: bytes, links: tuple[bytes, ...]) -> int:
-    return len(key) + sum(map(len, links)) + _LINK_OVERHEAD_BYTES * (len(links) + 4)
+def _count_bytes(key: bytes, packed: bytes) -> int:
+    return len(key) + len(packed) + _PAGE_OVERHEAD_BYTES

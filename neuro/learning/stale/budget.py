@@ -17,7 +17,6 @@ Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass
 from math import exp, expm1, inf
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -31,6 +30,7 @@ from neuro.learning.stale.change_history import (
     ChangeHistory,
     ChangeTables,
 )
+from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
     from neuro.learning.stale.change_history import CachedCopy
@@ -50,7 +50,7 @@ CAPACITY_MIN: Final = 10.0
 CAPACITY_WINDOW_S: Final = 600.0
 """The bucket holds this period's income, so that savings cannot pay for a later burst."""
 HISTORIES_MAX: Final = 32_768
-"""Per-object histories kept (about 7 MB, LRU). Other objects use the rate of their kind."""
+"""Per-object histories kept (about 1.3 MB). Other objects use the rate of their kind."""
 
 _KIND_WEIGHT: Final = 1.0
 _OWN_WEIGHT: Final = 0.5
@@ -152,7 +152,7 @@ class StalenessState:
     def __init__(self, learner: Learner | None = None) -> None:
         self.learner = learner or Learner(DURATION)
         self.tables = ChangeTables()
-        self.histories: OrderedDict[int, _Rate] = OrderedDict()
+        self.histories = RecordTable(_Rate, HISTORIES_MAX)
         self._latency_s, self._latency_count = 0.0, 0
 
     def weigh_latency(self, latency_s: float) -> float:
@@ -316,12 +316,10 @@ class StalenessBudget:
         if own is None or own.in_a_row < _VOLATILE:
             for rate in (self._site, self._find_kind(cached, own)):
                 rate.record(age_s, _REMEMBERED, is_changed=is_changed)
-        own = histories[cached.url_hash] = own or _Rate()
-        histories.move_to_end(cached.url_hash)
-        if len(histories) > HISTORIES_MAX:
-            histories.popitem(last=False)
+        own = own or _Rate()
         own.record(age_s, _OWN_REMEMBERED, is_changed=is_changed)
         own.in_a_row = own.in_a_row + 1 if is_changed else 0
+        histories[cached.url_hash] = own
 
     def record_edit(self, url_hash: int | None, now_s: float) -> None:
         """Record a purge or a write request such as POST, which suggests that the site was edited.
@@ -334,6 +332,7 @@ class StalenessBudget:
         """
         if url_hash is not None and (own := self._node.histories.get(url_hash)) is not None:
             own.changes += 1
+            self._node.histories[url_hash] = own
         is_same_edit = 0 <= now_s - self._touched_s < 1
         if not is_same_edit and self._touches >= 1:
             self._touches, self._touched_s, is_same_edit = self._touches - 1, now_s, True

@@ -10,12 +10,12 @@ in TTLs, so that a policy does not depend on a site's time scale.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from dataclasses import dataclass
 from math import log, log1p
 from typing import Final, NamedTuple
 
 from neuro.learning.ppo.learner import Decision
+from neuro.util.record_table import RecordTable
 
 KINDS: Final = ("page", "code", "media", "data")
 """Content kinds: documents; styles, scripts and fonts; images, audio and video; the rest."""
@@ -31,7 +31,7 @@ DURATION: Final = Decision(
 """Whether to serve an expired object stale. It succeeds if the object is unchanged."""
 PATTERNS_MAX: Final = 4_096
 OBJECTS_MAX: Final = 32_768
-"""URL patterns and objects with counts, per node (about 10 MB, LRU)."""
+"""URL patterns and objects with counts, per node (about 2 MB)."""
 
 _PRIOR_CHANGES: Final = 0.003
 """Changes per TTL of a kind without revalidations: about one a day if the TTL is 5 minutes."""
@@ -91,8 +91,8 @@ class ChangeTables:
     """A node's counts per URL pattern and per object. All sites share them and their bounds."""
 
     def __init__(self) -> None:
-        self.patterns: OrderedDict[int, _Counts] = OrderedDict()
-        self.objects: OrderedDict[int, _Counts] = OrderedDict()
+        self.patterns = RecordTable(_Counts, PATTERNS_MAX)
+        self.objects = RecordTable(_Counts, OBJECTS_MAX)
 
 
 class ChangeHistory:
@@ -109,8 +109,8 @@ class ChangeHistory:
         features = [log(age_s / ttl_s / _TYPICAL_AGE_TTLS) / 2, *describe_object(cached)]
         for counts in (
             self._kinds[cached.kind],
-            self._tables.patterns.get(hash((self, cached.pattern)), _NO_COUNTS),
-            self._tables.objects.get(cached.url_hash, _NO_COUNTS),
+            self._tables.patterns.get(hash((self, cached.pattern))) or _NO_COUNTS,
+            self._tables.objects.get(cached.url_hash) or _NO_COUNTS,
         ):
             rate = (counts.changes + _PRIOR_WEIGHT) / (counts.watched_s + _PRIOR_WEIGHT / rate)
             has_changed = counts.changes > 0
@@ -127,11 +127,10 @@ class ChangeHistory:
 
     def record(self, cached: CachedCopy, now_s: float, prior: float, *, is_changed: bool) -> None:
         """Count a revalidation. `prior` is from `describe`, before its result was known."""
-        for counts in (
-            self._kinds[cached.kind],
-            _touch(self._tables.patterns, hash((self, cached.pattern)), PATTERNS_MAX),
-            _touch(self._tables.objects, cached.url_hash, OBJECTS_MAX),
-        ):
+        tables, pattern_hash = self._tables, hash((self, cached.pattern))
+        of_pattern = tables.patterns.get(pattern_hash) or _Counts()
+        of_object = tables.objects.get(cached.url_hash) or _Counts()
+        for counts in (self._kinds[cached.kind], of_pattern, of_object):
             if is_changed:
                 counts.changes += 1
                 counts.changed_s = now_s
@@ -144,12 +143,4 @@ class ChangeHistory:
             if counts.revalidations >= _REMEMBERED:
                 counts.changes, counts.watched_s = counts.changes / 2, counts.watched_s / 2
                 counts.revalidations //= 2
-
-
-def _touch(table: OrderedDict[int, _Counts], key: int, count_max: int) -> _Counts:
-    if (counts := table.get(key)) is not None:
-        table.move_to_end(key)
-        return counts
-    if len(table) >= count_max:
-        table.popitem(last=False)
-    return table.setdefault(key, _Counts())
+        tables.patterns[pattern_hash], tables.objects[cached.url_hash] = of_pattern, of_object

@@ -153,6 +153,8 @@ def test_one_client_makes_the_node_fetch_only_so_much() -> None:
     assert sum(taken) == CLIENT_FETCHES_MAX
     assert queue.offer(want(200, client=8), 0) is None
     assert queue.offer(want(201, client=7), CLIENT_WINDOW_S) is None
+    assert queue.offer(want(202, client=9), 2 * CLIENT_WINDOW_S - 1) is None
+    assert list(queue._clients) == [7, 9]  # A window that has ended takes no memory.
 
 
 def test_what_is_too_late_is_not_fetched() -> None:
