@@ -1,9 +1,12 @@
 # PyInstaller spec for the one-directory build. packaging/freeze.py runs it and sets NEUROCACHE_FREEZE_SITE to the
 # directory where the wheel is installed, because freezing an editable install produces a program that crashes at startup.
 
+import ast
 import os
+import sys
 from pathlib import Path
 
+from PyInstaller.config import CONF
 from PyInstaller.utils.hooks import collect_data_files, collect_submodules, copy_metadata
 
 SITE = os.environ["NEUROCACHE_FREEZE_SITE"]
@@ -34,6 +37,20 @@ analysis = Analysis(
     ],
     noarchive=False,
 )
+
+# Docstrings stay in a node's memory. `-OO` would also remove assertions, the help of the commands and the API reference.
+# Those of classes are kept, because settings and schemas use them.
+UNDOCUMENTED = {*sys.stdlib_module_names, "neuro", "anyio", "click", "fastapi", "pydantic", "pydantic_core", "typer"}
+DOCUMENTED = ("neuro.admin", "neuro.cli", "neuro.learning.estimate", "neuro.learning.train")
+
+compiled = CONF["code_cache"][id(analysis.pure)]
+for name, source, _ in analysis.pure:
+    if name.partition(".")[0] in UNDOCUMENTED and not name.startswith(DOCUMENTED) and source.endswith(".py"):
+        tree = ast.parse(Path(source).read_bytes())
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Module | ast.FunctionDef | ast.AsyncFunctionDef) and ast.get_docstring(node):
+                node.body = node.body[1:] or [ast.copy_location(ast.Pass(), node.body[0])]
+        compiled[name] = compile(tree, source, "exec", dont_inherit=True)
 
 # Drop PyInstaller's runtime hooks that the program does not need. They take half of the time of `--help`.
 UNUSED = ("pyi_rth_inspect", "pyi_rth_multiprocessing", "pyi_rth_pkgutil")

@@ -13,6 +13,8 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 from starlette.routing import Route
 
+from neuro.util.unpacked_program import is_unpacked
+
 if TYPE_CHECKING:
     from starlette.requests import Request
 
@@ -33,9 +35,10 @@ The node's status is also available <a href="api/v1/status">as JSON</a>."""
 def make_static_routes() -> list[Route]:
     """Return the routes for the dashboard's HTML page and assets.
 
-    The files are read into memory once, as soon as a complete build exists.
+    The files are read into memory once, as soon as a complete build exists. The single binary
+    waits for the first request, because no upgrade replaces its files.
     """
-    files = _read_files()
+    files = {} if is_unpacked() else _read_files()
 
     async def get_file(request: Request) -> Response:
         if not files:

@@ -9,6 +9,7 @@ A node without peers writes to its cache directly. In a cluster, `object_cluster
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import logging
 import mimetypes
@@ -93,7 +94,7 @@ _REMOTE_WRITE_DENIED: Final = (
     "`--token-file FILE`"
 )
 _FORM: Final = b"application/x-www-form-urlencoded"
-_TYPES: Final = mimetypes.MimeTypes(filenames=())  # Built-in table: the same on every host.
+_load_types: Final = functools.cache(mimetypes.MimeTypes)  # The same table on every host.
 KEY_BYTES_MAX: Final = 2_048
 """Longest key. Percent-encoded once more, it still fits in the request line to a peer."""
 MEMORY_BYTES_MAX: Final = 262_144
@@ -529,7 +530,7 @@ def _content_type(exchange: ClientExchange) -> bytes:
     if given and given.partition(b";")[0].strip().lower() != _FORM:
         return given
     path = exchange.request.key.decode("latin-1")
-    guessed, encoding = _TYPES.guess_type(path, strict=True)
+    guessed, encoding = _load_types().guess_type(path, strict=True)
     if guessed is None or encoding is not None:
         return b"application/octet-stream"
     return guessed.encode("ascii")

@@ -43,6 +43,7 @@ from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_
 from neuro.util.listener import bind_listener, describe_bind_error
 from neuro.util.tasks import wait_until
 from neuro.util.units import Address, format_size_bytes
+from neuro.util.unpacked_program import is_unpacked
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -236,7 +237,10 @@ def import_lazy_modules(config: Config) -> None:
         names += [*_CLUSTER_MODULES, "neuro.cluster.lifecycle.raft_control_plane"]
         names += [f"neuro.kvstore.transport.{config.cluster.transport}"]
     if config.https.certificates == ACME or config.cluster.managed_ca:
-        names += ["neuro.tls.acme_issuer", "netrc"]  # Its HTTP client imports the latter.
+        names += ["neuro.tls.acme_issuer"]
+        # A revision may enable ACME later, and only the single binary keeps its files until then.
+        if config.https.certificates == ACME or not is_unpacked():
+            names += ["neuro.tls.acme_client", "netrc"]  # Its HTTP client imports the latter.
     for name in names:
         importlib.import_module(name)
 

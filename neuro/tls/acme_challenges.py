@@ -6,9 +6,11 @@ them. DNS-01 is delegated to the DNS service; `dns_challenge` handles zones at o
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.settings import Certificate
+from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -16,12 +18,41 @@ if TYPE_CHECKING:
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
-    from neuro.tls.acme_client import ChallengeResponse
 
+HTTP_01: Final = "http-01"
+TLS_ALPN_01: Final = "tls-alpn-01"
+DNS_01: Final = "dns-01"
+METHODS: Final = (HTTP_01, TLS_ALPN_01)
+"""Challenge types that a web server can complete without DNS."""
 PREFIX: Final = "acme-challenge/"
 _HTTP: Final = "acme-challenge/http/"
 _TLS: Final = "acme-challenge/tls/"
 _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
+
+
+class AcmeFailed(NeuroCacheError):
+    """An ACME operation failed.
+
+    Attributes:
+        is_limited: Whether the server reported a rate limit.
+        is_counted: Whether the server rejected the request. A few rejections block the name for
+            hours.
+    """
+
+    code = "acme_failed"
+    is_limited: bool = False
+    is_counted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ChallengeResponse:
+    """ACME challenge response: `text` for HTTP-01 and DNS-01, or a TLS-ALPN-01 certificate."""
+
+    name: str
+    token: str
+    text: bytes = b""
+    certificate: Certificate | None = None
+    is_in_dns: bool = False
 
 
 class ChallengeResponses:

@@ -9,7 +9,6 @@ Source: RFC 8555; RFC 8737 (TLS-ALPN-01); RFC 9773 (renewal information).
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,17 +25,18 @@ from josepy.util import ComparableECKey
 
 import neuro
 from neuro.engine.settings import Certificate
-from neuro.errors import NeuroCacheError
+from neuro.tls.acme_challenges import (
+    DNS_01,
+    METHODS,
+    TLS_ALPN_01,
+    AcmeFailed,
+    ChallengeResponse,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-HTTP_01: Final = "http-01"
-TLS_ALPN_01: Final = "tls-alpn-01"
-DNS_01: Final = "dns-01"
-METHODS: Final = (HTTP_01, TLS_ALPN_01)
-"""Challenge types that a web server can complete without DNS."""
 TIMEOUT_S: Final = 30
 """Timeout of one request to the ACME server."""
 ORDER_S: Final = 120
@@ -44,31 +44,6 @@ ORDER_S: Final = 120
 _NONCE_TRIES: Final = 4
 _ACME_IDENTIFIER: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 _OCTET_STRING_OF_32: Final = b"\x04\x20"
-
-
-class AcmeFailed(NeuroCacheError):
-    """An ACME operation failed.
-
-    Attributes:
-        is_limited: Whether the server reported a rate limit.
-        is_counted: Whether the server rejected the request. A few rejections block the name for
-            hours.
-    """
-
-    code = "acme_failed"
-    is_limited: bool = False
-    is_counted: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class ChallengeResponse:
-    """ACME challenge response: `text` for HTTP-01 and DNS-01, or a TLS-ALPN-01 certificate."""
-
-    name: str
-    token: str
-    text: bytes = b""
-    certificate: Certificate | None = None
-    is_in_dns: bool = False
 
 
 @challenges.ChallengeResponse.register

@@ -27,7 +27,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import NeuroCacheError
-from neuro.tls.acme_client import DNS_01, METHODS, AcmeClient, AcmeFailed
+from neuro.tls.acme_challenges import DNS_01, METHODS, AcmeFailed
 from neuro.tls.dns_challenge import publish_record
 from neuro.tls.pem import make_server_certificate
 from neuro.util.tasks import keep_running
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from neuro.config.sections.acme_dns import AcmeDnsConfig
     from neuro.config.sections.https import HttpsConfig
     from neuro.telemetry.schemas.status import AcmeOrder
-    from neuro.tls.acme_challenges import ChallengeResponses
-    from neuro.tls.acme_client import ChallengeResponse
+    from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
+    from neuro.tls.acme_client import AcmeClient
     from neuro.tls.pem import ServerCertificate
 
 LOCK_TTL_S: Final = 600
@@ -376,16 +376,7 @@ class AcmeIssuer:
             )
             await self._secret_store.put(store_key, key)
         config = self._config
-        self._server = await _run_in_daemon_thread(
-            partial(
-                AcmeClient,
-                config.acme_directory,
-                ca_file=config.acme_ca_file,
-                account_key=key,
-                email=config.email or "",
-                binding_file=config.acme_eab_file,
-            )
-        )
+        self._server = await _run_in_daemon_thread(partial(_make_client, config, key))
         _log.info(
             "acme account ready, terms accepted",
             extra={"server": config.acme_directory, "terms": self._server.terms},
@@ -414,6 +405,22 @@ class AcmeIssuer:
                 state.renew_at = choose_renewal(
                     served.not_before, served.not_after, suggested, self._random
                 )
+
+
+def _make_client(config: HttpsConfig, account_key: bytes) -> AcmeClient:
+    """Load the ACME libraries, which take about 6 MiB, and log in. Raises `AcmeFailed`."""
+    try:
+        from neuro.tls.acme_client import AcmeClient  # noqa: PLC0415
+    # PyInstaller raises SystemExit if its archive is missing.
+    except (ImportError, OSError, SystemExit) as error:
+        raise AcmeFailed(f"cannot load the ACME client: {error}; restart the node") from error
+    return AcmeClient(
+        config.acme_directory,
+        ca_file=config.acme_ca_file,
+        account_key=account_key,
+        email=config.email or "",
+        binding_file=config.acme_eab_file,
+    )
 
 
 def _name_file(name: str) -> str:

@@ -13,7 +13,7 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING
 
-from neuro.tls.acme_client import AcmeFailed
+from neuro.tls.acme_challenges import AcmeFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -18,7 +18,6 @@ SYNC_CHUNK_BYTES: Final = 1 << 20
 """Background writers sync after this many bytes. The disk handles writes in order, so a larger
 backlog would delay the WAL's next fsync.
 """
-_ZERO_BYTES: Final = bytes(SYNC_CHUNK_BYTES)
 LOCK_NAME: Final = "lock"
 
 
@@ -143,7 +142,7 @@ class RealFile:
             os.posix_fallocate(self._fd, start, size_bytes - start)
             # Unwritten extents would cost a metadata commit in every later sync.
             for offset in range(start, size_bytes, SYNC_CHUNK_BYTES):
-                self.write(offset, _ZERO_BYTES[: size_bytes - offset])
+                self.write(offset, bytes(min(SYNC_CHUNK_BYTES, size_bytes - offset)))
                 os.fdatasync(self._fd)
             os.fsync(self._fd)
         except OSError as error:

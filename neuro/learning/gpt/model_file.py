@@ -19,6 +19,8 @@ from neuro.errors import NeuroCacheError
 
 SUFFIX: Final = ".model"
 PRETRAINED_FILE: Final = Path(__file__).with_name("pretrained") / f"next_page{SUFFIX}"
+EXAMPLES_MAX: Final = 24_000
+"""The latest page views, on which a model is fine-tuned and tested. Each takes about 3 kB."""
 GRAPH_FILE: Final = PRETRAINED_FILE.with_suffix(".onnx")
 WEIGHTS_LOCATION: Final = "weights"
 """The name under which the graph refers to the weights, as ONNX external data."""

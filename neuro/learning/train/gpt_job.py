@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.learning.gpt.model_file import (
+    EXAMPLES_MAX,
     Model,
     ModelInvalid,
     decode_model,
@@ -37,8 +38,6 @@ if TYPE_CHECKING:
 
 VIEWS_MAX: Final = 200_000
 """The latest page views, which are replayed to build the counts."""
-EXAMPLES_MAX: Final = 24_000
-"""The latest among them, which are trained and tested on. Each takes about 3 kB."""
 EXAMPLES_MIN: Final = 1_000
 HELD_OUT_SHARE: Final = 0.25
 EPOCHS: Final = 8

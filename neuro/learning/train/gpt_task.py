@@ -20,8 +20,8 @@ from neuro.cluster.metadata.access_patterns import TICKS_PER_S
 from neuro.engine.cache.key import both_schemes
 from neuro.errors import NeuroCacheError
 from neuro.learning.counts.erasure import read_erasures
+from neuro.learning.gpt.model_file import EXAMPLES_MAX
 from neuro.learning.gpt.model_store import ModelStore
-from neuro.learning.train.gpt_job import EXAMPLES_MAX
 from neuro.learning.train.service import TaskStatus, TrainingResult
 from neuro.util.ml_runtime_loader import explain_missing
 from neuro.util.tasks import finish_in_thread, keep_running, sleep_until_tick

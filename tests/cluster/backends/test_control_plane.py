@@ -27,8 +27,7 @@ from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
 from neuro.kvstore.state_machine import Op as KeyOp
 from neuro.kvstore.state_machine import make_payload
 from neuro.kvstore.state_machine.command_result import CommandRejected
-from neuro.tls.acme_challenges import ChallengeResponses
-from neuro.tls.acme_client import ChallengeResponse
+from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
 from tests.cluster.backends import cluster_fixtures
 from tests.cluster.backends.cluster_fixtures import (
     KEY,

@@ -13,8 +13,8 @@ import pytest
 
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.config import load_config
-from neuro.tls.acme_challenges import ChallengeResponses
-from neuro.tls.acme_client import AcmeFailed, ChallengeResponse, _read_binding
+from neuro.tls.acme_challenges import AcmeFailed, ChallengeResponse, ChallengeResponses
+from neuro.tls.acme_client import _read_binding
 from neuro.tls.acme_issuer import AcmeIssuer, choose_backoff, choose_renewal
 from neuro.tls.pem import ServerCertificate
 from tests.support.certificates import make_certificate

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.cli.main import main
 from neuro.config.sections.acme_dns import AcmeDnsConfig
-from neuro.tls.acme_client import AcmeFailed
+from neuro.tls.acme_challenges import AcmeFailed
 from neuro.tls.dns_challenge import publish_record
 from neuro.util.units import Address
 from tests.support.certificate_files import write

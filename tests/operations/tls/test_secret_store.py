@@ -15,8 +15,7 @@ from neuro.cluster.secrets import replicated_store
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
 from neuro.config import load_config
-from neuro.tls.acme_challenges import ChallengeResponses
-from neuro.tls.acme_client import AcmeFailed
+from neuro.tls.acme_challenges import AcmeFailed, ChallengeResponses
 from neuro.tls.acme_issuer import AcmeIssuer
 from neuro.tls.pem import ServerCertificate
 from neuro.tls.service import is_cluster_traffic_private
