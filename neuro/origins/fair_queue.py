@@ -178,6 +178,7 @@ class FairQueue:
                 self.release(holder)  # The slot was granted too late.
             elif self._remove(waiter):
                 self._serve_next()  # It may have blocked others.
+            del granted, waiter  # They would form a reference cycle with the traceback.
             raise
 
     def fail_all(self, error: Exception) -> None:

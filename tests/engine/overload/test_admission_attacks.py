@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 
 import pytest
 
@@ -40,6 +42,20 @@ async def test_collapse_leader_cannot_get_others_shed(site: OverloadedSite) -> N
     await poll_until(lambda: site.controller.limiter.waiting_count == 1 or person.done())
     await site.serve_all(person)
     assert person.result().get(b"set-cookie") is None
+
+
+async def test_shed_request_is_freed_without_garbage_collection(site: OverloadedSite) -> None:
+    await site.fill()
+    crawler = await site.wait_until_queued(site.browse(b"/page"))
+    (queue,) = site.controller._queues
+    (future,) = [weakref.ref(waiter.granted) for waiter in queue._waiters()]
+    gc.disable()
+    try:
+        site.clock.pass_s(1)
+        assert (await crawler).body == PAGE
+        assert future() is None
+    finally:
+        gc.enable()
 
 
 async def test_collapse_leader_does_not_lower_the_priority_of_waiters(site: OverloadedSite) -> None:
