@@ -175,7 +175,7 @@ class HttpsService:
             return
         if not _names_of(self._config):
             return
-        # Imported lazily, because only ACME needs these packages.
+        # Imported lazily, because only ACME needs it.
         from neuro.tls.acme_issuer import AcmeIssuer  # noqa: PLC0415
 
         names, deliver = _names_of(self._config), self._certificates.set_acme_certificates
