@@ -18,13 +18,13 @@ expect() { # EXPECTED COMMAND...
     printf 'ok: %s\n' "$words"
 }
 
-create_clean_root() { # SUITE
-    local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1
+create_clean_root() { # SUITE [PACKAGE]
+    local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1${2:+-$2}
     [[ ! -e $clean/etc/ssl/certs/ca-certificates.crt ]] || return 0
     say "debootstrap $1"
     rm -rf "$clean"
     mkdir -p "${clean%/*}"
-    debootstrap --variant=minbase --include=adduser,ca-certificates,procps "$1" "$clean" "$mirror"
+    debootstrap --variant=minbase --include="adduser,ca-certificates,procps${2:+,$2}" "$1" "$clean" "$mirror"
 }
 
 # Creates the system, then re-executes the script in new namespaces, so that nothing is left behind on failure.

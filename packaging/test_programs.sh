@@ -44,7 +44,10 @@ if [[ ${1:-} == applications ]]; then
 fi
 
 if [[ ${1:-} == release ]]; then
-    programs+=("debootstrap|debootstrap|the single binary on Debian 11, 12 and 13")
+    programs+=(
+        "debootstrap|debootstrap|the single binary on Debian 11, 12 and 13"
+        "systemd-nspawn|systemd-container|a cluster under systemd"
+    )
 fi
 
 if [[ ${1:-} == buckets ]]; then

@@ -1,0 +1,200 @@
+"""A cluster from `up` and `join` under real systemd, with the hardened unit, a recipe and ACME.
+
+The tests share one cluster and run in order. It starts with the binary that `PREVIOUS_BINARY`
+names, or with this build under another ID, and is then upgraded.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import shutil
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from http.client import HTTPResponse
+
+import pytest
+
+from bench.regions.network import Network, get_address
+from neuro import __version__
+from tests.distribution.systemd_host import SystemdHost
+from tests.support.node_process import DEADLINE_S, wait_until
+from tests.support.pebble import PROGRAMS, running_pebble
+from tests.support.program import find_single_binary
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.root,
+    pytest.mark.needs("debootstrap", "systemd-nspawn", "ip", *PROGRAMS),
+]
+
+NAME = "www.example.org"
+CLIENT = 3
+"""The host of the clients, the origin and the ACME server. The nodes are on hosts 0 to 2."""
+BUILD_ID_OFFSET = -48
+"""From the end of the binary; see `Trailer` in zig/launcher/main.zig."""
+
+
+def respond(request: RecordedRequest) -> None:
+    request.respond(request.target, b"Content-Type: text/html", b"Cache-Control: max-age=3600")
+
+
+@dataclass
+class Cluster:
+    hosts: list[SystemdHost]
+    network: Network
+    origin: RecordingOrigin
+    tls: ssl.SSLContext
+    """Trusts only the ACME server's root."""
+    containers: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+
+    def boot(self) -> None:
+        for number, host in enumerate(self.hosts):
+            with self.network.enter(number):
+                self.containers.enter_context(host.booted())
+
+    def get(self, host: SystemdHost, path: str, headers: str = "") -> str:
+        """Request a page over HTTPS, check its body, and return its `Cache-Status`."""
+        with self.network.enter(CLIENT):
+            plain = socket.create_connection((host.address, 443), DEADLINE_S)
+        with plain, self.tls.wrap_socket(plain, server_hostname=NAME) as link:
+            link.sendall(f"GET {path} HTTP/1.1\r\nHost: {NAME}\r\n{headers}\r\n".encode())
+            with HTTPResponse(link) as response:
+                response.begin()
+                assert (response.status, response.read()) == (200, path.encode())
+                return response.headers["Cache-Status"]
+
+    @contextlib.contextmanager
+    def under_traffic(self) -> Iterator[None]:
+        """Request cached and new pages from all nodes during the block. None may fail."""
+        is_done = threading.Event()
+
+        def visit(host: SystemdHost) -> None:
+            while not is_done.wait(0.05):
+                self.get(host, "/about/")
+                self.get(host, f"/{os.urandom(8).hex()}/")
+
+        with ThreadPoolExecutor(len(self.hosts)) as pool:
+            visitors = [pool.submit(visit, host) for host in self.hosts]
+            try:
+                yield
+            finally:
+                is_done.set()
+            for visitor in visitors:
+                visitor.result()
+
+
+def is_healthy(host: SystemdHost) -> bool:
+    return host.try_run("neurocache ctl health && neurocache ctl put k v").returncode == 0
+
+
+def install_previous_binary(host: SystemdHost) -> None:
+    file = host.root / "usr/local/bin/neurocache"
+    shutil.copy(os.environ.get("PREVIOUS_BINARY") or find_single_binary(), file)
+    with file.open("r+b") as binary:
+        binary.seek(BUILD_ID_OFFSET, os.SEEK_END)
+        binary.write(b"0" * 32)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    directory = tmp_path_factory.mktemp("systemd")
+    with contextlib.ExitStack() as stack:
+        stack.callback(shutil.rmtree, directory)
+        hosts = [SystemdHost(directory / f"host{n}", get_address(n)) for n in range(CLIENT)]
+        network = Network(dict.fromkeys(itertools.combinations(range(CLIENT + 1), 2), 1.0))
+        stack.callback(network.close)
+        with network.enter(CLIENT):
+            address, first = get_address(CLIENT), hosts[0].address
+            origin = stack.enter_context(RecordingOrigin(address))
+            pebble = stack.enter_context(
+                running_pebble(directory, http_port=80, tls_port=443, host=address, target=first)
+            )
+            tls = ssl.create_default_context(cadata=pebble.read_root().decode())
+        origin.default = respond
+        shutil.copyfile(pebble.ca_file, hosts[0].root / "etc/acme.pem")
+        cluster = Cluster(hosts, network, origin, tls)
+        stack.enter_context(cluster.containers)
+        for host in hosts:
+            install_previous_binary(host)
+        cluster.boot()
+        output = hosts[0].run(
+            f"neurocache up --for wordpress --site {NAME}={origin.url} --address {first}"
+            f" --set https.acme_directory={pebble.directory_url}"
+            " --set https.acme_ca_file=/etc/acme.pem --cache-size 64MiB"
+        )
+        commands = [line for line in output.splitlines() if line.startswith("neurocache join ")]
+        for host, command in zip(hosts[1:], commands, strict=True):
+            host.run(f"{command} --address {host.address} --cache-size 64MiB")
+        yield cluster
+
+
+def test_services_share_the_certificate_the_cache_and_the_recipe(cluster: Cluster) -> None:
+    for host in cluster.hosts:
+        assert host.read_property("ActiveState") == "active"
+        assert host.read_property("User") == "neurocache"
+        cluster.get(host, "/about/")
+    assert cluster.origin.count(b"/about/") == 1
+    for host in cluster.hosts:
+        assert "fwd=bypass" in cluster.get(host, "/about/", "Cookie: wordpress_logged_in_1=a\r\n")
+
+
+def test_rolling_upgrade_fails_no_request_and_keeps_the_cache(cluster: Cluster) -> None:
+    fetch_count = cluster.origin.count(b"/about/")
+    with cluster.under_traffic():
+        for host in cluster.hosts:
+            shutil.copy(find_single_binary(), host.root / "root")
+            host.run("install -m 755 /root/neurocache /usr/local/bin/neurocache")
+            assert __version__ in host.run("neurocache ctl restart")
+            assert host.read_property("NRestarts") == "0"
+    assert cluster.origin.count(b"/about/") == fetch_count
+
+
+def test_killed_worker_is_replaced_without_a_refused_connection(cluster: Cluster) -> None:
+    for host in cluster.hosts:
+        events = [json.loads(line) for line in host.read_log().splitlines() if line.startswith("{")]
+        worker = [event["worker_pid"] for event in events if event["event"] == "ready"][-1]
+        host.run(f"kill -KILL {worker}")
+        cluster.get(host, "/about/")
+        wait_until(partial(is_healthy, host), "the node recovers")
+        assert host.read_property("NRestarts") == "0"
+
+
+def test_systemd_replaces_a_killed_supervisor(cluster: Cluster) -> None:
+    host = cluster.hosts[0]
+    host.run(f"kill -KILL {host.read_property('MainPID')}")
+    wait_until(lambda: host.read_property("NRestarts") == "1", "systemd restarts the service")
+    wait_until(partial(is_healthy, host), "the node recovers")
+    cluster.get(host, "/about/")
+
+
+def test_cluster_starts_at_boot_after_all_hosts_failed(cluster: Cluster) -> None:
+    cluster.hosts[0].run("neurocache ctl put before failure")
+    cluster.containers.close()
+    cluster.boot()
+    for host in cluster.hosts:
+        wait_until(partial(is_healthy, host), "the node starts")
+        assert host.run("neurocache ctl get before").strip() == "failure"
+        cluster.get(host, "/about/")
+
+
+def test_unit_permits_the_sandbox_of_a_directory_origin(cluster: Cluster) -> None:
+    for host in cluster.hosts:
+        (host.root / "srv/file.txt").write_text("/file.txt")
+        config = host.root / "etc/neurocache/config.toml"
+        config.write_text(config.read_text().replace("[node]", '[node]\ndirectories = ["/srv"]'))
+        host.run("systemctl restart neurocache")
+    host.run(
+        f"neurocache ctl config get | sed 's#{cluster.origin.url}#file:///srv#' >/root/site.toml;"
+        " neurocache ctl config push --canary 0s /root/site.toml"
+    )
+    cluster.get(host, "/file.txt")
+    assert cluster.origin.count(b"/file.txt") == 0
