@@ -163,7 +163,7 @@ test-changed: program test-torch test-programs test-etcd ## run all tests, exten
 	@if grep -qx zig build/out/changed-tests; then $(MAKE) --no-print-directory test-zig; fi
 	@$(PYTEST) -m "not release" $$(grep -vx zig build/out/changed-tests) $(PYTEST_ARGS)
 
-test-release: ## run the tests that only a release needs: reproducibility, portability, source distribution, Raft mutants, benchmark smoke tests
+test-release: ## run the tests that only a release needs: reproducibility, portability, systemd, source distribution, Raft mutants, benchmark smoke tests
 	@$(RUN_TESTS) release
 
 test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 1.2 GB into build/out; needs micromamba
@@ -266,8 +266,8 @@ endif
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)
 
-# The previous version. After a release, set this to the commit of that release.
-UPGRADE_FROM ?= 70762e03386325738e9161cc62f47bd1ccca98f4
+# The previous compatible build. After a release, set this to the commit of that release.
+UPGRADE_FROM ?= ed543fdea7d23ded20f2e9ac1e210cdc431f208a
 
 # Without micromamba, this copies system libraries, so it must not run while apt upgrades them.
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (one-directory) program in build/out/freeze/neurocache
