@@ -16,6 +16,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -64,20 +65,24 @@ def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
         prepare_load(folder, site, options.visits)
         stack.callback(os.sched_setaffinity, 0, cores)
         os.sched_setaffinity(0, cores[1:] or cores)
+        # Deleting nginx's files can take 15 s, so that overlaps with filling the next cache.
+        cleaner = stack.enter_context(ThreadPoolExecutor())
         counts = {name: options.runs or CACHES[name].runs for name in options.servers}
         for number in range(max(counts.values())):
             names = [name for name, count in counts.items() if number < count]
             for name in reversed(names) if number % 2 else names:
                 origin = Origin(folder / "origin", 0, cores[-1])
                 origin.seed = number
-                cache = CACHES[name](folder / name, origin.port, cores[0])
+                cache = CACHES[name](folder / f"{name}-{number}", origin.port, cores[0])
                 cache.disk_bytes = options.cache_mib << 20
                 cache.protocols = options.protocol or cache.protocols
                 if isinstance(cache, NeuroCache):
                     cache.binary = options.program
                 try:
                     with contextlib.ExitStack() as running:
-                        running.callback(shutil.rmtree, cache.folder, ignore_errors=True)
+                        running.callback(
+                            cleaner.submit, shutil.rmtree, cache.folder, ignore_errors=True
+                        )
                         start(running, origin, cache)
                         yield from measure(cache, site, options.rates, options.seconds)
                         # A graceful stop would wait for the clients that have just vanished.
