@@ -77,6 +77,7 @@ async def see_learning(page: Page) -> None:
     await page.get_by_role("group", name="Graph").get_by_text("/alps/", exact=True).wait_for()
     counts = page.get_by_role("table", name="PPO decisions").locator("tbody td:nth-child(3)")
     await expect(counts).to_have_text([POSITIVE] * 3)
+    await expect(page.get_by_text("until the cache is full")).to_have_count(0)
     await expect(page.locator(".savings dd").first).to_have_text(POSITIVE)
 
 
