@@ -250,7 +250,8 @@ async def test_a_state_is_restored_beside_the_event_loop() -> None:
 
 
 async def test_a_cluster_that_writes_little_compares_its_states_too() -> None:
-    settings = DriverSettings(space_reserve_bytes=0, housekeeping_ms=20, compare_ms=40)
+    # If the third member has not reported by the next check, the leader counts as corrupt too.
+    settings = DriverSettings(space_reserve_bytes=0, housekeeping_ms=20, compare_ms=2_000)
     group = InMemoryCluster(3, lambda _: FaultDisk(), settings=settings)
     await group.start_all()
     leader = await group.leader()
