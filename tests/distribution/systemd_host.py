@@ -55,7 +55,7 @@ class SystemdHost:
             with contextlib.suppress(OSError):
                 if Path(f"/proc/{child}/comm").read_text() == "systemd\n":
                     self._init_pid = int(child)
-                    return Path(f"/proc/{child}/root/run/systemd/private").exists()
+                    return Path("/proc", child, "root", "run/systemd/private").exists()
         return False
 
     def run(self, script: str) -> str:

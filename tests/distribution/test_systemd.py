@@ -151,8 +151,8 @@ def test_rolling_upgrade_fails_no_request_and_keeps_the_cache(cluster: Cluster) 
     fetch_count = cluster.origin.count(b"/about/")
     with cluster.under_traffic():
         for host in cluster.hosts:
-            shutil.copy(find_single_binary(), host.root / "root")
-            host.run("install -m 755 /root/neurocache /usr/local/bin/neurocache")
+            shutil.copy(find_single_binary(), host.root / "opt")
+            host.run("install -m 755 /opt/neurocache /usr/local/bin/neurocache")
             assert __version__ in host.run("neurocache ctl restart")
             assert host.read_property("NRestarts") == "0"
     assert cluster.origin.count(b"/about/") == fetch_count
@@ -193,8 +193,8 @@ def test_unit_permits_the_sandbox_of_a_directory_origin(cluster: Cluster) -> Non
         config.write_text(config.read_text().replace("[node]", '[node]\ndirectories = ["/srv"]'))
         host.run("systemctl restart neurocache")
     host.run(
-        f"neurocache ctl config get | sed 's#{cluster.origin.url}#file:///srv#' >/root/site.toml;"
-        " neurocache ctl config push --canary 0s /root/site.toml"
+        f"neurocache ctl config get | sed 's#{cluster.origin.url}#file:///srv#' >/opt/site.toml;"
+        " neurocache ctl config push --canary 0s /opt/site.toml"
     )
     cluster.get(host, "/file.txt")
     assert cluster.origin.count(b"/file.txt") == 0

@@ -90,7 +90,10 @@ def test_a_surge_overloads_the_origin_and_then_the_node(tmp_path: Path) -> None:
 
     with RecordingOrigin() as origin, contextlib.ExitStack() as stack:
         origin.default = work
-        write(tmp_path / "data" / "baseline-latency", json.dumps({origin.url: [0.01, 0, 0.01]}).encode())
+        write(
+            tmp_path / "data" / "baseline-latency",
+            json.dumps({origin.url: [0.01, 0, 0.01]}).encode(),
+        )
         limit = ("--set", "edge.requests_in_flight_max=100")
         node = stack.enter_context(served(tmp_path, "--origin", origin.url, "--no-cluster", *limit))
         with observe(node) as healthy:
