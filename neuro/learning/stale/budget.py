@@ -146,6 +146,27 @@ class _Suspicion:
     deployed_s: float = -1.0
 
 
+@dataclass(slots=True)
+class _EditLimit:
+    """Token bucket for the edits that raise suspicion. Revalidations refill it."""
+
+    tokens: float = _TOUCHES_MAX
+    backoff: int = 1
+    taken_s: float = 0.0
+
+    def refill(self) -> None:
+        self.tokens = min(_TOUCHES_MAX, self.tokens + 1 / _TOUCH_REVALIDATIONS / self.backoff)
+
+    def take(self, now_s: float) -> bool:
+        if 0 <= now_s - self.taken_s < 1:  # Part of the same edit.
+            return True
+        if self.tokens < 1:
+            return False
+        self.tokens, self.taken_s = self.tokens - 1, now_s
+        self.backoff = min(_BACKOFF_MAX, self.backoff + 1) if self.tokens < 1 else 1
+        return True
+
+
 class StalenessState:
     """State shared by a node's staleness budgets: the learned policy and the change histories."""
 
@@ -181,8 +202,8 @@ class StalenessBudget:
         # Per kind, the rates of objects never revalidated, never changed, and changed.
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
         self._suspicions = [_Suspicion() for _ in KINDS]
-        self._touches, self._backoff = _TOUCHES_MAX, 1
-        self._level = self._recent_income = self._paid_s = self._touched_s = 0.0
+        self._purges, self._writes = _EditLimit(), _EditLimit()
+        self._level = self._recent_income = self._paid_s = 0.0
         self.one_in = PROJECTED_ONE_IN
         self.is_active = False
         self.tally = Tally()
@@ -305,7 +326,8 @@ class StalenessBudget:
         age_s = now_s - cached.born_s
         if age_s <= 0:
             return
-        self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_REVALIDATIONS / self._backoff)
+        self._purges.refill()
+        self._writes.refill()
         if cached.born_s <= self._suspicions[cached.kind].deployed_s and is_changed:
             return  # A deployment says nothing about this object's rate.
         self._observe(cached, now_s, price, latency_s, is_changed=is_changed)
@@ -321,7 +343,7 @@ class StalenessBudget:
         own.in_a_row = own.in_a_row + 1 if is_changed else 0
         histories[cached.url_hash] = own
 
-    def record_edit(self, url_hash: int | None, now_s: float) -> None:
+    def record_edit(self, url_hash: int | None, now_s: float, *, is_purge: bool) -> None:
         """Record a purge or a write request such as POST, which suggests that the site was edited.
 
         Older pages and data responses are then not served stale until several revalidations find no
@@ -329,15 +351,12 @@ class StalenessBudget:
 
         Args:
             url_hash: Hash of the affected URL, or None if there is no single one.
+            is_purge: Purges have their own limit, because any client can send write requests.
         """
         if url_hash is not None and (own := self._node.histories.get(url_hash)) is not None:
             own.changes += 1
             self._node.histories[url_hash] = own
-        is_same_edit = 0 <= now_s - self._touched_s < 1
-        if not is_same_edit and self._touches >= 1:
-            self._touches, self._touched_s, is_same_edit = self._touches - 1, now_s, True
-            self._backoff = min(_BACKOFF_MAX, self._backoff + 1) if self._touches < 1 else 1
-        if is_same_edit:
+        if (self._purges if is_purge else self._writes).take(now_s):
             for suspicion in (self._suspicions[PAGE], self._suspicions[DATA]):
                 suspicion.since_s = suspicion.raised_s = now_s
                 suspicion.weight = max(suspicion.weight, _SUSPICION)
@@ -405,7 +424,8 @@ class StalenessBudget:
         if not is_changed:
             suspicion.weight -= is_suspected and checked_s >= suspicion.raised_s
         elif self._find_risk(cached, now_s) < _UNLIKELY:
-            self._backoff = 1 if is_suspected else self._backoff
+            if is_suspected:
+                self._purges.backoff = self._writes.backoff = 1
             suspicion.since_s = suspicion.since_s if is_suspected else now_s
             suspicion.raised_s = max(suspicion.raised_s, checked_s)
             suspicion.weight += _SUSPICION

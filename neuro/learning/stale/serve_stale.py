@@ -214,10 +214,10 @@ class StaleRegistry:
         for selector in purge.selectors:
             is_anywhere |= selector.kind is SelectorKind.TAG
             if site_staleness := self.find_site(selector.text):
-                site_staleness.record_edit(selector.urls())
+                site_staleness.record_edit(selector.urls(), is_purge=True)
         for budgets in self._budgets.values() if is_anywhere else ():
             for budget in budgets.values():
-                budget.record_edit(None, self.now_s)
+                budget.record_edit(None, self.now_s, is_purge=True)
 
     def describe(self) -> Stale:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
@@ -278,7 +278,7 @@ class StaleRegistry:
 
     def _record_edit(self, query: Query) -> None:
         if (site := self.find_site(query.request.key)) is not None:
-            site.record_edit(query.payload.splitlines())
+            site.record_edit(query.payload.splitlines(), is_purge=False)
 
     def _count(self, block: bytes) -> bytes:
         """Refill the budgets from a sample of access records.
@@ -360,7 +360,7 @@ class SiteStaleness:
             budget.record_requests(1, self._registry.now_s)
         budget.charge()
 
-    def record_edit(self, keys: Iterable[bytes]) -> None:
+    def record_edit(self, keys: Iterable[bytes], *, is_purge: bool) -> None:
         """Record a purge or modification, after which objects are revalidated, not served stale.
 
         Args:
@@ -369,7 +369,7 @@ class SiteStaleness:
         names: list[int | None] = [hash(key) for key in keys]
         for name in names or [None]:
             for budget in filter(None, self._budgets):
-                budget.record_edit(name, self._registry.now_s)
+                budget.record_edit(name, self._registry.now_s, is_purge=is_purge)
 
     def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
         """Learn from a fetch whether the content had changed, and retain the response."""

@@ -75,11 +75,24 @@ def test_copy_from_before_a_deploy_is_never_served_stale() -> None:
     assert not site.budget.may_serve_stale(forgotten, site.now_s)
 
 
-def test_requests_that_change_nothing_all_the_time_leave_most_of_the_gain() -> None:
+def test_constant_write_requests_do_not_hide_a_purge() -> None:
+    site = make_steady()
+    for step in range(100):
+        site.now_s += 400
+        site.budget.record_edit(None, site.now_s, is_purge=False)
+        held = CachedCopy(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
+        site.budget.learn(held, site.now_s, is_changed=False)
+    assert site.budget.may_serve_stale(held, site.now_s)
+    site.budget.record_edit(None, site.now_s, is_purge=True)
+    assert not site.budget.may_serve_stale(held, site.now_s)
+
+
+@pytest.mark.parametrize("is_purge", [False, True])
+def test_requests_that_change_nothing_all_the_time_leave_most_of_the_gain(is_purge: bool) -> None:
     site, served_stale = make_steady(), 0
     for step in range(1_000):
         site.now_s += 400
-        site.budget.record_edit(None, site.now_s)
+        site.budget.record_edit(None, site.now_s, is_purge=is_purge)
         held = CachedCopy(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
         served_stale += site.budget.may_serve_stale(held, site.now_s)
         site.budget.learn(held, site.now_s, is_changed=False)
@@ -92,7 +105,7 @@ def test_only_revalidations_after_an_edit_clear_its_suspicion(
 ) -> None:
     site = make_steady()
     edit_s = site.now_s + 400
-    site.budget.record_edit(None, edit_s)
+    site.budget.record_edit(None, edit_s, is_purge=True)
     first, *others = (CachedCopy(page, PAGE, edit_s - 400, edit_s - 100) for page in range(6))
     for held in others:
         site.budget.learn(held, edit_s + 0.3, is_changed=False, checked_s=edit_s + after_edit_s)
