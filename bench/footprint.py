@@ -23,7 +23,14 @@ from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bench.comparison.measure import RUN_ERRORS, Run, make_client_context, measure, prepare_load
+from bench.comparison.measure import (
+    RUN_ERRORS,
+    Run,
+    make_client_context,
+    measure,
+    prepare_load,
+    read_mappings,
+)
 from bench.comparison.servers import NeuroCache, Origin
 from bench.comparison.site import HOST, VISIT_COUNT, Site
 from bench.cpu_time import read_process_tree
@@ -62,10 +69,9 @@ def read_memory_mib(node: NeuroCache) -> dict[str, float]:
     for pid in read_process_tree(node.pid):
         with contextlib.suppress(OSError):
             is_job = b"train-job" in Path(f"/proc/{pid}/cmdline").read_bytes()
-            smaps = Path(f"/proc/{pid}/smaps").read_text()
-            for name, pss in re.findall(r"(?m)^\w+-(?:\S+ +){5}(.*)\n(?:.*\n)*?Pss: +(\d+)", smaps):
+            for name, pss in read_mappings(pid):
                 kind = "cache" if name.endswith("/arena") else "files" if "/" in name else "heap"
-                kib["training" if is_job else kind] += int(pss)
+                kib["training" if is_job else kind] += pss
     return {kind: size / 1024 for kind, size in kib.items()}
 
 

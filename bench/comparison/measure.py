@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 import zstandard
 
 from bench.comparison.programs import build_load_generator
-from bench.comparison.site import HOST, PURGE_INTERVAL_S, pick_page
+from bench.comparison.site import HOST, pick_page
 from bench.cpu_time import read_process_tree
 from bench.results import print_progress
 from bench.servers import count_origin, read_text
@@ -74,7 +74,8 @@ class Run:
         native_us: CPU time of NeuroCache's native threads. All the rest counts as Python's.
         load_us: CPU time of the load generator, the origin and the editor.
         failed_purges: Purges after which a body differed from the origin's.
-        memory_bytes: Proportional set size of all processes, plus a cache in the page cache.
+        memory_bytes: Proportional set size of all processes, with a cache in files counted as
+            `cache_bytes` instead of the size of its mapping.
     """
 
     server: str
@@ -143,7 +144,7 @@ class Editor:
     def edit(self) -> None:
         """Edit pages, chosen by popularity, until `stopped` is set."""
         rng, site = random.Random(3), self._site
-        for client in self._repeat(PURGE_INTERVAL_S):
+        for client in self._repeat(self._cache.purge_interval_s):
             page = pick_page(rng)
             path, image = f"/{site.slugs[page]}/", rng.choice(list(site.list_images(page)))
             edited = int(read_text(self._cache.origin_port, f"/edit{path}"))
@@ -192,12 +193,18 @@ def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
     }
 
 
+def read_mappings(pid: int) -> Iterator[tuple[str, int]]:
+    """Yield the name and PSS in KiB of each mapping. Raises `OSError` if the process is gone."""
+    smaps = Path(f"/proc/{pid}/smaps").read_text()
+    for name, pss in re.findall(r"(?m)^\w+-(?:\S+ +){5}(.*)\n(?:.*\n)*?Pss: +(\d+)", smaps):
+        yield name, int(pss)
+
+
 def _measure_sizes(cache: Cache) -> dict[str, int]:
-    memory_bytes = 0
+    memory_bytes, cache_file = 0, str((cache.folder / cache.cache_path).resolve())
     for pid in read_process_tree(cache.pid):
         with contextlib.suppress(OSError):
-            if found := re.search(r"Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text()):
-                memory_bytes += int(found[1]) << 10
+            memory_bytes += sum(kib for name, kib in read_mappings(pid) if name != cache_file) << 10
     cache_bytes = cache.measure_cache_bytes()
     memory_bytes += cache_bytes * cache.uses_page_cache
     return {"cache_bytes": cache_bytes, "memory_bytes": memory_bytes}

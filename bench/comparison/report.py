@@ -26,6 +26,13 @@ BUSY_PERCENT_MIN: Final = 85
 """Kernel threads take about 5% of a saturated core."""
 CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
+_README_RATE: Final = 1_000
+_README_ROWS: Final = {
+    OURS: "NeuroCache",
+    PLAIN: "The same without learning",
+    NGINX: "nginx",
+    "nginx-stale": "nginx with stale serving",
+}
 _COLORS: Final = dict(
     zip(CACHES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
 )
@@ -46,6 +53,9 @@ class Metric(NamedTuple):
 
 WAIT: Final = Metric("Waiting time per page view (ms)", lambda run: 1e3 * run.waited_s / run.views)
 OUTDATED: Final = Metric("Outdated responses (%)", lambda run: 100 * run.outdated / run.requests, 3)
+OUTDATED_VIEWS: Final = Metric(
+    "Outdated page views (%)", lambda run: 100 * run.outdated / run.views, 2
+)
 ORIGIN: Final = Metric(
     "Origin requests per 100", lambda run: 100 * run.origin_requests / run.requests, 1
 )
@@ -63,20 +73,20 @@ PYTHON: Final = Metric(
 )
 BUSY: Final = Metric("Use of the server's core (%)", lambda run: run.cpu_us / run.seconds / 1e4)
 CACHE_SIZE: Final = Metric("Real cache size (MiB)", lambda run: run.cache_bytes / 2**20)
-_HEADLINES: Final = (WAIT, OUTDATED, ORIGIN, CPU, MEMORY, BYTES)
+_HEADLINES: Final = (WAIT, OUTDATED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY, BYTES)
 _COSTS: Final = (
     *_HEADLINES,
     Metric("Median waiting time (ms)", lambda run: run.p50_ms, 1),
     P99,
+)
+_CONDITIONS: Final = (
+    # Not ranked, because only NeuroCache has speculation rules.
     Metric(
         f"Waiting time at an RTT of {ROUND_TRIP_MS} ms (computed, ms)",
         lambda run: WAIT.read(run) + ROUND_TRIP_MS * run.round_trips / run.views,
     ),
-)
-_CONDITIONS: Final = (
     Metric("Total waiting time (s)", lambda run: run.waited_s),
     LOCK,
-    Metric("Outdated page views (%)", lambda run: 100 * run.outdated / run.views, 2),
     Metric("Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views),
     Metric(
         "Rule files and prefetches per 100",
@@ -199,12 +209,26 @@ def render_tables(runs: Sequence[Run]) -> str:
     return "\n\n".join(f"## {title}\n\n{_render_table(group)}" for title, group in groups)
 
 
+def render_readme_table(runs: Sequence[Run]) -> str:
+    """Render the main results at 1,000 requests/s, or nothing if a server has no such run."""
+    runs = [run for run in runs if run.rate == _README_RATE]
+    if _README_ROWS.keys() - {run.server for run in runs}:
+        return ""
+    metrics = (WAIT, OUTDATED, ORIGIN, CPU, MEMORY)
+    rows = [[_name_rate(_README_RATE), *(each.title for each in metrics)]]
+    rows.append(["---", *["---:"] * len(metrics)])
+    for name, title in _README_ROWS.items():
+        cells = (f"{each.compute_medians(runs)[name]:,.{each.digits}f}" for each in metrics)
+        rows.append([title, *cells])
+    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+
+
 def render_chart(runs: Sequence[Run]) -> str:
     """Render the main results at the fixed rate as SVG bars, on linear scales from 0."""
     rate, group = next(iter(_group_by_rate(runs).items()))
     title = f"Benefit and cost {rate.lower()} on one core (lower is better), {runs[-1].date}"
     parts, top = [f'<text x="16" y="26" font-size="15" font-weight="bold">{title}</text>'], 56
-    for row in ((WAIT, CPU), (OUTDATED, MEMORY), (ORIGIN, BYTES)):
+    for row in ((WAIT, CPU), (OUTDATED_VIEWS, MEMORY), (ORIGIN, BYTES)):
         for left, metric in zip((16, 376), row, strict=True):
             values = metric.compute_medians(group)
             parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{metric.title}</text>')

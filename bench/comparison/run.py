@@ -25,7 +25,7 @@ from bench.comparison import report
 from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
 from bench.comparison.servers import CACHES, NeuroCache, Origin
 from bench.comparison.site import VISIT_COUNT, Site
-from bench.results import PAGES, RESULTS_DIRECTORY, print_progress, write_section
+from bench.results import PAGES, RESULTS_DIRECTORY, ROOT, print_progress, write_section
 from bench.servers import start
 
 if TYPE_CHECKING:
@@ -41,15 +41,21 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--seconds", type=float, default=report.SECONDS_MIN, help="duration at a fixed rate")
     add("--runs", type=int, help="runs for each server and rate (default: 3, Varnish 1)")
     add("--protocol", choices=("h2", "h3"), help="use it for all visits, to profile a server")
+    add("--purges-per-s", type=float, help="another purge rate; the results are only printed")
     add("--cache-mib", type=int, default=256)
     add("--visits", type=int, default=VISIT_COUNT, help="visits until the traffic repeats")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
     add("--results", type=Path, default=RESULTS_DIRECTORY / "comparison.jsonl")
     add("--append", action="store_true", help="also report the runs that --results already has")
-    add("--write", action="store_true", help="update the page and its chart")
+    add("--write", action="store_true", help="update the page, its chart and the README")
     add("--check", action="store_true", help="exit with status 1 if a target is missed")
-    return parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
+    if options.purges_per_s is not None:
+        if not options.purges_per_s > 0 or options.write or options.append:
+            parser.error("--purges-per-s must be positive, and excludes --write and --append")
+        options.results = Path(os.devnull)
+    return options
 
 
 def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
@@ -76,6 +82,8 @@ def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
                 cache = CACHES[name](folder / f"{name}-{number}", origin.port, cores[0])
                 cache.disk_bytes = options.cache_mib << 20
                 cache.protocols = options.protocol or cache.protocols
+                if options.purges_per_s:
+                    cache.purge_interval_s = 1 / options.purges_per_s
                 if isinstance(cache, NeuroCache):
                     cache.binary = options.program
                 try:
@@ -111,14 +119,15 @@ def main(arguments: list[str] | None = None) -> int:
     errors = []
     options.results.parent.mkdir(parents=True, exist_ok=True)
     with options.results.open("a" if options.append else "w") as file:
+        runs = [Run(**json.loads(line)) for line in options.results.read_text().splitlines()]
         for run in () if options.runs == 0 else run_all(options):
             if isinstance(run, str):
                 errors.append(run)
                 print_progress(run)
             else:
+                runs.append(run)
                 print(json.dumps(asdict(run)), file=file, flush=True)
                 print_progress(report.summarize(run))
-    runs = [Run(**json.loads(line)) for line in options.results.read_text().splitlines()]
     errors += report.list_errors(runs)
     missed = list(report.list_missed_targets(runs))
     conclusion = "\n".join(f"- {text}" for text in errors + missed)
@@ -128,6 +137,8 @@ def main(arguments: list[str] | None = None) -> int:
     if options.write and runs:
         write_section("comparison.md", "results", f"Measured on {runs[-1].date}.\n\n{text}")
         (PAGES.parent / "pictures" / "comparison.svg").write_text(report.render_chart(runs))
+        if table := report.render_readme_table(runs):
+            write_section("README.md", "comparison", table, ROOT)
     return int(bool(errors or (options.check and missed)))
 
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench import servers
 from bench.comparison.programs import DEBIAN_ROOT, locate_debian_program
-from bench.comparison.site import HOST
+from bench.comparison.site import HOST, PURGE_INTERVAL_S
 from bench.compiler import find_c_compiler
 from bench.results import ROOT
 from bench.servers import Node, write_certificate
@@ -49,8 +49,9 @@ class Cache(servers.Server):
     """A server in the comparison. `disk_bytes` is the size of its cache.
 
     Attributes:
-        uses_page_cache: Whether the cache takes memory that the kernel attributes to no process.
+        uses_page_cache: Whether the cache is in files, which need not be mapped or resident.
         protocols: `h2`, `h3`, or `mixed` for HTTP/3 in half of the visits.
+        purge_interval_s: Time between the edits with a purge.
         runs: The default number of runs.
     """
 
@@ -58,6 +59,7 @@ class Cache(servers.Server):
     cache_path = "cache"
     uses_page_cache = False
     protocols = "mixed"
+    purge_interval_s = PURGE_INTERVAL_S
     runs = 3
 
     def purge(self, send: Callable[..., object], path: str) -> None:
@@ -83,6 +85,7 @@ class NeuroCache(Cache, Node):
 
     title = "NeuroCache"
     cache_path = "data/arena"
+    uses_page_cache = True
     rules = RECIPES["wordpress"].rules
 
     def command(self) -> list[str]:
@@ -205,7 +208,7 @@ class Nginx(DebianCache, servers.Nginx):
 
 
 class StaleNginx(Nginx):
-    """nginx that serves an expired response of any age while it revalidates in the background."""
+    """nginx that is configured to serve any expired response during a background update."""
 
     name = "nginx-stale"
     title = "nginx, stale"

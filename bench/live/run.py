@@ -21,7 +21,7 @@ import uvloop
 from bench.live.caches import CACHES, run_nginx, run_nodes
 from bench.live.site import PAGE_TTL_S, Replay, Result, Site, load_visits, pace
 from bench.prediction.traces import SITES
-from bench.results import ROOT, load_results, save_results, write_section
+from bench.results import write_section
 from tests.support.program import SOURCES
 
 if TYPE_CHECKING:
@@ -36,14 +36,7 @@ LATE_PERCENT_MAX: Final = 2
 """If more requests are sent `LATE_S` behind the log's clock, the host is too slow for the speed."""
 SPEEDS: Final = (10, 20, 30, 60, 100, 150)
 """Factors that leave all periods whole seconds, and the TTL of pages at least 4 s."""
-PUBLISHED: Final = {"nasa": "NASA", "wordpress-2016": "WordPress"}
-_README_ROWS: Final = {
-    "nginx": "nginx",
-    "nginx-1h": CACHES["nginx-1h"].title,
-    "prefetch-1": "NeuroCache, prefetch only",
-    "recipe-1": "NeuroCache with a recipe, which adds the staleness budget",
-    "recipe-3": "The same on three nodes",
-}
+PUBLISHED: Final = ("nasa", "wordpress-2016")
 
 
 async def measure(site: Site, names: Iterable[str], program: Sequence[str]) -> dict[str, Result]:
@@ -84,22 +77,8 @@ def format_table(results: dict[str, Result]) -> Iterator[str]:
     yield "| Cache | Page views without a wait | Outdated responses | Origin requests |"
     yield "|---|---:|---:|---:|"
     for name, result in results.items():
-        yield f"| {CACHES[name].title} | {_format_cells(result)} |"
-
-
-def _format_cells(result: Result) -> str:
-    shares = f"{result.no_wait_percent:.1f}% | {result.outdated_percent:.2f}%"
-    return f"{shares} | {result.origin_requests:,}"
-
-
-def update_readme(site: str, results: dict[str, Result]) -> None:
-    """Save a site's results, and write the README's table once all published sites have some."""
-    save_results(f"live-{site}", {name: _format_cells(each) for name, each in results.items()})
-    if all(saved := [load_results(f"live-{name}") for name in PUBLISHED]):
-        rows = [["", *(f"{title}: no wait | outdated | origin" for title in PUBLISHED.values())]]
-        rows.append(["---", *["---:"] * 3 * len(saved)])
-        rows += [[title, *(each[name] for each in saved)] for name, title in _README_ROWS.items()]
-        write_section("README.md", "live", "\n".join(f"| {' | '.join(r)} |" for r in rows), ROOT)
+        shares = f"{result.no_wait_percent:.1f}% | {result.outdated_percent:.2f}%"
+        yield f"| {CACHES[name].title} | {shares} | {result.origin_requests:,} |"
 
 
 def check_targets(results: dict[str, Result]) -> Iterator[tuple[str, bool]]:
@@ -129,7 +108,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--minutes", type=float, default=20, help="longest duration of the replay")
     parser.add_argument("--speed", type=int, choices=SPEEDS, help="default: the lowest that fits")
     parser.add_argument("--only", nargs="+", choices=CACHES, default=CACHES)
-    parser.add_argument("--write", action="store_true", help="update the page and the README")
+    parser.add_argument("--write", action="store_true", help="update the page")
     options = parser.parse_args(arguments)
     if options.write and (options.log or options.site not in PUBLISHED or options.only != CACHES):
         parser.error(f"--write needs --traces, all caches, and a --site out of {list(PUBLISHED)}")
@@ -154,7 +133,6 @@ def main(arguments: list[str] | None = None) -> int:
     if options.write:
         text = f"{scope} on {time.strftime('%F')}.\n\n{report}"
         write_section("prediction-live.md", options.site, text)
-        update_readme(options.site, results)
     return int(not all(targets.values()))
 
 
