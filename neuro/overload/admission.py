@@ -269,7 +269,7 @@ class AdmissionController:
             self._mark_expensive(_hash_client(info), _hash_url(info))
         # The node's own requests accept HTML for any URL.
         if (is_page := _accepts_html(info)) and info.client_address != ANONYMOUS_ADDRESS:
-            limiter.learn_page_latency(elapsed_s)
+            limiter.learn_page_latency(elapsed_s, _hash_client(info))
         is_suspected = limiter.has_backlog and not limiter.is_overloaded
         if not (is_suspected and limiter.filter_long_poll(elapsed_s, is_page=is_page)):
             limiter.record_latency(elapsed_s * count, count, is_page=is_page)

@@ -153,6 +153,7 @@ class AdmissionRegistry:
             "overloaded_for_s": limiter.now_s() - limiter.since_s if is_overloaded else None,
             "is_active": limiter.is_enforced,
             "baseline_latency_s": limiter.baseline_latency_s or None,
+            "page_baseline_s": limiter.page_baseline_s or None,
             "latency_s": limiter.latency_s if limiter.responses_per_s else None,
             "responses_per_s": limiter.responses_per_s,
             "concurrency_limit": limiter.limit if limiter.is_enforced else None,

@@ -19,7 +19,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from neuro.util.clock import Clock
 
@@ -35,6 +35,12 @@ LEARN_S: Final = 600.0
 """Time constant of the baseline, long enough not to absorb a surge that builds over minutes."""
 PAGE_SAMPLES: Final = 256
 """The first pages, which have equal weight in their baseline."""
+PAGE_SEEDS: Final = 16
+"""The first pages, whose median starts their baseline even during a backlog."""
+PAGE_NETWORKS: Final = 15
+"""Recent client networks that each contribute their latest page to a sample of that baseline."""
+PAGE_BASELINE_S_MAX: Final = 1.0
+"""Limits the overload that many networks together can hide by requesting slow pages."""
 
 WINDOW_COUNT: Final = 8
 WINDOW_S: Final = 0.25
@@ -81,8 +87,10 @@ class ConcurrencyLimiter:
         self.baseline_in_flight = 0.0
         """Average number of requests in flight under normal load."""
         self.page_baseline_s = 0.0
-        """Geometric mean of the pages' time to first byte under normal load; 0 until measured."""
+        """The pages' typical time to first byte under normal load; 0 until measured."""
         self._page_count, self._page_learned_s = 0, self.now_s()
+        self._page_seeds: list[float] = []
+        self._latest_pages: dict[int, float] = {}  # Latency by client network, oldest first.
         self.latency_s = 0.0
         self.responses_per_s = 0.0
         self.limit = 0
@@ -128,18 +136,30 @@ class ConcurrencyLimiter:
         self.baseline_latency_s, self.baseline_in_flight = latency_s, in_flight
         self.page_baseline_s, self._page_count = page_s, PAGE_SAMPLES if page_s else 0
 
-    def learn_page_latency(self, elapsed_s: float) -> None:
-        """Update the baseline of pages with one time to first byte, unless load may explain it."""
-        elapsed_s, now_s = max(elapsed_s, 1 / _MS_PER_S), self.now_s()
-        baseline_s = self.page_baseline_s or elapsed_s
-        slow_s = _compute_slow_s(baseline_s)
-        if self.is_overloaded or (elapsed_s > slow_s and self.has_backlog):
+    def learn_page_latency(self, elapsed_s: float, network: int) -> None:
+        """Update the baseline of pages with one time to first byte, unless load may explain it.
+
+        The baseline follows the median of recent client networks, so that a single `network` cannot
+        move it with many requests.
+        """
+        baseline_s, now_s, latest = self.page_baseline_s, self.now_s(), self._latest_pages
+        slow_s, is_seeded = _compute_slow_s(baseline_s), self._page_count >= PAGE_SEEDS
+        if self.is_overloaded or (is_seeded and elapsed_s > slow_s and self.has_backlog):
             return
+        latest.pop(network, None)
+        latest[network] = min(max(elapsed_s, 1 / _MS_PER_S), PAGE_BASELINE_S_MAX)
+        if len(latest) > PAGE_NETWORKS:
+            del latest[next(iter(latest))]
+        sample_s = _upper_median(latest.values())
         weight = min(now_s - self._page_learned_s, ROUND_S_MAX) / LEARN_S
         if self._page_count < PAGE_SAMPLES:
             self._page_count += 1
             weight = max(weight, 1 / self._page_count)
-        self.page_baseline_s = baseline_s * (min(elapsed_s, slow_s) / baseline_s) ** weight
+        if is_seeded:
+            self.page_baseline_s *= (min(sample_s, slow_s) / baseline_s) ** weight
+        else:
+            self._page_seeds.append(sample_s)
+            self.page_baseline_s = _upper_median(self._page_seeds)
         self._page_learned_s = now_s
 
     def record_latency(self, elapsed_s: float, count: int = 1, *, is_page: bool = False) -> None:
@@ -356,6 +376,10 @@ class ConcurrencyLimiter:
 
 def _compute_slow_s(baseline_s: float) -> float:
     return max(SLOW_FACTOR * baseline_s, baseline_s + SLOWDOWN_S_MIN)
+
+
+def _upper_median(values: Collection[float]) -> float:
+    return sorted(values)[len(values) // 2]
 
 
 def _weighted_median(samples: list[tuple[float, int]]) -> float:

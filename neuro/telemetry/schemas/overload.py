@@ -51,6 +51,9 @@ class OriginOverload(TypedDict):
             "Origin's time to first byte under normal load; 0 until measured",
         ),
     ]
+    page_baseline_s: Annotated[
+        float | None, "Baseline latency of pages, up to 1 s; null until measured"
+    ]
     latency_s: Annotated[float | None, "Recent time to first byte"]
     responses_per_s: float
     concurrency_limit: Annotated[

@@ -168,6 +168,7 @@ def overload_state() -> Any:
         "concurrency_limit": 8,
         "waiting": 3,
         "baseline_latency_s": 0.2,
+        "page_baseline_s": 0.3,
     }
     return {"origins": [{**origin, "counts": {"requests": 9, "waiting_page": 4}}]}
 

@@ -1002,6 +1002,8 @@ export interface OriginOverload {
   is_active: boolean;
   /** Time to first byte under normal load; null until measured */
   baseline_latency_s: number | null;
+  /** Baseline latency of pages, up to 1 s; null until measured */
+  page_baseline_s: number | null;
   /** Recent time to first byte */
   latency_s: number | null;
   responses_per_s: number;
