@@ -62,7 +62,10 @@ def test_readme_table_has_only_the_fixed_rate() -> None:
 
 def test_another_purge_rate_cannot_replace_the_results(tmp_path: Path) -> None:
     (file := tmp_path / "runs").write_text("saved")
-    arguments = [*["--purges-per-s", "5", "--servers", "neurocache", "--runs", "0", "--results"], str(file)]
+    arguments = [
+        *["--purges-per-s", "5", "--servers", "neurocache", "--runs", "0", "--results"],
+        str(file),
+    ]
     assert run.main(arguments) == 0
     assert file.read_text() == "saved"
     with pytest.raises(SystemExit):

@@ -82,6 +82,7 @@ def test_constant_write_requests_do_not_hide_a_purge() -> None:
         site.budget.record_edit(None, site.now_s, is_purge=False)
         held = CachedCopy(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
         site.budget.learn(held, site.now_s, is_changed=False)
+    held = CachedCopy(0, PAGE, site.now_s - 400, site.now_s - 100)
     assert site.budget.may_serve_stale(held, site.now_s)
     site.budget.record_edit(None, site.now_s, is_purge=True)
     assert not site.budget.may_serve_stale(held, site.now_s)
