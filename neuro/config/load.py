@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.config.demo_mode import find_demo_errors
 from neuro.config.directories import (
     PERMIT_KEY,
     collect_directories,
@@ -377,6 +378,8 @@ def _finish(
             f"{source}: https.certificates: {reason}"
             for reason in find_https_conflicts(state.values, state.sites)
         )
+        sites = join_sites(state.values, state.sites)
+        state.errors.extend(find_demo_errors(values["cluster.name"], sites))
         if runs_file:  # Each node checks a revision against its own files.
             state.errors.extend(_find_missing_databases(state))
     if state.errors:

@@ -12,7 +12,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.config.sections.cluster import DEMO_CLUSTER_NAME
+from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
 from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster import READY_DEADLINE_S, LocalCluster
 from neuro.testbed.cluster_state import ClusterState
@@ -35,7 +35,6 @@ CACHE_MIB: Final = 12
 SITE_PORT: Final = 8080
 DASHBOARD_PORT: Final = 9000
 _POLL_S: Final = 0.2
-_ORIGIN_CHECK_S: Final = 1.0
 _CONFIG: Final = """\
 # A fine-tuning job would occupy a core for minutes. PPO's online learning stays on.
 [prediction]
@@ -62,6 +61,11 @@ outdated_max = "1/1000"
 [site.compression]
 encodings = ["zstd", "gzip"]
 """
+
+
+def is_demo(state: ClusterState) -> bool:
+    """Whether a saved cluster is a demo, whose data is disposable."""
+    return f"cluster.name={DEMO_CLUSTER_PREFIX}{state.origin_port}" in state.nodes[0].command
 
 
 class Demo(NamedTuple):
@@ -99,7 +103,7 @@ class Demo(NamedTuple):
         config = location.directory / "neurocache.toml"
         config.write_text(_CONFIG.format(origin=state.origin_url), encoding="utf-8")
         cluster = LocalCluster(location, state)
-        cluster.prepare(DEMO_CLUSTER_NAME, ("--config", str(config)))
+        cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{port}", ("--config", str(config)))
         return cls(cluster, choose(SITE_PORT), choose(DASHBOARD_PORT))
 
     def start(self) -> None:
@@ -158,23 +162,12 @@ class Demo(NamedTuple):
                 origin.cancel()
 
     async def _send_visitors(self) -> None:
-        """Start once the cluster has formed. Pause while the user has configured another origin."""
+        """Start once the cluster has formed. Its nodes reject every other origin."""
         state = self.cluster.state
         ports, host = [node.edge for node in state.nodes], f"localhost:{self.site_port}"
         while not any(has_discovered_all(each, len(ports)) for each in await self._read_statuses()):
             await asyncio.sleep(_POLL_S)
-        async with asyncio.TaskGroup() as group:
-            visitors = None
-            while True:
-                urls = {
-                    row["url"] for each in await self._read_statuses() for row in each["origins"]
-                }
-                if urls == {state.origin_url}:
-                    visitors = visitors or group.create_task(simulate_visitors(ports, host))
-                elif visitors is not None:
-                    visitors.cancel()
-                    visitors = None
-                await asyncio.sleep(_ORIGIN_CHECK_S)
+        await simulate_visitors(ports, host)
 
     async def _read_statuses(self) -> list[Status]:
         reads = (asyncio.to_thread(self.cluster.status, n.id) for n in self.cluster.state.nodes)

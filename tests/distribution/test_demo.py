@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from neuro.testbed.http_client import fetch, fetch_until_hit
+from neuro.testbed.http_client import fetch
 from tests.operations.web import browser as web
 from tests.support.demo import RunningDemo, running_demo
 from tests.support.node_process import DEADLINE_S, SLOW_POLL_S, wait_until
@@ -36,8 +36,9 @@ def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_pat
     with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
         assert "simulated visitors" in demo.banner
         assert b"assets/" in fetch(demo.dashboard, "/").body
-        miss, hit = fetch(demo.site, "/hello"), fetch_until_hit(demo.site, "/hello")
-        assert (miss.is_hit, hit.is_hit, hit.body) == (False, True, miss.body)
+        miss = fetch(demo.site, "/hello")
+        wait_until(lambda: fetch(demo.site, "/hello").is_hit, "a hit", poll_s=SLOW_POLL_S)
+        assert (miss.is_hit, fetch(demo.site, "/hello").body) == (False, miss.body)
         fetch(demo.site, "/cache/hello.txt", method="PUT", body=b"Hello")
         assert fetch(demo.site, "/cache/hello.txt").body == b"Hello"
 
@@ -46,9 +47,17 @@ def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_pat
             rows = [row for node in nodes if node["links"] for row in node["predictions"]]
             return len(nodes) == 3 and any(row["opened"] == row["predicted"] for row in rows)
 
+        leader = 0
+
+        def find_leader() -> int:
+            nonlocal leader
+            leader = int(demo.read("status")["store"]["leader"])
+            return leader
+
         wait_until(has_learned, "a correct prediction", poll_s=SLOW_POLL_S)
-        leader = demo.read("status")["store"]["leader"]
-        demo.paste(demo.stop_leader)
+        # A busy host can cause an election at any time, so the leader is looked up only once.
+        wait_until(find_leader, "a leader", poll_s=SLOW_POLL_S)
+        demo.paste(demo.stop_leader.replace("--node leader", f"--node {leader}"))
         assert b"Slow Trails" in fetch(demo.site, "/").body
         assert leader in [gap["node"] for gap in demo.read("learning")["gaps"]]
         demo.paste(demo.restart)

@@ -19,7 +19,7 @@ from neuro.cli.test.options import MemoryOption, NameOption
 from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.cluster import LocalCluster, format_command
 from neuro.testbed.cluster_state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
-from neuro.testbed.demo_cluster import Demo
+from neuro.testbed.demo_cluster import Demo, is_demo
 from neuro.testbed.detached_processes import format_program
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
@@ -111,6 +111,12 @@ def start(
 def _run_demo(location: ClusterLocation, *, has_auto_ports: bool) -> None:
     with contextlib.ExitStack() as stack:
         with location.locked():
+            if location.exists() and not is_demo(location.load()):
+                delete = f"{format_program()} test stop{_name_option(location)}"
+                raise LocalClusterError(
+                    f"test cluster `{location.name}` already exists",
+                    hint=f"use another `--name`, or delete it and its data with `{delete}`",
+                )
             remove_leftovers(location)
             print_progress("starting the demo")
             demo = Demo.plan(location, print_progress, has_auto_ports=has_auto_ports)

@@ -26,8 +26,6 @@ from neuro.util.units import Address
 _RAFT_PORT_BASE = 7000
 _MIB = 1 << 20
 _GIB = 1 << 30
-DEMO_CLUSTER_NAME = "neurocache-demo"
-"""The `cluster.name` of the demo. The dashboard labels its visitors as simulated."""
 CONTENT_PORT_OFFSET = 500
 
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import neuro
-from neuro.config.sections.cluster import DEMO_CLUSTER_NAME
+from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES
 from neuro.telemetry.schemas import SCHEMA_VERSION
@@ -88,7 +88,7 @@ def describe_live(services: NodeServices) -> LiveEvent:
         "overload": services.edge.overload.describe(),
         "status": status,
         "objects_from_peers": 0 if peers is None else peers.stats()["sent"]["entry"],
-        "is_demo": services.reloader.loaded.config.cluster.name == DEMO_CLUSTER_NAME,
+        "is_demo": services.reloader.loaded.config.cluster.name.startswith(DEMO_CLUSTER_PREFIX),
         "prediction": services.edge.describe_prediction() or {"enabled": False},
         "policy": services.policy.describe(),
     }

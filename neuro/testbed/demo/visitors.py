@@ -55,7 +55,7 @@ async def simulate_visitors(ports: Sequence[int], host: str, count: int = VISITO
             # The user may configure the site so that its responses cannot be decoded here.
             with (
                 contextlib.closing(_Visitor(ports, host, rng)) as visitor,
-                contextlib.suppress(ValueError, zstandard.ZstdError),
+                contextlib.suppress(KeyError, ValueError, zstandard.ZstdError),
             ):
                 await visitor.browse()
 

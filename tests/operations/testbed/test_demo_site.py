@@ -7,17 +7,20 @@ import re
 import socket
 from typing import TYPE_CHECKING
 
+import pytest
 from PIL import Image
 
 from neuro.cli.main import main
-from neuro.testbed import demo_cluster
+from neuro.config.load import load_config
+from neuro.config.revision import SharedText
+from neuro.errors import ConfigError
+from neuro.testbed import cluster_port_assignment, demo_cluster
+from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo.site import find_resource
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    import pytest
 
 
 def read(path: str) -> bytes:
@@ -43,6 +46,11 @@ def test_a_port_in_use_is_reported_and_replaced(
     location, said = ClusterLocation("demo", tmp_path), list[str]()
     with socket.create_server(("127.0.0.1", 0)) as other, location.locked():
         monkeypatch.setattr(demo_cluster, "DASHBOARD_PORT", port := other.getsockname()[1])
+        # A probe of the default ports would take them from other programs for a moment.
+        prefer = cluster_port_assignment.prefer_port
+        monkeypatch.setattr(
+            cluster_port_assignment, "prefer_port", lambda n: prefer(n) if n == port else n
+        )
         demo = demo_cluster.Demo.plan(location, said.append, has_auto_ports=False)
     assert f"port {port} is in use, so the demo uses {demo.dashboard_port} instead" in said
 
@@ -50,3 +58,42 @@ def test_a_port_in_use_is_reported_and_replaced(
 def test_simulated_visitors_never_get_another_origin(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["test", "start", "--demo", "--origin", "http://127.0.0.1:1"]) == 2
     assert "without simulated visitors" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[origin]\nurl = "{other}"',
+        '{site}[[site]]\nhosts = ["localhost"]\norigins = ["{other}"]',
+        '{site}shield = ["{other}"]',
+        '{site}[[site.route]]\npath = ["/alps/*"]\norigins = ["{other}"]',
+        '{site}[[site.forward_auth]]\nurl = "{other}/check"',
+    ],
+)
+def test_a_node_of_the_demo_rejects_every_other_server(tmp_path: Path, text: str) -> None:
+    location = ClusterLocation("demo", tmp_path)
+    with location.locked():
+        state = demo_cluster.Demo.plan(location, print, has_auto_ports=True).cluster.state
+    assert demo_cluster.is_demo(state)
+    flags = dict(each.split("=") for each in state.nodes[0].command if "cluster.name=" in each)
+    flags["node.data_dir"] = str(tmp_path)
+    loaded = load_config(flags, {}, directory=location.directory)
+    site = f'[[site]]\nhosts = ["*"]\norigins = ["{state.origin_url}"]\n'
+    loaded.with_shared(SharedText("revision 2", site, tmp_path, {}))
+    text = text.format(site=site, other="http://127.0.0.1:1")
+    with pytest.raises(ConfigError) as raised:
+        loaded.with_shared(SharedText("revision 3", text, tmp_path, {}))
+    assert "simulated visitors" in str(raised.value.faults)
+
+
+def test_the_demo_keeps_a_test_cluster_whose_nodes_are_stopped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(demo_cluster.Demo, "start", lambda _: pytest.fail("the demo started"))
+    location = ClusterLocation("default")
+    with location.locked():
+        (cluster := LocalCluster.plan(location, count=1, has_auto_ports=True)).save()
+    assert main(["test", "start", "--demo", "--auto-ports"]) != 0
+    assert "already exists" in capsys.readouterr().err
+    assert location.load() == cluster.state

@@ -22,6 +22,12 @@ if TYPE_CHECKING:
 
 TRAFFIC_S = 180
 """The charts have one point per minute."""
+SHOW_DEFAULT_DIRECTORY = """(temporary) => {
+  const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+  for (let text; (text = texts.nextNode()); ) {
+    if (text.data.includes(temporary)) text.data = text.data.replace(temporary, "~/.local/state");
+  }
+}"""
 
 
 async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
@@ -63,6 +69,7 @@ async def take_pictures(demo: RunningDemo) -> None:
         await page.get_by_role("button", name="Push to all nodes").click()
         await page.get_by_role("progressbar").wait_for()
         await page.evaluate("scrollTo(0, 0)")
+        await page.evaluate(SHOW_DEFAULT_DIRECTORY, demo.environment["XDG_STATE_HOME"])
         await save(page, "configuration")
 
         await page.goto(f"http://localhost:{demo.dashboard}/#/cluster")
