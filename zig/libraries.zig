@@ -33,6 +33,9 @@ const protocol_flags: Strings = &.{
     "-DHAVE_DECL_BSWAP_64=1", "-DHAVE_EXPLICIT_BZERO",         "-UNDEBUG",
 };
 
+/// The object pools of a connection never shrink. src/net/small_block_allocator.zig replaces them.
+const quic_flags: Strings = protocol_flags ++ @as(Strings, &.{"-DNOMEMPOOL"});
+
 /// nghttp2 and nghttp3 bundle different versions of sfparse, so one needs other symbol names.
 const sfparse_flags: Strings = renamed: {
     var flags: Strings = &.{};
@@ -77,7 +80,7 @@ const recipes = [_]Recipe{
         .private_headers = &.{ "lib", "crypto" },
         .dependency = "boringssl",
         .sources = &.{ "lib/", "crypto/shared.c", "crypto/boringssl/" },
-        .flags = protocol_flags,
+        .flags = quic_flags,
     },
     .{
         .name = "nghttp2",
@@ -91,7 +94,7 @@ const recipes = [_]Recipe{
         .pkg_config = &.{"libnghttp3"},
         .headers = &.{"lib/includes"},
         .sources = &.{ "lib/nghttp3_", "lib/sfparse/sfparse.c" },
-        .flags = protocol_flags ++ sfparse_flags,
+        .flags = quic_flags ++ sfparse_flags,
     },
     .{
         .name = "zlib",

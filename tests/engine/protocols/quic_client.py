@@ -30,6 +30,8 @@ SILENCE_S = 0.02
 """Timeout of one wait for a datagram, short enough for aioquic's timers."""
 PRIORITY_UPDATE = 0xF0700
 TAG_BYTES = 16
+STREAMS_MAX = 128
+"""The engine's initial limit on request streams."""
 BATCH_COUNT = 32
 """Datagrams between two acknowledgements."""
 TELLING = (0, 1, 2, 3, 4, 5, 7, 8, 10, 16, 63, 100, 400, 1000, 65535, 1 << 20, 1 << 31, 1 << 60)

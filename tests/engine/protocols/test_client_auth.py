@@ -203,7 +203,7 @@ def test_tcp_and_http3_accept_the_same_chains(
             visit(transport, driver.engine.port, identity=chain.read_bytes() + key.read_bytes())
 
 
-@over_all_transports
+@pytest.mark.parametrize("transport", [Transport.TLS12, Transport.TLS13])
 def test_parsed_chain_counts_toward_the_buffer_budget(
     driver: EngineDriver, transport: Transport
 ) -> None:
@@ -212,3 +212,10 @@ def test_parsed_chain_counts_toward_the_buffer_budget(
     with open_connection(transport, driver.engine.port, identity=identity) as connection:
         assert connection.get() == 200
         wait_until(lambda: driver.engine.stats()["buffer_bytes"] > 200_000, "the chain is charged")
+
+
+def test_quic_holds_a_parsed_chain_only_during_the_handshake(driver: EngineDriver) -> None:
+    identity = GOOD.pem + 30 * ROOT.pem + GOOD.key_pem()
+    with open_connection(Transport.QUIC, driver.engine.port, identity=identity) as connection:
+        assert connection.get() == 200
+        assert driver.engine.stats()["buffer_bytes"] < 200_000

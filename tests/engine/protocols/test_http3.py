@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aioquic.h3.connection import encode_frame
+from aioquic.quic.logger import QuicLogger
 from pylsqpack import Decoder
 
 from neuro._core.engine import (
@@ -22,7 +23,7 @@ from neuro._core.engine import (
 )
 from tests.engine.engine_driver import ETAG, HOST, E, EngineDriver
 from tests.engine.protocols.http3_streams import BEGIN, HEADERS
-from tests.engine.protocols.quic_client import Http3Response, QuicClient
+from tests.engine.protocols.quic_client import STREAMS_MAX, Http3Response, QuicClient
 from tests.engine.proxy_driver import ProxyDriver, buffering, read_exactly, run_proxy
 from tests.support.certificates import make_certificate
 from tests.support.ports import reserve_port
@@ -60,6 +61,10 @@ def wait_for(driver: EngineDriver, client: QuicClient, kind: type[E]) -> E:
     """Drive the client until the next engine event, and assert its type."""
     client.pump(driver.has_event)
     return driver.next_event(kind)
+
+
+def count_free_streams(client: QuicClient) -> int:
+    return client.quic._remote_max_streams_bidi - len(client.responses)
 
 
 def next_request(driver: EngineDriver, client: QuicClient) -> RequestEvent:
@@ -124,11 +129,39 @@ def test_hundreds_of_requests_on_one_connection(driver: EngineDriver, client: Qu
         assert [bytes(response.body) for response in responses] == bodies
 
 
+def test_a_response_carries_the_ack_and_the_stream_limit(driver: EngineDriver) -> None:
+    """Separate packets for them would nearly double the CPU time of a small hit."""
+    put(driver, "/a", b"hello")
+    log = QuicLogger()
+    client = connect(driver, quic_logger=log)
+    for _ in range(20):
+        client.get("/a")
+        for _ in range(2):
+            client.turn()
+    packets = [
+        {frame["frame_type"] for frame in event["data"]["frames"]}
+        for event in log.to_dict()["traces"][0]["events"]
+        if event["name"] == "transport:packet_received"
+    ]
+    # Pacing can separate the first responses from their ACKs.
+    assert sum(frames >= {"ack", "max_streams", "stream"} for frames in packets) >= 10
+
+
+@pytest.mark.parametrize("count", [28, 29, STREAMS_MAX])
+def test_an_idle_client_may_open_100_streams(
+    driver: EngineDriver, client: QuicClient, count: int
+) -> None:
+    """RFC 9114 section 6.1."""
+    put(driver, "/a", b"hello")
+    client.get_all(["/a"] * count)
+    client.pump(lambda: count_free_streams(client) >= 100)
+
+
 @pytest.mark.slow
 def test_priority_update_may_precede_its_request(driver: EngineDriver, client: QuicClient) -> None:
     """RFC 9218 section 7.2. Chromium does this even for the last streams that it may open."""
     put(driver, "/a", b"hello")
-    for _ in range(120):
+    for _ in range(STREAMS_MAX + 20):
         client.prioritize(client.quic.get_next_available_stream_id(), b"u=0, i")
         assert client.get("/a").body == b"hello"
 
@@ -200,7 +233,8 @@ def test_upload_may_end_early_after_the_response_has_begun(
     driver.engine.write(request, b"o")
     driver.engine.finish(request)
     assert client.read(stream).body == b"no"
-    client.pump(lambda: client.quic._remote_max_streams_bidi == 102)
+    # Each request returns the streams that have closed. Eventually, those are all earlier ones.
+    client.pump(lambda: client.get("/a").is_over and count_free_streams(client) == STREAMS_MAX - 1)
     parts = []
     while isinstance(event := driver.next_any(), BodyEvent):
         parts.append(event)
@@ -218,7 +252,7 @@ def test_stop_sending_frees_the_request_and_its_stream(
     assert client.read(stream).reset_code == REQUEST_CANCELLED
     driver.engine.respond(request.request, 200, b"", length=5, outcome=OUTCOME_MISS)
     assert not wait_for(driver, client, ClosedEvent).is_complete
-    client.pump(lambda: client.quic._remote_max_streams_bidi == 101)
+    client.pump(lambda: client.quic._remote_max_streams_bidi == STREAMS_MAX + 1)
 
 
 def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicClient) -> None:

@@ -29,7 +29,7 @@ from tests.engine.protocols.http3_streams import (
     SETTINGS,
     UNKNOWN,
 )
-from tests.engine.protocols.quic_client import RESET_STREAM, Mute, QuicClient, varint
+from tests.engine.protocols.quic_client import RESET_STREAM, STREAMS_MAX, Mute, QuicClient, varint
 from tests.support.certificates import make_certificate
 
 M_PERTURB = -6
@@ -191,7 +191,7 @@ def test_http3_reset_that_overtakes_its_request_ends_the_stream(
         send_pieces(client, [Piece(REQUEST, 0, GET[:arrived_bytes], False)])
         client.send_frames(b"".join(map(varint, (RESET_STREAM, REQUEST, 0x10C, len(GET)))))
         client.pump(lambda: find_result(client, REQUEST) == "reset 0x10c")
-        client.pump(lambda: client.quic._remote_max_streams_bidi == 101)
+        client.pump(lambda: client.quic._remote_max_streams_bidi == STREAMS_MAX + 1)
 
 
 # -- HTTP/2

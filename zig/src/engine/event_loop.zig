@@ -57,6 +57,8 @@ const drain_scan_interval_ms = 50;
 /// retry a first request, so a new connection gets longer.
 const drain_idle_ms = 500;
 const drain_unused_ms = 2_000;
+/// A peak is over when it exceeds twice the open connections by this margin.
+const peak_margin = 16;
 
 pub const Thread = struct {
     engine: *Engine,
@@ -77,6 +79,8 @@ pub const Thread = struct {
     cluster_checked: u64 = 0,
     next_scan_ms: u64 = 0,
     scan_interval_ms: u64,
+    /// The most open connections since the cached blocks were last freed.
+    peak_connections: u64 = 0,
     acceptor: Acceptor = .{},
     pin_limit: PinLimit = .{},
     budget: BudgetEnforcer = .{},
@@ -113,6 +117,8 @@ pub const Thread = struct {
             self.serve(event.events, @bitCast(event.data.u64));
             self.budget.runIfDue(self);
         }
+        // After the datagrams, because an acknowledgment cancels a retransmission.
+        if (self.quic.load(.acquire)) |endpoint| endpoint.expire();
         if (self.cluster_checked != self.cluster_seen.raw) {
             peer_connections.recheck(worker, &self.fetches);
         }
@@ -137,6 +143,16 @@ pub const Thread = struct {
             self.flushSessions();
         }
         loop.slab.leave(self.reader);
+        self.freeBlocksAfterPeak();
+    }
+
+    /// The cached blocks are scattered over the heap of a peak, and would keep its pages resident.
+    fn freeBlocksAfterPeak(self: *Thread) void {
+        const open = self.worker.loop.stats.connections_open;
+        self.peak_connections = @max(self.peak_connections, open);
+        if (self.peak_connections < peak_margin + 2 * open) return;
+        self.peak_connections = open;
+        self.worker.blocks.deinit();
     }
 
     fn processLocalEvents(self: *Thread) void {
@@ -184,7 +200,7 @@ pub const Thread = struct {
         }
     }
 
-    /// Return how long the thread may wait for events, or -1 for no limit.
+    /// Return how long the thread may wait for events, or -1 for no limit. May set QUIC's timer.
     pub fn timeoutMs(self: *Thread) c_int {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
@@ -195,7 +211,8 @@ pub const Thread = struct {
         const never = std.math.maxInt(c_int);
         const fetches_ms = self.fetches.sleepMs() orelse never;
         const misses_ms = fetch_phases.sleepMs(&self.misses) orelse never;
-        const sleep_ms = @min(never, own orelse never, fetches_ms, misses_ms);
+        const quic_ms = if (self.quic.load(.acquire)) |endpoint| endpoint.prepareSleep() else null;
+        const sleep_ms = @min(never, own orelse never, fetches_ms, misses_ms, quic_ms orelse never);
         return if (sleep_ms == never) -1 else sleep_ms;
     }
 
@@ -205,8 +222,8 @@ pub const Thread = struct {
             .listener => self.acceptor.acceptClients(worker),
             .commands => self.runCommands(),
             .completions => worker.loop.completions.dispatch(),
-            .datagrams => self.quic.raw.?.receive(),
-            .alarm => self.quic.raw.?.expire(),
+            .datagrams => while (self.quic.raw.?.receive()) self.budget.runIfDue(self),
+            .alarm => {}, // Every iteration handles the alarms.
             .client => serveSocket(worker, tag.resolve(&worker.sockets) orelse return, ready),
             .tunnel => if (tag.resolve(&worker.exchanges)) |exchange| {
                 tunnel.serve(worker, exchange, ready, .origin);

@@ -11,6 +11,8 @@ const linux = std.os.linux;
 
 /// The most that GRO coalesces into one buffer.
 pub const datagram_bytes_max = 65535;
+/// The most that one send may contain, after the IPv6 and UDP headers.
+pub const send_bytes_max = datagram_bytes_max - 40 - 8;
 /// Buffers per `recvmmsg` call. Each holds one datagram or a coalesced run.
 pub const batch_count = 8;
 /// Most segments per send (UDP_MAX_SEGMENTS in kernels before 6.9).

@@ -15,6 +15,7 @@ const datagrams = @import("datagrams.zig");
 const send_buffer = @import("send_buffer.zig");
 const timerfd = @import("timerfd.zig");
 const Timers = @import("timers.zig").Timers;
+const never = @import("timers.zig").never;
 const Session = @import("session.zig").Session;
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Worker = @import("../downstream/thread_state.zig").Worker;
@@ -30,7 +31,13 @@ pub const id_bytes = 8;
 const half_open_max = 64;
 const retry_valid: c.ngtcp2_duration = 10 * std.time.ns_per_s;
 const token_valid: c.ngtcp2_duration = 24 * 3600 * std.time.ns_per_s;
-const never = std.math.maxInt(c.ngtcp2_tstamp);
+/// Reading stops after this many datagrams in one event loop iteration. All QUIC clients share the
+/// socket, so it gets about as much time as the 256 TCP sockets of a busy iteration.
+const datagrams_per_iteration_max = 1024;
+/// A datagram of a handshake counts as this many, which admits about 8 handshakes, as with TCP.
+const handshake_weight = 32;
+/// A longer delay may end 1 ms late (RFC 9002 section 6.1.2).
+const precise_delay_ms_max = 10;
 /// A stateless reset is shorter than the packet that caused it, which prevents loops (RFC 9000
 /// section 10.3.3).
 const reset_bytes_min = 21;
@@ -72,7 +79,7 @@ pub const Endpoint = struct {
     /// periodically.
     removed_count: u32 = 0,
     timers: Timers = .{},
-    /// When the timer will fire, or `never` if it is not armed.
+    /// The time to which `timer` was last set.
     armed_at: c.ngtcp2_tstamp = never,
     pool: send_buffer.Pool = .{},
     alt_svc: [48]u8 = undefined,
@@ -84,6 +91,7 @@ pub const Endpoint = struct {
     sessions_max: usize,
     half_open_count: u32 = 0,
     resets_in_iteration: u32 = 0,
+    datagrams_in_iteration: u32 = 0,
     is_watched: bool = false,
     is_draining: bool = false,
     can_segment: bool = true,
@@ -133,8 +141,9 @@ pub const Endpoint = struct {
     /// Register the socket and timer with epoll. Called by the owning thread when it first sees the
     /// endpoint.
     pub fn watch(self: *Endpoint, datagrams_tag: u64, alarm_tag: u64) void {
+        // The timer is edge-triggered, so it need not be read.
         self.is_watched = sys.watch(self.worker.epoll, self.fd, linux.EPOLL.IN, datagrams_tag) and
-            sys.watch(self.worker.epoll, self.timer, linux.EPOLL.IN, alarm_tag);
+            sys.watch(self.worker.epoll, self.timer, linux.EPOLL.IN | linux.EPOLL.ET, alarm_tag);
     }
 
     /// Return the Alt-Svc header line that advertises this endpoint (RFC 7838 section 3).
@@ -175,19 +184,27 @@ pub const Endpoint = struct {
 
     // ------------------------------------------------------------ datagrams
 
-    pub fn receive(self: *Endpoint) void {
-        self.resets_in_iteration = 0;
-        for (0..self.batch.receive(self.fd)) |index| {
+    /// Read one batch. Returns whether to read another in this event loop iteration.
+    pub fn receive(self: *Endpoint) bool {
+        const count = self.batch.receive(self.fd);
+        self.datagrams_in_iteration += @intCast(count); // Even an empty datagram counts.
+        for (0..count) |index| {
             const entry = self.batch.entry(index, &self.address);
             abi_types.bump(&self.worker.loop.stats.bytes_received, entry.bytes.len);
             var rest = entry.bytes;
             while (rest.len > 0) {
                 const length = @min(rest.len, entry.segment_bytes);
+                if (rest.len > length) self.datagrams_in_iteration += 1;
+                if (rest[0] & 0x80 != 0) self.datagrams_in_iteration += handshake_weight - 1;
                 self.dispatch(&entry.route, rest[0..length]);
                 rest = rest[length..];
             }
         }
-        self.arm();
+        const is_within_limit = self.datagrams_in_iteration < datagrams_per_iteration_max;
+        if (count == datagrams.batch_count and is_within_limit) return true;
+        self.datagrams_in_iteration = 0;
+        self.resets_in_iteration = 0;
+        return false;
     }
 
     fn dispatch(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
@@ -489,24 +506,30 @@ pub const Endpoint = struct {
 
     // ------------------------------------------------------------ timers
 
+    /// Handle the alarms that are due. The sessions must be flushed afterward.
     pub fn expire(self: *Endpoint) void {
-        timerfd.clearTimer(self.timer);
-        self.armed_at = never;
-        // The loop is bounded, so a timer that is immediately due again waits for the next
-        // iteration.
-        for (0..self.timers.items.items.len) |_| {
-            const alarm = self.timers.first() orelse break;
-            if (alarm.due_at > self.now()) break;
+        while (self.timers.first()) |alarm| {
+            if (alarm.due_at > self.now()) return;
             Session.ofAlarm(alarm).expire();
         }
-        self.arm();
     }
 
-    /// Arm the timer for the earliest deadline. It may fire early, but never late.
-    pub fn arm(self: *Endpoint) void {
-        const alarm = self.timers.first() orelse return;
-        if (alarm.due_at >= self.armed_at) return;
-        self.armed_at = alarm.due_at;
-        timerfd.setTimer(self.timer, self.armed_at);
+    /// Return the timeout for epoll in milliseconds, or null for none.
+    ///
+    /// Most alarms are moved before they are due, which costs nothing with a timeout. Only short
+    /// delays, such as those of pacing, need the precision of `timer`.
+    pub fn prepareSleep(self: *Endpoint) ?u64 {
+        const alarm = self.timers.first() orelse return null;
+        const time_ns = sys.monotonicMicroseconds() * std.time.ns_per_us;
+        if (alarm.due_at <= time_ns) return 0;
+        const delay_ms = (alarm.due_at - time_ns - 1) / std.time.ns_per_ms + 1;
+        if (delay_ms > precise_delay_ms_max) return delay_ms;
+        // Round up, because the loop's clock has microsecond resolution.
+        const due_at = alarm.due_at + std.time.ns_per_us - 1;
+        if (self.armed_at <= time_ns + std.time.ns_per_us or due_at < self.armed_at) {
+            self.armed_at = due_at;
+            timerfd.setTimer(self.timer, due_at);
+        }
+        return null;
     }
 };

@@ -11,6 +11,9 @@ const http3_session = @import("session.zig");
 const server_handshake = @import("../tls/server_handshake.zig");
 const Session = http3_session.Session;
 
+/// Estimated size of the packet protection keys in BoringSSL.
+const key_bytes = 4 << 10;
+
 var context: ?*c.SSL_CTX = null;
 
 /// Create the TLS context for QUIC before any thread starts. Returns false if out of memory.
@@ -38,6 +41,16 @@ pub fn accept(self: *Session) ?*c.SSL {
     return ssl;
 }
 
+/// Free the TLS state after the handshake. libngtcp2 has the keys, and updates them by itself.
+pub fn release(self: *Session) void {
+    self.parent.assertNotInCallback();
+    c.SSL_free(self.tls orelse return);
+    self.tls = null;
+    c.ngtcp2_conn_set_tls_native_handle(self.quic, null);
+    self.memory.account.refund(self.handshake.charged_bytes - key_bytes);
+    self.handshake.charged_bytes = key_bytes;
+}
+
 fn onClientHello(hello: [*c]const c.SSL_CLIENT_HELLO) callconv(.c) c_int {
     const reference: *c.ngtcp2_crypto_conn_ref =
         @ptrCast(@alignCast(c.SSL_get_ex_data(hello.*.ssl, 0).?));
@@ -56,10 +69,11 @@ pub fn onCryptoData(
     const self = http3_session.sessionOf(user_data);
     // Clients must not send TLS messages after the handshake (RFC 9001 sections 4.4 and 6).
     if (level == c.NGTCP2_ENCRYPTION_LEVEL_1RTT) return reject(quic, c.SSL_AD_UNEXPECTED_MESSAGE);
+    const ssl = self.tls orelse return reject(quic, c.SSL_AD_UNEXPECTED_MESSAGE);
     defer c.ERR_clear_error();
     const code = c.ngtcp2_crypto_recv_crypto_data_cb(quic, level, offset, bytes, length, user_data);
     self.crypto_bytes += length;
-    self.handshake.charge(&self.memory.account, self.tls, self.crypto_bytes);
+    self.handshake.charge(&self.memory.account, ssl, self.crypto_bytes);
     if (code == 0 and !recordEarlyData(self)) return reject(quic, c.SSL_AD_HANDSHAKE_FAILURE);
     if (code != c.NGTCP2_ERR_CRYPTO or c.ngtcp2_conn_get_tls_alert(quic) != 0) return code;
     // BoringSSL does not choose an alert for data that it refuses to buffer.

@@ -12,7 +12,10 @@ const vector_count = 16;
 /// Minimum burst at any pacing rate (RFC 9002 section 7.7); libngtcp2 lengthens the following pause
 /// to match. Its default of two packets for slow clients would cost a system call and a timer per
 /// pair.
-const burst_bytes_min = 10 * c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
+const burst_bytes_min: usize = 10 * c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
+/// A batch of this size has no space for another packet. It also ends a burst, whose last packet
+/// would otherwise need a system call of its own.
+const full_bytes: usize = datagrams.send_bytes_max - c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
 
 /// Packets for one client that are sent in one call. All have the same length, except that the last
 /// may be shorter.
@@ -25,6 +28,8 @@ pub const Run = struct {
     /// The route of the packet being written, which differs if the client has migrated.
     next_route: datagrams.Route = .{ .remote = .{}, .local = .{} },
     path: c.ngtcp2_path = undefined,
+    /// Whether `fill` stopped at the burst size, so that more packets may be ready.
+    is_burst_full: bool = false,
 
     pub fn nextBuffer(self: *Run) []u8 {
         self.path = pathOf(&self.next_route);
@@ -50,9 +55,8 @@ pub const Run = struct {
         }
         self.length += length;
         self.segment_count += 1;
-        const is_full = self.endpoint.out.len - self.length < c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
         if (length < self.segment_bytes or
-            is_full or
+            self.length >= full_bytes or
             self.segment_count == datagrams.segment_count_max)
         {
             self.flush();
@@ -62,9 +66,10 @@ pub const Run = struct {
     /// Write as many of a session's packets as pacing allows. Returns 0 or a libngtcp2 error code.
     pub fn fill(self: *Run, session: *Session) c_int {
         const time_ns = self.endpoint.now();
-        const quantum = @max(c.ngtcp2_conn_get_send_quantum(session.quic), burst_bytes_min);
+        const quantum = c.ngtcp2_conn_get_send_quantum(session.quic);
+        const burst_bytes = std.math.clamp(quantum, burst_bytes_min, full_bytes);
         var written: usize = 0;
-        while (written < quantum) {
+        while (written < burst_bytes) {
             var stream: i64 = -1;
             var is_end: c_int = 0;
             var vectors: [vector_count]c.nghttp3_vec = undefined;
@@ -127,6 +132,7 @@ pub const Run = struct {
                 written += @intCast(length);
             }
         }
+        self.is_burst_full = true;
         return 0;
     }
 

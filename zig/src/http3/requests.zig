@@ -28,6 +28,8 @@ const partial_heads_max = 2;
 /// encoder up to 5 bytes, and libnghttp3 fails after 4,096 such bytes between two responses, even
 /// if they arrive over hours.
 const canceled_max = 600;
+/// Leaves the client the 100 concurrent requests that RFC 9114 section 6.1 recommends.
+const withheld_streams_max = http3_session.streams_max - 100;
 
 pub const Request = struct {
     session: *Session,
@@ -86,6 +88,7 @@ pub const Request = struct {
         if (session.requests) |first| first.previous = self;
         session.requests = self;
         _ = c.ngtcp2_conn_set_stream_user_data(session.quic, id, self);
+        grantStreams(session);
         return self;
     }
 
@@ -402,11 +405,9 @@ pub fn endStream(
     stream_data: Any,
 ) callconv(.c) c_int {
     const session = http3_session.sessionOf(user_data);
+    const is_reset = flags & c.NGTCP2_STREAM_CLOSE_FLAG_APP_ERROR_CODE_SET != 0;
     if (session.http) |http| {
-        const reason = if (flags & c.NGTCP2_STREAM_CLOSE_FLAG_APP_ERROR_CODE_SET != 0)
-            code
-        else
-            c.NGHTTP3_H3_NO_ERROR;
+        const reason = if (is_reset) code else c.NGHTTP3_H3_NO_ERROR;
         const result = c.nghttp3_conn_close_stream(http, id, reason);
         if (result != 0 and result != c.NGHTTP3_ERR_STREAM_NOT_FOUND) {
             return session.failHttp(result);
@@ -426,9 +427,17 @@ pub fn endStream(
         }
     }
     // Let the client open another stream of the same type.
-    if (id & 3 == 0) c.ngtcp2_conn_extend_max_streams_bidi(quic, 1);
     if (id & 3 == 2) c.ngtcp2_conn_extend_max_streams_uni(quic, 1);
+    if (id & 3 == 0) session.withheld_streams += 1;
+    if (is_reset or session.withheld_streams > withheld_streams_max) grantStreams(session);
     return 0;
+}
+
+/// Let the client replace its closed request streams. A stream normally closes on an ACK, which
+/// needs no reply, so MAX_STREAMS waits for the packet that acknowledges the next request.
+fn grantStreams(session: *Session) void {
+    c.ngtcp2_conn_extend_max_streams_bidi(session.quic, session.withheld_streams);
+    session.withheld_streams = 0;
 }
 
 // ---------------------------------------------------------------- libnghttp3 request callbacks

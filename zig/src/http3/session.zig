@@ -31,8 +31,8 @@ const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
 const packet_batch = @import("packet_batch.zig");
 const Id = c.ngtcp2_cid;
 
-/// Concurrent requests per connection, the minimum that RFC 9114 section 6.1 recommends.
-pub const streams_max = 100;
+/// Concurrent requests per connection, as with HTTP/2.
+pub const streams_max = 128;
 /// Each side opens a control stream and two QPACK streams (RFC 9114 section 6.2). Some clients add
 /// a grease stream.
 const unidirectional_max = 8;
@@ -70,7 +70,8 @@ pub const Session = struct {
     is_address_validated: bool,
     /// Bytes held by incomplete request headers.
     partial_bytes: usize = 0,
-    tls: *c.SSL,
+    /// Null after the handshake.
+    tls: ?*c.SSL,
     reference: c.ngtcp2_crypto_conn_ref,
     handshake: Handshake,
     /// The ClientHello, until it is in the replay table.
@@ -80,10 +81,14 @@ pub const Session = struct {
     /// The destination connection ID that the client uses until it learns ours.
     first_id: Id,
     alarm: timers.Alarm = .{},
+    /// The end of a pacing delay for which the alarm is not set, because no packet waits for it.
+    pacing_ends_at: c.ngtcp2_tstamp = timers.never,
     is_half_open: bool = true,
     is_draining: bool = false,
     /// Whether no stream data is waiting to be sent.
     is_silent: bool = true,
+    /// Closed request streams that the client may not replace yet; see `requests.grantStreams`.
+    withheld_streams: u32 = 0,
     /// Requests canceled since the last response; see requests.zig.
     canceled_count: u32 = 0,
     /// The HTTP/3 error code from a callback, which can itself only return a generic failure.
@@ -158,6 +163,9 @@ pub const Session = struct {
         var settings: c.ngtcp2_settings = undefined;
         c.ngtcp2_settings_default_versioned(c.NGTCP2_SETTINGS_VERSION, &settings);
         settings.cc_algo = c.NGTCP2_CC_ALGO_BBR;
+        // libngtcp2 omits an ACK that is not due even from a packet that it sends anyway, so each
+        // request would need a timer and a second packet. One flush still sends only one ACK.
+        settings.ack_thresh = 1;
         settings.initial_ts = endpoint.now();
         settings.max_tx_udp_payload_size = c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
         settings.handshake_timeout = @as(u64, options.header_timeout_ms) * std.time.ns_per_ms;
@@ -327,6 +335,7 @@ pub const Session = struct {
 
     pub fn read(self: *Session, route: *const datagrams.Route, bytes: []const u8) void {
         self.library_memory.prefetch(self.quic, self.parent.worker.loop.now_ms);
+        if (!self.endPacingDelay()) return;
         const path = packet_batch.pathOf(route);
         const info = c.ngtcp2_pkt_info{};
         const code = self.parent.callLibrary(
@@ -343,22 +352,38 @@ pub const Session = struct {
         );
         if (code == c.NGTCP2_ERR_RETRY) self.endpoint.requestRetry(route, bytes);
         if (code != 0) return self.fail(code);
+        if (!self.is_half_open) handshake.release(self);
         self.parent.scheduleFlush();
     }
 
+    /// Handle the alarm. The next flush sets it again. May free the session.
     pub fn expire(self: *Session) void {
-        const code = self.parent.callLibrary(
-            c.ngtcp2_conn_handle_expiry,
-            .{ self.quic, self.endpoint.now() },
-        );
-        if (code != 0) return self.fail(code);
-        self.flush();
+        if (!self.endPacingDelay() or !self.runTimers(self.endpoint.now())) return;
+        self.endpoint.timers.move(&self.alarm, timers.never);
+        self.parent.scheduleFlush();
+    }
+
+    /// Run the skipped pacing timer with its original time, before libngtcp2 sees a later one. It
+    /// would otherwise make up for the whole pause at twice the pacing rate. Returns false if the
+    /// session was freed.
+    fn endPacingDelay(self: *Session) bool {
+        const ends_at = self.pacing_ends_at;
+        self.pacing_ends_at = timers.never;
+        return ends_at > self.endpoint.now() or self.runTimers(ends_at);
+    }
+
+    /// Returns false if the session was freed.
+    fn runTimers(self: *Session, time_ns: c.ngtcp2_tstamp) bool {
+        const code = self.parent.callLibrary(c.ngtcp2_conn_handle_expiry, .{ self.quic, time_ns });
+        if (code != 0) self.fail(code);
+        return code == 0;
     }
 
     /// Send all packets that may be sent now, and reschedule the timer. May free the session.
     pub fn flush(self: *Session) void {
         const endpoint = self.endpoint;
         self.parent.assertNotInCallback();
+        if (!self.endPacingDelay()) return;
         if (self.has_updates_due) requests.applyUpdates(self);
         if (self.is_goaway_due) {
             self.is_goaway_due = false;
@@ -372,18 +397,27 @@ pub const Session = struct {
         }
         run.flush();
         if (code != 0) return self.fail(code);
-        c.ngtcp2_conn_update_pkt_tx_time(self.quic, endpoint.now());
         if (self.is_draining) {
             const is_over = if (self.http) |http| c.nghttp3_conn_is_drained(http) != 0 else true;
             if (is_over) return self.close(0);
         }
-        // Round up, because the loop's clock has microsecond resolution.
-        const due_at = c.ngtcp2_conn_get_expiry(self.quic) +| 999;
-        // libngtcp2 reports the pacing delay as an expiry, but with nothing to send there is no
-        // need to wake so soon.
-        const soonest = if (self.is_silent) endpoint.now() + timers.granularity else 0;
-        endpoint.timers.move(&self.alarm, @max(due_at, soonest));
-        endpoint.arm();
+        self.setAlarm(run.is_burst_full);
+    }
+
+    /// Start the pacing delay for the packets just sent, and set the alarm.
+    fn setAlarm(self: *Session, is_burst_full: bool) void {
+        const time_ns = self.endpoint.now();
+        var due_at = c.ngtcp2_conn_get_expiry(self.quic);
+        c.ngtcp2_conn_update_pkt_tx_time(self.quic, time_ns);
+        const paced_at = c.ngtcp2_conn_get_expiry(self.quic);
+        if (is_burst_full) {
+            due_at = paced_at;
+        } else if (paced_at < due_at) {
+            self.pacing_ends_at = @max(paced_at, time_ns);
+        }
+        // Without stream data, the end of an earlier pacing delay is not urgent.
+        if (self.is_silent) due_at = @max(due_at, time_ns + timers.granularity);
+        self.endpoint.timers.move(&self.alarm, due_at);
     }
 
     pub fn failHttp(self: *Session, code: c_int) c_int {

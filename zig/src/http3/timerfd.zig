@@ -17,8 +17,3 @@ pub fn setTimer(fd: c_int, time_ns: u64) void {
     } };
     _ = std.c.timerfd_settime(fd, @bitCast(linux.TFD.TIMER{ .ABSTIME = true }), &alarm, null);
 }
-
-pub fn clearTimer(fd: c_int) void {
-    var count: [8]u8 = undefined;
-    _ = std.c.read(fd, &count, count.len);
-}

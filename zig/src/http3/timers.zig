@@ -4,12 +4,13 @@ const std = @import("std");
 
 /// Nanoseconds that a non-urgent timer may be late (RFC 9002 section 6.1.2).
 pub const granularity = 1_000_000;
+pub const never = std.math.maxInt(u64);
 
 pub const Alarm = struct {
     const no_index = std.math.maxInt(u32);
 
     /// Monotonic time in nanoseconds.
-    due_at: u64 = std.math.maxInt(u64),
+    due_at: u64 = never,
     index: u32 = no_index,
 };
 

@@ -5,13 +5,18 @@
 //! needs. Its slow path was 1/16 of the cost of an HTTP/3 hit.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const memory_account = @import("../memory_account.zig");
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
-const step_bytes = 64;
-const class_count = 64;
+const step_bytes = 16;
+const class_count = 256;
+const cache_line_bytes = 64;
 /// Largest pooled block. Larger ones are allocated only about once per session.
 const pooled_bytes_max = step_bytes * class_count;
+/// libnghttp2's frame buffer has at least this size. Bodies bypass it, so only its start is used.
+const frame_buffer_bytes = 16 << 10;
+const frame_buffer_used_bytes = 512;
 /// How long the memory of an idle session is assumed to stay in the CPU's cache.
 const cached_ms = 5;
 
@@ -42,10 +47,11 @@ pub const SessionMemory = struct {
         if (now_ms <= self.used_ms + cached_ms) return;
         for (&self.listed) |slot| if (slot) |block| {
             @prefetch(block - 1, .{}); // The account's header.
-            @prefetch(block + step_bytes - 1, .{});
+            @prefetch(block + cache_line_bytes - 1, .{});
         };
-        for (0..@min(memory_account.sizeOf(session), pooled_bytes_max) / step_bytes) |line| {
-            @prefetch(@as([*]const u8, @ptrCast(session)) + line * step_bytes, .{});
+        const session_bytes: usize = @min(memory_account.sizeOf(session), pooled_bytes_max);
+        for (0..session_bytes / cache_line_bytes) |line| {
+            @prefetch(@as([*]const u8, @ptrCast(session)) + line * cache_line_bytes, .{});
         }
     }
 
@@ -81,7 +87,10 @@ fn classOf(size_bytes: usize) usize {
 fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaque {
     const account = &memory.account;
     if (wanted_bytes > pooled_bytes_max) {
-        return (account.allocate(wanted_bytes) orelse return null).ptr;
+        const block = account.allocate(wanted_bytes) orelse return null;
+        // Reused heap pages are resident even if their new owner never touches them.
+        if (block.len >= frame_buffer_bytes) sys.discardPages(block[frame_buffer_used_bytes..]);
+        return block.ptr;
     }
     const size_bytes = std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
     const block = memory.blocks.take(account, classOf(size_bytes), size_bytes) orelse return null;
