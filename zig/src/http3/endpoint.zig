@@ -34,7 +34,9 @@ const token_valid: c.ngtcp2_duration = 24 * 3600 * std.time.ns_per_s;
 /// Reading stops after this many datagrams in one event loop iteration. All QUIC clients share the
 /// socket, so it gets about as much time as the 256 TCP sockets of a busy iteration.
 const datagrams_per_iteration_max = 1024;
-/// A datagram of a handshake counts as this many, which admits about 8 handshakes, as with TCP.
+/// Reading also stops after this time, because one datagram can hold dozens of requests.
+const reading_us_max = 10_000;
+/// A datagram of a handshake counts as this many. A handshake has 1 to 4 of them.
 const handshake_weight = 32;
 /// A longer delay may end 1 ms late (RFC 9002 section 6.1.2).
 const precise_delay_ms_max = 10;
@@ -42,7 +44,7 @@ const precise_delay_ms_max = 10;
 /// section 10.3.3).
 const reset_bytes_min = 21;
 const reset_bytes_max = 43;
-const resets_per_iteration_max = 8;
+const resets_per_batch_max = 8;
 /// Buffer size for stateless replies.
 const small_bytes = 1500;
 
@@ -90,8 +92,11 @@ pub const Endpoint = struct {
     /// Half of the thread's share of connections, because an active QUIC session is never evicted.
     sessions_max: usize,
     half_open_count: u32 = 0,
-    resets_in_iteration: u32 = 0,
+    resets_in_batch: u32 = 0,
     datagrams_in_iteration: u32 = 0,
+    /// When the first and the latest batch of an iteration were read.
+    first_read_us: u64 = 0,
+    last_read_us: u64 = 0,
     is_watched: bool = false,
     is_draining: bool = false,
     can_segment: bool = true,
@@ -176,10 +181,10 @@ pub const Endpoint = struct {
         for (self.timers.items.items) |alarm| Session.ofAlarm(alarm).drain();
     }
 
-    /// Return the start time of this event loop iteration. libngtcp2 needs time to be monotonic,
-    /// even across sessions.
+    /// Return the time of this iteration's latest read, or else of its start. An acknowledgment
+    /// with a time from before its arrival would shorten the RTT sample.
     pub fn now(self: *const Endpoint) c.ngtcp2_tstamp {
-        return self.worker.loop.iteration_us * 1000;
+        return @max(self.worker.loop.iteration_us, self.last_read_us) * 1000;
     }
 
     // ------------------------------------------------------------ datagrams
@@ -187,6 +192,9 @@ pub const Endpoint = struct {
     /// Read one batch. Returns whether to read another in this event loop iteration.
     pub fn receive(self: *Endpoint) bool {
         const count = self.batch.receive(self.fd);
+        self.last_read_us = sys.monotonicMicroseconds();
+        if (self.datagrams_in_iteration == 0) self.first_read_us = self.last_read_us;
+        self.resets_in_batch = 0;
         self.datagrams_in_iteration += @intCast(count); // Even an empty datagram counts.
         for (0..count) |index| {
             const entry = self.batch.entry(index, &self.address);
@@ -200,10 +208,10 @@ pub const Endpoint = struct {
                 rest = rest[length..];
             }
         }
-        const is_within_limit = self.datagrams_in_iteration < datagrams_per_iteration_max;
+        const is_within_limit = self.datagrams_in_iteration < datagrams_per_iteration_max and
+            self.last_read_us - self.first_read_us < reading_us_max;
         if (count == datagrams.batch_count and is_within_limit) return true;
         self.datagrams_in_iteration = 0;
-        self.resets_in_iteration = 0;
         return false;
     }
 
@@ -398,10 +406,10 @@ pub const Endpoint = struct {
         id: *const Id,
         length: usize,
     ) void {
-        if (length <= reset_bytes_min or self.resets_in_iteration == resets_per_iteration_max) {
+        if (length <= reset_bytes_min or self.resets_in_batch == resets_per_batch_max) {
             return;
         }
-        self.resets_in_iteration += 1;
+        self.resets_in_batch += 1;
         var token: [c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
         if (!self.makeResetToken(id, &token)) return;
         var random: [reset_bytes_max - c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
