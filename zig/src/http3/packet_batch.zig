@@ -67,9 +67,8 @@ pub const Run = struct {
     pub fn fill(self: *Run, session: *Session) c_int {
         const time_ns = self.endpoint.now();
         const quantum = c.ngtcp2_conn_get_send_quantum(session.quic);
-        const burst_bytes = std.math.clamp(quantum, burst_bytes_min, full_bytes);
         var written: usize = 0;
-        while (written < burst_bytes) {
+        while (written < std.math.clamp(quantum, burst_bytes_min, full_bytes)) {
             var stream: i64 = -1;
             var is_end: c_int = 0;
             var vectors: [vector_count]c.nghttp3_vec = undefined;
