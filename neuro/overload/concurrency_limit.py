@@ -53,6 +53,10 @@ ROUND_S_MAX: Final = 10.0
 """A limit is evaluated after `ROUND_COUNT` responses, or after this time at the latest."""
 UNAFFECTED_MIN: Final = 3
 """Minimum number of unaffected requests in a round for their latency to be meaningful."""
+PAGE_SHARE_MIN: Final = 0.1
+"""From this share of a round's responses, the pages alone determine the limit. Static files stay
+fast while the application is overloaded.
+"""
 
 FIRST_GAIN: Final = 2.0
 INITIAL_LIMIT_MIN: Final = 8
@@ -103,6 +107,7 @@ class ConcurrencyLimiter:
         self._is_enabled = False
         self._listeners: list[Callable[[], None]] = []
         self._samples: list[tuple[float, int]] = []  # Latency in seconds, and count.
+        self._page_samples: list[tuple[float, int]] = []
         self._unaffected: list[tuple[float, int]] = []  # Unaffected page latency, and weight.
         self._held_up_count = 0  # Unaffected requests that were slow.
         self._sample_count = self._ended_count = self._window_count = 0
@@ -176,19 +181,24 @@ class ConcurrencyLimiter:
         if not self.is_enforced or now_s - each_s >= self._begun_s:  # Sent under this limit.
             self._samples.append((each_s, count))
             self._sample_count += count
-            baseline_s = max(self.baseline_latency_s, self.page_baseline_s * is_page)
-            if each_s > _compute_slow_s(baseline_s) and self.has_backlog:
+            if is_page:
+                self._page_samples.append((each_s, count))
+            if each_s > _compute_slow_s(self._get_baseline_s(is_page=is_page)) and self.has_backlog:
                 self._backlogged_count += count
         passed_s = now_s - self._begun_s
         if not self._is_window_over(passed_s):
             return
-        self.latency_s = _weighted_median(self._samples)
+        page_count = sum(weight for _, weight in self._page_samples)
+        has_pages = page_count >= max(UNAFFECTED_MIN, PAGE_SHARE_MIN * self._sample_count)
+        uses_pages = self.is_enforced and has_pages
+        self.latency_s = _weighted_median(self._page_samples if uses_pages else self._samples)
         self.responses_per_s = self._ended_count / passed_s
         if not self.is_overloaded:
             self._detect_overload(now_s, passed_s)
         elif self.is_enforced and self._was_full:
-            self._adjust_limit()
+            self._adjust_limit(self._get_baseline_s(is_page=uses_pages))
         self._samples.clear()
+        self._page_samples.clear()
         self._unaffected.clear()
         self._sample_count = self._ended_count = self._backlogged_count = self._held_up_count = 0
         self._begun_s, self._was_full = now_s, False
@@ -225,7 +235,8 @@ class ConcurrencyLimiter:
                 files stay fast even when the application is overloaded.
         """
         if self.is_enforced and self.now_s() - elapsed_s >= self._begun_s:
-            self._held_up_count += elapsed_s > self._slow_s
+            slow_s = _compute_slow_s(self._get_baseline_s(is_page=weight > 0))
+            self._held_up_count += elapsed_s > slow_s
             if weight:
                 self._unaffected.append((elapsed_s, weight))
 
@@ -284,6 +295,9 @@ class ConcurrencyLimiter:
 
     # ------------------------------------------------------------- helpers
 
+    def _get_baseline_s(self, *, is_page: bool) -> float:
+        return max(self.baseline_latency_s, self.page_baseline_s * is_page)
+
     @property
     def _slow_s(self) -> float:
         return _compute_slow_s(self.baseline_latency_s)
@@ -301,7 +315,8 @@ class ConcurrencyLimiter:
         """Whether unaffected requests are fast, which rules out a queue at the origin."""
         if len(self._unaffected) < UNAFFECTED_MIN:
             return False
-        return _weighted_median(self._unaffected) <= min(self._slow_s, self.latency_s / SLOW_FACTOR)
+        slow_s = _compute_slow_s(self._get_baseline_s(is_page=True))
+        return _weighted_median(self._unaffected) <= min(slow_s, self.latency_s / SLOW_FACTOR)
 
     def _is_window_over(self, passed_s: float) -> bool:
         if not self.is_enforced:
@@ -342,7 +357,7 @@ class ConcurrencyLimiter:
                 min(self.latency_s, self._slow_s) - self.baseline_latency_s
             )
 
-    def _adjust_limit(self) -> None:
+    def _adjust_limit(self, baseline_s: float) -> None:
         latency_s, rounds = self.latency_s, self._slow_rounds
         self._intrinsic_latency_s = min(self._intrinsic_latency_s * _INTRINSIC_DECAY, latency_s)
         has_capacity = self._are_unaffected_fast
@@ -353,7 +368,7 @@ class ConcurrencyLimiter:
             # The round's latency reflects all admitted requests, including overflow.
             self.limit = max(self.limit, self.in_flight + self.overflow_count)
         if not has_capacity and latency_s > max(
-            self._slow_s, _BEARABLE * self._intrinsic_latency_s
+            _compute_slow_s(baseline_s), _BEARABLE * self._intrinsic_latency_s
         ):
             rounds[:] = [*rounds[-2:], latency_s]
             if len(rounds) < 3 or latency_s < _HELPS * rounds[0]:
@@ -361,9 +376,7 @@ class ConcurrencyLimiter:
                 return
             self._intrinsic_latency_s = latency_s
         rounds.clear()
-        is_idle = has_capacity or latency_s <= _IDLE * max(
-            self._intrinsic_latency_s, self.baseline_latency_s
-        )
+        is_idle = has_capacity or latency_s <= _IDLE * max(self._intrinsic_latency_s, baseline_s)
         self.limit = math.ceil(self.limit * (_FAST_INCREASE if is_idle else _INCREASE))
 
     def _set(self, *, is_overloaded: bool) -> None:

@@ -34,6 +34,7 @@ from neuro.sites.site_rules import SiteRules
 
 CALM_S: Final = 30
 PAGE: Final = ((b"User-Agent", b"Mozilla/5.0"), (b"Accept", b"text/html"))
+FILE: Final = ((b"User-Agent", b"Mozilla/5.0"), (b"Accept", b"image/*"))
 PROGRAM: Final = ((b"User-Agent", b"git/2.39"), (b"Accept", b"*/*"))
 
 
@@ -47,12 +48,16 @@ class Surge:
     look_regular: float = 0.03
     fields: tuple[tuple[bytes, bytes], ...] = PAGE
     pages_each: int = 1
-    workers: int = 4  # Each takes 200 ms per request.
+    workers: int = 4  # Each takes `page_s` per request on average.
     slower: float = 1
     has_expensive_pages: bool = False
     polls_per_s: float = 0  # Long polls, which wait for 30 s and cause no load.
     polls_from_s: float = 0
     nodes: int = 1
+    users_per_s: float = 3
+    files_each: int = 0  # Static files of a page, which take 30 ms and need no worker.
+    page_s: float = 0.2
+    pause_s: float = 0  # The origin does not respond for this long when the surge begins.
 
 
 SURGES: Final = {
@@ -71,6 +76,10 @@ SURGES: Final = {
     "40/s, 1 page in 10 is expensive": Surge(40, has_expensive_pages=True),
     "60/s, beside long polls": Surge(60, polls_per_s=3),
     "no crawlers, sudden long polls": Surge(polls_per_s=40, polls_from_s=CALM_S),
+    "60/s, with uncached static files": Surge(60, files_each=2, workers=8, page_s=0.4),
+    "no crawlers, a busy origin pauses": Surge(
+        users_per_s=30, files_each=2, workers=1_000, page_s=0.8, pause_s=1
+    ),
     "60/s, at three nodes": Surge(60, nodes=3),
     "no crawlers, an origin 3 times slower": Surge(slower=3),
     "60/s, a large origin 10 times slower": Surge(60, workers=1_000, slower=10),
@@ -149,7 +158,7 @@ class Simulation:
                     tasks.create_task(visit())
                     await asyncio.sleep(self.chance.expovariate(per_s))
 
-            tasks.create_task(send(self._person, 3, 0))
+            tasks.create_task(send(self._person, surge.users_per_s, 0))
             tasks.create_task(send(self._program, 1, 0))
             tasks.create_task(send(self._poll, surge.polls_per_s, surge.polls_from_s))
             tasks.create_task(send(self._crawler, surge.crawlers_per_s, CALM_S))
@@ -179,6 +188,8 @@ class Simulation:
                 )
                 self.counts["soon"] += is_served and self.loop.time() - began_s <= 5
                 self.counts["returning told"] += is_returning and told > 0
+            for _ in range(self.surge.files_each * is_served):
+                await self._send_request(node, address, b"%d" % next(self._numbers), FILE)
             await asyncio.sleep(chance.uniform(1, 8))
 
     async def _program(self) -> None:
@@ -250,13 +261,18 @@ class Simulation:
         except RequestShed:
             node.registry.clients.record_shed(address, key)
             return False
-        await (asyncio.sleep(30) if key == b"poll" else self._work())
+        if CALM_S <= self.loop.time() < CALM_S + self.surge.pause_s:
+            await asyncio.sleep(CALM_S + self.surge.pause_s - self.loop.time())
+        if headers == FILE:
+            await asyncio.sleep(self.chance.gammavariate(4, 0.03 / 4))
+        else:
+            await (asyncio.sleep(30) if key == b"poll" else self._work())
         node.queue.record_response_headers(admission, 200)
         node.queue.release(holder)
         return True
 
     async def _work(self) -> None:
-        took_s = self.chance.gammavariate(4, 0.05)
+        took_s = self.chance.gammavariate(4, self.surge.page_s / 4)
         took_s *= self.surge.slower if self.loop.time() >= CALM_S else 1
         # Expensive pages take 40 times as long, with the same overall mean.
         if self.surge.has_expensive_pages:

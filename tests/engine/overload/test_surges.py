@@ -22,6 +22,7 @@ from tests.engine.overload.surge_simulator import PAGE, PROGRAM, SURGES, simulat
         ("100/s, with forged logins", 12, 0.95),
         ("60/s, at three nodes", 30, 0.90),
         ("60/s, beside long polls", 20, 0.95),
+        ("60/s, with uncached static files", 30, 0.90),
     ],
 )
 def test_users_are_served_and_returning_clients_are_unaffected(
