@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.storage.atomic_files import replace_file
+from neuro.engine.storage.atomic_files import replace_file, sync_directory
 from neuro.errors import InvalidArgument, SlabFull
 
 if TYPE_CHECKING:
@@ -79,6 +79,7 @@ class PurgeJournal:
             self._file = Path(os.devnull).open("rb", buffering=0)  # noqa: SIM115
             self.records, self.is_damaged, self._failure = [], False, error
             return
+        sync_directory(path.parent)  # A kill may have interrupted a compaction after its rename.
         self._file.truncate(self._size_bytes)
         self._file.seek(self._size_bytes)
 

@@ -120,6 +120,8 @@ class Wal:
             OSError: The log cannot be read or repaired.
         """
         found = recover(disk)
+        # The last writer may have been killed just after it renamed a segment or a snapshot.
+        disk.sync_directory()
         disk.remove(SPARE_NAME)
         disk.remove(TEMPORARY_NAME)
         last = found.segments[-1]

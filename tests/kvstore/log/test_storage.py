@@ -70,6 +70,23 @@ def test_sole_initial_member_may_vote_immediately() -> None:
     assert not storage.identity.is_voteless
 
 
+@pytest.mark.parametrize("failing", range(1, 12))
+def test_a_write_after_an_interrupted_rollover_survives_a_power_failure(failing: int) -> None:
+    for seed in range(8):
+        disk = FaultDisk()
+        storage, _ = open_storage(disk)
+        storage.commit([HardState(2, 0, 1), entry(2, bytes(SMALL_BYTES // 2))])
+        disk.fail_at = disk.operation_count + failing
+        with suppress(OSError):
+            storage.commit([entry(3, bytes(SMALL_BYTES // 2))])
+        disk.fail_at = 0
+        storage, opened = open_storage(disk)
+        acknowledged = entry(opened.entries[-1].index + 1)
+        storage.commit([acknowledged])
+        disk.lose_power(Random(seed))
+        assert open_storage(disk)[1].entries[-1] == acknowledged
+
+
 def test_a_restart_counts_and_remembers() -> None:
     disk = FaultDisk()
     storage, _ = open_storage(disk)
