@@ -551,7 +551,7 @@ class Driver(Generic[ResultT]):
         ):
             self.node.campaign(self.now_ms)
             self.wake()
-            pause_ms = self.options.election_timeout_ms_min // 10
+            pause_ms = min(self.options.heartbeat_ms, self.options.election_timeout_ms_min // 10)
             self.loop.call_later(
                 pause_ms / 1_000, self._start_first_election, term, left_ms - pause_ms
             )
