@@ -56,6 +56,8 @@ async def compare_pages(page: Page, cluster: Cluster) -> None:
     figures = re.compile(rf"Origin requests{received}\D.*Origin offload{1 - received / 27:.1%}")
     for title in ("Overview", "Origins", "Learning"):
         await web.navigate(page, title)
+        if title == "Learning":
+            await page.get_by_text("Misses avoided, by mechanism").click()
         await expect(page.get_by_role("main")).to_contain_text(figures)
     await web.navigate(page, "Traffic")
     await page.get_by_role("table", name="Earlier URLs").get_by_text("/search").wait_for()
