@@ -35,7 +35,7 @@ const token_valid: c.ngtcp2_duration = 24 * 3600 * std.time.ns_per_s;
 /// socket, so it gets about as much time as the 256 TCP sockets of a busy iteration.
 const datagrams_per_iteration_max = 1024;
 /// Reading also stops after this time, because one datagram can hold dozens of requests.
-const reading_us_max = 10_000;
+const reading_us_max = 1_000;
 /// A datagram of a handshake counts as this many. A handshake has 1 to 4 of them.
 const handshake_weight = 32;
 /// A longer delay may end 1 ms late (RFC 9002 section 6.1.2).
