@@ -154,8 +154,7 @@ class LocalPurgeLog:
         Raises:
             OSError: The disk write failed.
         """
-        everything = Purge(0, 0, False, reason, (Selector(SelectorKind.ALL, b""),))
-        self.append([LoggedPurge(everything, GENERATION_ANY)])
+        self.append([_make_full_purge(0, reason)])
 
     def repair(self) -> None:
         """Rewrite the journal to a new file if an earlier write failed.
@@ -211,14 +210,21 @@ class LocalPurgeLog:
         """
         _log.error("purge log corrupt, entire cache purged")
         self._shared = (bytes(16), 0)  # The lost records may be from the cluster log.
+        # The file that replaces the corrupt one must already contain the purge.
+        payload = _payload(_make_full_purge(self._last + 1, "damaged log"))
+        self._load_record(self._journal.make_record(_PURGE, payload))
         self._compact()
-        self.purge_all("damaged log")
 
     def _compact(self) -> None:
         """Rewrite the file with only the retained purges and the current positions."""
         applied = self._journal.make_record(_APPLIED, _SEQUENCE.pack(self._applied))
         shared = self._journal.make_record(_SHARED, _POSITION.pack(*self._shared))
         self._journal.compact([*self._records.values(), applied, shared])
+
+
+def _make_full_purge(sequence: int, reason: str) -> LoggedPurge:
+    purge = Purge(sequence, 0, False, reason, (Selector(SelectorKind.ALL, b""),))
+    return LoggedPurge(purge, GENERATION_ANY)
 
 
 def _decode(record: PurgeRecord) -> LoggedPurge:

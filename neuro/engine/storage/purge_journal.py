@@ -69,7 +69,7 @@ class PurgeJournal:
         self._size_bytes = self._load(path.read_bytes() if path.exists() else b"")
         self._synced_sequence = self._next_sequence - 1
         try:
-            if self._size_bytes == 0:
+            if self._size_bytes == 0 and not self.is_damaged:
                 replace_file(path, _make_head(self._next_sequence))
                 self._size_bytes = _HEAD.size
             self._file = path.open("r+b", buffering=0)
@@ -78,6 +78,9 @@ class PurgeJournal:
                 raise
             self._file = Path(os.devnull).open("rb", buffering=0)  # noqa: SIM115
             self.records, self.is_damaged, self._failure = [], False, error
+            return
+        if self.is_damaged:  # Until `compact`, only the corruption shows that purges are missing.
+            self._failure = OSError(errno.EIO, "the purge journal is corrupt")
             return
         sync_directory(path.parent)  # A kill may have interrupted a compaction after its rename.
         self._file.truncate(self._size_bytes)
@@ -118,7 +121,7 @@ class PurgeJournal:
 
     @property
     def has_failed(self) -> bool:
-        """Whether a disk write has failed, so that `compact` must create a new file."""
+        """Whether a write has failed or the file is corrupt, so that `compact` must replace it."""
         return self._failure is not None
 
     @property
@@ -201,14 +204,19 @@ class PurgeJournal:
         """Durably rewrite the journal with only `kept`, clearing `is_damaged` and `has_failed`.
 
         Raises:
-            OSError: The new file cannot be written. The old one remains.
+            OSError: The new file cannot be written. It may have replaced the old one, so the
+                journal rejects writes until the next `compact`.
         """
         with self._lock:
             records = sorted(kept, key=lambda record: record.sequence)
             content = _make_head(self._next_sequence) + b"".join(map(_encode, records))
-            replace_file(self._path, content)
-            self._file.close()
-            self._file = self._path.open("r+b", buffering=0)
+            try:
+                replace_file(self._path, content)
+                self._file.close()
+                self._file = self._path.open("r+b", buffering=0)
+            except OSError as error:
+                self._failure = error
+                raise
             self._file.seek(len(content))
             self._size_bytes = len(content)
             self._synced_sequence = self._next_sequence - 1

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import os
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, SelectorKind, parse_selector
-from neuro.engine.storage import purge_journal
+from neuro.engine.storage import atomic_files, purge_journal
 from neuro.engine.storage.purge_journal import PAYLOAD_BYTES_MAX, PurgeJournal, PurgeRecord
 from neuro.errors import InvalidArgument, SlabFull
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
@@ -70,6 +72,42 @@ def test_damage_before_the_end_means_that_everything_is_purged(tmp_path: Path) -
         kinds = {item.kind for logged in damaged.replay(0) for item in logged.purge.selectors}
         assert SelectorKind.ALL in kinds or times(damaged) == [1, 2]
         damaged.close()
+
+
+def fail_with_io_error(*_: object) -> None:
+    raise OSError(errno.EIO, "Input/output error")
+
+
+@pytest.mark.parametrize("offset", [0, 30], ids=["header", "record"])
+@pytest.mark.parametrize("step", ["compact", "append"])
+def test_interrupted_recovery_from_corruption_still_purges_everything(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, offset: int, step: str
+) -> None:
+    file = tmp_path / "purges"
+    with closing(LocalPurgeLog(file)) as log:
+        log.append([entry(1), entry(2)])
+    data = bytearray(file.read_bytes())
+    data[offset] ^= 0x55
+    file.write_bytes(data)
+    with monkeypatch.context() as patch, suppress(OSError):
+        patch.setattr(PurgeJournal, step, lambda journal, *_: fail_with_io_error(journal.close()))
+        LocalPurgeLog(file).close()
+    with closing(LocalPurgeLog(file)) as log:
+        assert [each.purge.selectors[0].kind for each in log.replay(0)] == [SelectorKind.ALL]
+
+
+def test_purge_is_kept_after_a_compaction_that_failed_after_its_rename(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(LocalPurgeLog(tmp_path / "purges")) as log:
+        log.append([entry(1)])
+        with monkeypatch.context() as patch:
+            patch.setattr(atomic_files, "sync_directory", fail_with_io_error)
+            with pytest.raises(OSError, match="Input/output error"):
+                log.forget(1)
+        log.append([entry(2)])
+    with closing(LocalPurgeLog(tmp_path / "purges")) as log:
+        assert times(log) == [2]
 
 
 def test_a_message_of_another_version_is_rejected() -> None:
