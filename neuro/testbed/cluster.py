@@ -147,7 +147,13 @@ class LocalCluster:
         self._wait_for_discovery()
 
     def stop(self) -> list[str]:
-        """Stop all processes except the calling one, and delete the cluster's directory.
+        """Call `stop_processes`, delete the cluster's directory, and return what was killed."""
+        killed = self.stop_processes()
+        self.location.remove()
+        return killed
+
+    def stop_processes(self) -> list[str]:
+        """Stop all of the cluster's processes except the calling one.
 
         Returns:
             Descriptions of the processes that had to be killed with SIGKILL.
@@ -161,7 +167,6 @@ class LocalCluster:
             for stray in find_orphans(self.location.directory, mark):
                 stray.kill()
                 killed.append(f"process {stray.pid}, left by an interrupted command")
-        self.location.remove()
         return killed
 
     # -- Node control

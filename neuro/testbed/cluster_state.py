@@ -198,6 +198,14 @@ class ClusterLocation:
         temporary.write_text(state.to_json(), encoding="utf-8")
         temporary.replace(self.directory / _FILE_NAME)
 
+    def clear(self) -> None:
+        """Delete everything in the cluster's directory except the lock, which the caller holds."""
+        for path in self.directory.iterdir():
+            if path.is_dir():
+                shutil.rmtree(path, ignore_errors=True)
+            elif path.name != _LOCK_NAME:
+                path.unlink(missing_ok=True)
+
     def remove(self) -> None:
         """Delete the cluster's directory and all its contents."""
         # Once the lock file is gone, another command can lock a new one. It must find no cluster.

@@ -164,8 +164,8 @@ def remove_leftovers(location: ClusterLocation) -> None:
             hint=f"{format_program()} test stop{_name_option(location)}, or use another `--name`",
         )
     print_progress(f"cleaning up cluster `{location.name}`, which is no longer running")
-    old.stop()
-    location.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    old.stop_processes()
+    location.clear()
 
 
 def plan_or_remove(location: ClusterLocation, **options: Any) -> LocalCluster:

@@ -11,6 +11,7 @@ import pytest
 from PIL import Image
 
 from neuro.cli.main import main
+from neuro.cli.test.cluster import remove_leftovers
 from neuro.config.load import load_config
 from neuro.config.revision import SharedText
 from neuro.errors import ConfigError
@@ -18,6 +19,7 @@ from neuro.testbed import cluster_port_assignment, demo_cluster
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo.site import find_resource
+from neuro.testbed.errors import LocalClusterError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -97,3 +99,13 @@ def test_the_demo_keeps_a_test_cluster_whose_nodes_are_stopped(
     assert main(["test", "start", "--demo", "--auto-ports"]) != 0
     assert "already exists" in capsys.readouterr().err
     assert location.load() == cluster.state
+
+
+def test_cleanup_after_a_crash_keeps_the_lock(tmp_path: Path) -> None:
+    location = ClusterLocation("demo", tmp_path)
+    with location.locked():
+        demo_cluster.Demo.plan(location, print, has_auto_ports=True).cluster.save()
+        remove_leftovers(location)
+        assert not location.exists()
+        with pytest.raises(LocalClusterError, match="locked"), location.locked():
+            pass
