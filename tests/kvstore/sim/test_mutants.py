@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import pytest
 from tests.kvstore.sim.mutants.catalogue import MUTANTS, Mutant
 from tests.kvstore.sim.mutants.runner import hunt, open_grounds, plant
 from tests.kvstore.sim.mutants.table import read_catches
+from tests.kvstore.sim.simulation import Simulation
 from tests.support.repository import ROOT
 
 FURTHER_SEED_COUNT = 80
@@ -42,12 +44,18 @@ def pool() -> Iterator[Pool]:
         pool.join()
 
 
+@functools.cache
+def find_violation(seed: int) -> str | None:
+    return Simulation(seed).run().violation
+
+
 @pytest.mark.release
 @every_bug
 def test_mutant_is_caught(mutant: Mutant, pool: Pool) -> None:
     kept_seed, _ = read_catches().get(mutant.name, (0, ""))
     seed, _ = pool.apply(hunt, (mutant, kept_seed, FURTHER_SEED_COUNT))
     assert seed, f"find it a new seed: python -m tests.kvstore.sim.mutants {mutant.line} --write"
+    assert not find_violation(seed), f"seed {seed} also fails without the mutant"
 
 
 SHRINKING = """
