@@ -129,7 +129,7 @@ def main(arguments: list[str] | None = None) -> int:
                 print(json.dumps(asdict(run)), file=file, flush=True)
                 print_progress(report.summarize(run))
     errors += report.list_errors(runs)
-    missed = list(report.list_missed_targets(runs))
+    missed = [f"Missed: {text}" for text in report.list_missed_targets(runs)]
     conclusion = "\n".join(f"- {text}" for text in errors + missed)
     conclusion = conclusion or "All responses were valid, and all targets are met."
     text = f"{report.render_tables(runs)}\n\n## Checks\n\n{conclusion}"

@@ -31,8 +31,8 @@ pub const id_bytes = 8;
 const half_open_max = 64;
 const retry_valid: c.ngtcp2_duration = 10 * std.time.ns_per_s;
 const token_valid: c.ngtcp2_duration = 24 * 3600 * std.time.ns_per_s;
-/// Reading stops after this many datagrams in one event loop iteration. All QUIC clients share the
-/// socket, so it gets about as much time as the 256 TCP sockets of a busy iteration.
+/// Reading stops after this many datagrams in one event loop iteration, so that TCP clients and
+/// origins are served too.
 const datagrams_per_iteration_max = 1024;
 /// Reading also stops after this time, because one datagram can hold dozens of requests.
 const reading_us_max = 1_000;
