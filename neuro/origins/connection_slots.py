@@ -63,10 +63,12 @@ class ConnectionSlots:
             self.synchronize()
             yield
 
-    def record_response(self, admission: AdmissionState | None, status: int) -> None:
+    def record_response(
+        self, admission: AdmissionState | None, status: int, first_byte_s: float
+    ) -> None:
         """Record the response headers of a request that holds a slot from the queue."""
         self.synchronize()
-        self.queue.record_response_headers(admission, status)
+        self.queue.record_response_headers(admission, status, first_byte_s)
 
     def record_direct(self, request: RequestEvent, elapsed_s: float, count: int) -> None:
         """Record a sampled latency that stands for `count` requests with direct slots."""

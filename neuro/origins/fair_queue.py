@@ -122,14 +122,16 @@ class FairQueue:
                 return False  # Do not overtake the queue.
         return self._acquire_if_allowed(holder)
 
-    def record_response_headers(self, admission: AdmissionState | None, status: int) -> None:
+    def record_response_headers(
+        self, admission: AdmissionState | None, status: int, first_byte_s: float
+    ) -> None:
         """Notify overload protection that the origin has responded to a request.
 
         The request then no longer counts toward the concurrency limit, but keeps its connection
         slot.
         """
         if self._controller is not None and admission is not None:
-            self._controller.record_response(admission, status)
+            self._controller.record_response(admission, status, first_byte_s)
 
     def resize(self, limit: int) -> None:
         """Change the number of connection slots. Slots that are in use are not revoked."""

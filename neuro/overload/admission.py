@@ -84,6 +84,7 @@ class Admission:
         "is_continuation",
         "is_from_peer",
         "priority",
+        "queued_s",
         "sent_s",
         "site",
         "was_queued",
@@ -102,6 +103,8 @@ class Admission:
         self.priority: Priority | None = None
         """The request's priority, or None if it is not subject to admission control."""
         self.arrived_s = 0.0
+        self.queued_s = 0.0
+        """The wait for a connection, which counts as latency until the limit is enforced."""
         self.sent_s: float | None = None
         """When the request was sent, or None if its latency does not reflect the origin's load."""
 
@@ -225,10 +228,8 @@ class AdmissionController:
         # The client controls how long an upload takes.
         until_s = now_s + (limiter.latency_s if is_upload else limiter.lease_s)
         slot = _Slot(until_s, networks_of(admission.info.client_address))
-        # Until the limit is enforced, waiting for a connection counts as origin latency.
-        admission.sent_s = (
-            None if is_upload else now_s if limiter.is_enforced else admission.arrived_s
-        )
+        admission.sent_s = None if is_upload else now_s
+        admission.queued_s = 0.0 if limiter.is_enforced else now_s - admission.arrived_s
         if priority is not None:
             slot.is_prioritized, slot.is_overflow = priority.is_prioritized, self.is_full
             slot.is_expensive = priority.is_expensive
@@ -241,20 +242,26 @@ class AdmissionController:
             )
             admission.was_queued = True
 
-    def record_response(self, admission: Admission, status: int) -> None:
-        """Release a request's slot when its response headers arrive, and record the latency."""
+    def record_response(self, admission: Admission, status: int, first_byte_s: float) -> None:
+        """Release a request's slot when its response headers arrive, and record the latency.
+
+        Args:
+            first_byte_s: The origin's time to first byte, without the node's own delays.
+        """
         limiter, priority = self.limiter, admission.priority
         self._free(admission)
-        if admission.sent_s is not None and status < _SERVER_ERRORS:
-            elapsed_s = limiter.now_s() - admission.sent_s
-            if priority is not None and not priority.is_expensive:
-                weight = 1 if priority.is_new_client else KNOWN_WEIGHT
-                limiter.record_unaffected(elapsed_s, weight * priority.is_page)
-            self.record_latency(admission.info, elapsed_s, 1)
-        elif admission.sent_s is not None and limiter.is_expensive(
-            limiter.now_s() - admission.sent_s
-        ):
-            self._mark_expensive(_hash_client(admission.info))
+        if admission.sent_s is not None:
+            # Scale the queue time by the origin's share of the time in the slot.
+            held_s = limiter.now_s() - admission.sent_s
+            origin_share = first_byte_s / held_s if held_s > first_byte_s else 1.0
+            elapsed_s = first_byte_s + origin_share * admission.queued_s
+            if status < _SERVER_ERRORS:
+                if priority is not None and not priority.is_expensive:
+                    weight = 1 if priority.is_new_client else KNOWN_WEIGHT
+                    limiter.record_unaffected(elapsed_s, weight * priority.is_page)
+                self.record_latency(admission.info, elapsed_s, 1)
+            elif limiter.is_expensive(elapsed_s):
+                self._mark_expensive(_hash_client(admission.info))
         if self._queues:
             self.dispatch()
 

@@ -64,7 +64,7 @@ class AdmissionRegistry:
         controller = self._controllers.get(url)
         if controller is None:
             controller = self._controllers[url] = AdmissionController(url, self._clock)
-            controller.limiter.restore_baselines(*self._saved.get(url, (0.0, 0.0)))
+            controller.limiter.restore_baselines(*self._saved.get(url, (0.0, 0.0, 0.0)))
             controller.limiter.add_listener(lambda: self._on_state_change(url))
         return controller
 
@@ -216,4 +216,4 @@ def _read(file: Path) -> dict[str, list[float]]:
 
 
 def _is_valid(row: Sequence[float]) -> bool:
-    return len(row) in (2, 3) and all(math.isfinite(each) and each >= 0 for each in row)
+    return len(row) == 3 and all(math.isfinite(each) and each >= 0 for each in row)

@@ -136,7 +136,7 @@ class ConcurrencyLimiter:
         self._is_enabled = is_enabled
         self._set(is_overloaded=self.is_overloaded)
 
-    def restore_baselines(self, latency_s: float, in_flight: float, page_s: float = 0) -> None:
+    def restore_baselines(self, latency_s: float, in_flight: float, page_s: float) -> None:
         """Continue with the baselines from before a restart."""
         self.baseline_latency_s, self.baseline_in_flight = latency_s, in_flight
         self.page_baseline_s, self._page_count = page_s, PAGE_SAMPLES if page_s else 0
@@ -194,7 +194,7 @@ class ConcurrencyLimiter:
         self.latency_s = _weighted_median(self._page_samples if uses_pages else self._samples)
         self.responses_per_s = self._ended_count / passed_s
         if not self.is_overloaded:
-            self._detect_overload(now_s, passed_s)
+            self._detect_overload(now_s, passed_s, page_count / self._sample_count)
         elif self.is_enforced and self._was_full:
             self._adjust_limit(self._get_baseline_s(is_page=uses_pages))
         self._samples.clear()
@@ -334,11 +334,13 @@ class ConcurrencyLimiter:
         is_long = passed_s >= max(ROUND_S_MIN, 2 * self.latency_s)
         return is_long and self._sample_count >= ROUND_COUNT
 
-    def _detect_overload(self, now_s: float, passed_s: float) -> None:
+    def _detect_overload(self, now_s: float, passed_s: float, page_share: float) -> None:
         if not self.baseline_latency_s:
             self.baseline_latency_s, self._window_count = max(self.latency_s, 1 / _MS_PER_S), 1
         elif 2 * self._backlogged_count > self._sample_count:
-            busy_count = FIRST_GAIN * self.responses_per_s * self.baseline_latency_s
+            page_s = self._get_baseline_s(is_page=True)
+            mean_s = page_share * page_s + (1 - page_share) * self.baseline_latency_s
+            busy_count = FIRST_GAIN * self.responses_per_s * mean_s
             self.limit = math.ceil(max(INITIAL_LIMIT_MIN, busy_count, self.baseline_in_flight))
             self.since_s = self._pressed_s = now_s
             self._capacity_per_s = self.responses_per_s

@@ -107,7 +107,8 @@ class SlotQueries:
 
     def _record_response(self, query: Query) -> None:
         if (claim := self._claims.get(query.miss_id)) is not None:
-            claim.slots.record_response(claim.admission, int.from_bytes(query.payload, "little"))
+            status, first_byte_us = PackedReader(query.payload).read_integers(2)
+            claim.slots.record_response(claim.admission, status, first_byte_us / 1_000_000)
 
     def _release(self, query: Query) -> None:
         if (claim := self._claims.pop(query.miss_id, None)) is not None:

@@ -485,7 +485,7 @@ def upstream_metrics(origins: Mapping[str, OriginStats]) -> Iterator[Metric]:
     yield open_count
     yield histogram(
         "origin_first_byte_seconds",
-        "Time from sending a request to receiving the origin's response headers",
+        "Time until the origin's response headers arrive, without the node's own delay",
         durations,
         labels=("origin",),
     )

@@ -115,9 +115,6 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     monkeypatch.setattr(measure, "pick_page", lambda _: 0)
     for kind in (NginxThatDoesNotStart, NginxWithoutLogins, NginxWithOldVersions):
         monkeypatch.setitem(CACHES, kind.name, kind)
-    for name in ("neurocache", "neurocache-plain"):  # On a slow host, they would shed requests.
-        rules = vars(CACHES[name])["rules"]
-        monkeypatch.setattr(CACHES[name], "rules", f'{rules}\n[site.overload]\nmode = "dry-run"\n')
     file = tmp_path / "runs"
     arguments = "--runs 1 --rates 1000 --seconds 2 --visits 1000"
     assert run.main([*arguments.split(), "--results", str(file)]) == 1

@@ -412,7 +412,9 @@ const TcpInfo = extern struct {
     ca_state: u8,
     retransmits: u8,
     probes: u8,
-    unused: [224]u8,
+    unused: [48]u8,
+    last_data_recv_ms: u32,
+    also_unused: [172]u8,
     snd_wnd: u32,
 };
 
@@ -424,6 +426,14 @@ pub fn isRetransmitting(fd: c_int) bool {
     var info = std.mem.zeroes(TcpInfo);
     if (!getOption(fd, linux.IPPROTO.TCP, linux.TCP.INFO, &info)) return false;
     return info.retransmits > 0 or (info.probes > 0 and info.snd_wnd > 0);
+}
+
+/// Return the time since the kernel last received data on a TCP socket, or 0 if that is unknown.
+/// The resolution is 1 to 10 ms.
+pub fn microsecondsSinceReceive(fd: c_int) u64 {
+    var info = std.mem.zeroes(TcpInfo);
+    if (!getOption(fd, linux.IPPROTO.TCP, linux.TCP.INFO, &info)) return 0;
+    return @as(u64, info.last_data_recv_ms) * std.time.us_per_ms;
 }
 
 /// Open a listening socket and write the bound port to `address`. Returns -1 and sets errno on

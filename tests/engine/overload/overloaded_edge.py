@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from neuro.config.sites.site_loader import read_sites
-from neuro.overload.admission import AdmissionController
+from neuro.overload.admission import Admission, AdmissionController
 from neuro.overload.waiting_page import WAITING_PAGE
 from neuro.util.clock import SystemClock
 from tests.support.edge import Edge, Reply, poll_until, run_edge
@@ -50,6 +50,13 @@ class OverloadedSite:
         self.held: list[asyncio.Event] = []
         origin.gives(b"/page", b"page", b"Cache-Control: no-store")
         origin.gives(b"/cached", b"cached", b"Cache-Control: max-age=600")
+
+        def record_response(admission: Admission, status: int, first_byte_s: float) -> None:
+            """Replace the engine's measurement with one by the frozen clock."""
+            first_byte_s = self.controller.limiter.now_s() - (admission.sent_s or 0)
+            AdmissionController.record_response(self.controller, admission, status, first_byte_s)
+
+        self.controller.record_response = record_response  # type: ignore[method-assign]
 
         @origin.on(b"/hold")
         async def hold(request: OriginRequest) -> None:

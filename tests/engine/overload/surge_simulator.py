@@ -261,13 +261,14 @@ class Simulation:
         except RequestShed:
             node.registry.clients.record_shed(address, key)
             return False
-        if CALM_S <= self.loop.time() < CALM_S + self.surge.pause_s:
-            await asyncio.sleep(CALM_S + self.surge.pause_s - self.loop.time())
+        sent_s = self.loop.time()
+        if CALM_S <= sent_s < CALM_S + self.surge.pause_s:
+            await asyncio.sleep(CALM_S + self.surge.pause_s - sent_s)
         if headers == FILE:
             await asyncio.sleep(self.chance.gammavariate(4, 0.03 / 4))
         else:
             await (asyncio.sleep(30) if key == b"poll" else self._work())
-        node.queue.record_response_headers(admission, 200)
+        node.queue.record_response_headers(admission, 200, self.loop.time() - sent_s)
         node.queue.release(holder)
         return True
 

@@ -287,7 +287,7 @@ async def test_baseline_latency_survives_a_restart(origin: ScriptedOrigin, tmp_p
     async with open_overloaded_site(origin, tmp_path) as site:
         assert site.controller.limiter.baseline_latency_s == 0.25
         assert site.controller.limiter.page_baseline_s == 0.5
-    for damaged in (b"[1]", b'{"%b": [NaN, 1]}' % origin.url.encode(), b'{"a": 1}', b"\xff"):
+    for damaged in (b"[1]", b'{"%b": [NaN, 1, 1]}' % origin.url.encode(), b'{"a": 1}', b"\xff"):
         (tmp_path / "baseline-latency").write_bytes(damaged)
         async with open_overloaded_site(origin, tmp_path) as site:
             assert site.controller.limiter.baseline_latency_s == 0

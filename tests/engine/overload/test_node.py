@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -73,6 +76,46 @@ async def test_node_that_starts_during_a_surge_detects_and_reports_it(
         in (node.get("/metrics", admin=True)[2])
     )
     assert any("origin overloaded" in line["event"] for line in node.log())
+
+
+@pytest.mark.parametrize("connections_max", [8_192, 32], ids=["direct slots", "queued slots"])
+async def test_time_in_which_the_node_does_not_run_is_not_origin_latency(
+    origin: ScriptedOrigin, tmp_path: Path, connections_max: int
+) -> None:
+    is_stopped, responded_s = asyncio.Event(), list[float]()
+
+    async def respond_while_stopped(request: OriginRequest) -> None:
+        await is_stopped.wait()
+        await request.respond(b"page")
+        responded_s.append(time.monotonic())
+
+    origin.default, count = respond_while_stopped, 32
+    options = ["--no-cluster", "--set", f"origin.connections_max={connections_max}"]
+    with contextlib.ExitStack() as stack:
+        node = stack.enter_context(served(tmp_path, "--origin", origin.url, *options))
+        began_s, clients = time.monotonic(), []
+        for index in range(count):
+            source = (f"127.0.{index}.1", 0)  # One client would not get all connections.
+            streams = asyncio.open_connection(node.edge.host, node.edge.port, local_addr=source)
+            clients.append(Client(*await streams))
+            stack.callback(clients[-1].close)
+            clients[-1].send(b"GET", b"/%d" % index, BROWSER)
+        await poll_until(lambda: all(origin.counts[b"/%d" % each] for each in range(count)))
+        node.process.send_signal(signal.SIGSTOP)
+        stack.callback(node.process.send_signal, signal.SIGCONT)
+        await asyncio.sleep(0.05)  # The origin's latency.
+        is_stopped.set()
+        await poll_until(lambda: len(responded_s) >= count)
+        await asyncio.sleep(0.8)
+        node.process.send_signal(signal.SIGCONT)
+        assert {(await client.read()).status for client in clients} == {200}
+
+        def read_state() -> Any:
+            return node.get_json("/api/v1/overload")[1]["origins"][0]
+
+        await poll_until(lambda: read_state()["latency_s"] is not None)
+        measured_s = max(read_state()[name] for name in ("latency_s", "page_baseline_s"))
+        assert measured_s < responded_s[-1] - began_s + 0.3
 
 
 @pytest.mark.needs("chromium")

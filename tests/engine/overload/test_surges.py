@@ -104,7 +104,7 @@ async def test_requests_for_a_slow_page_do_not_hide_a_later_flood(
 
 async def test_a_slow_first_page_does_not_hide_a_flood() -> None:
     origin = ReportedOrigin()
-    origin.limiter.restore_baselines(0.03, 2)
+    origin.limiter.restore_baselines(0.03, 2, 0)
     origin.report(PAGE, "198.51.100.1", 8)
     assert origin.detects_flood(3)
 

@@ -71,11 +71,9 @@ pub fn recordHead(miss: *Miss) void {
     const fetch = miss.fetch.?;
     if (self.release_message == null or self.is_head_reported or !fetch.hasHead()) return;
     self.is_head_reported = true;
-    control_plane.notifyAlways(
-        &miss.input,
-        "slot-response",
-        &std.mem.toBytes(std.mem.nativeToLittle(u16, fetch.reading.head.status)),
-    );
+    var numbers = [_]u64{ fetch.reading.head.status, fetch.first_byte_us };
+    for (&numbers) |*number| number.* = std.mem.nativeToLittle(u64, number.*);
+    control_plane.notifyAlways(&miss.input, "slot-response", std.mem.asBytes(&numbers));
 }
 
 /// Return the final parameters of Cache-Status. A delay in the queue replaces any other detail.

@@ -19,9 +19,8 @@ const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Reason = @import("../http/caching/types.zig").Reason;
+const slow_first_byte_us = @import("../upstream/fetch.zig").slow_first_byte_us;
 
-/// Only slower responses can indicate overload: `SLOWDOWN_S_MIN` in concurrency_limit.py.
-const slow_first_byte_us = 250_000;
 /// How long the higher report rate lasts after a slow response.
 const slow_period_ms = 2000;
 

@@ -84,7 +84,7 @@ pub fn endAttempt(traced: ?*Trace, last_fetch: ?*const Fetch) void {
             trace,
             "upstream",
             span,
-            span.started_us + fetch.first_byte_us,
+            span.started_us + fetch.node_delay_us + fetch.first_byte_us,
             .{ origin, fetch.reading.head.status },
             "",
         );

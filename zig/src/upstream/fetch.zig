@@ -29,6 +29,8 @@ pub const Fetches = @import("scheduler.zig").Fetches;
 
 pub const never = std.math.maxInt(u64);
 
+/// Only slower responses can indicate overload: `SLOWDOWN_S_MIN` in concurrency_limit.py.
+pub const slow_first_byte_us = 250_000;
 /// Minimum wait for the TCP acknowledgment of a request: enough for two retransmissions.
 const acknowledgment_ms_min = 1000;
 /// Limits on unconsumed body bytes: initially, and once the listener has started to read.
@@ -129,7 +131,12 @@ pub const Fetch = struct {
     phase_after_draining: Phase = .done,
 
     started_us: u64 = 0,
+    /// The time from the start to the response headers, without `node_delay_us`.
     first_byte_us: u64 = 0,
+    /// How long the fetch has waited for this thread, and not for the origin, before the headers.
+    node_delay_us: u64 = 0,
+    queued_at_us: u64 = 0,
+    stepped_at_us: u64 = 0,
     /// The time from the start to the latest bytes of the response.
     last_byte_us: u64 = 0,
     moved_ms: u64 = 0,
@@ -247,6 +254,7 @@ pub const Fetch = struct {
         };
         self.phase = .wanting;
         self.started_us = self.fetches.loop.now_us;
+        self.stepped_at_us = self.started_us;
         self.wake();
         if (self.origin.bucket.is_enabled.load(.acquire) and !flags.is_probe) {
             self.gateway = .{};
@@ -310,10 +318,12 @@ pub const Fetch = struct {
     pub fn queue(self: *Fetch) void {
         if (self.is_due) return;
         self.is_due = true;
+        self.queued_at_us = self.fetches.loop.now_us;
         self.fetches.due.append(&self.in_due);
     }
 
     pub fn step(self: *Fetch) void {
+        if (self.phase != .new and !self.hasHead()) self.recordNodeDelay();
         if (self.phase == .wanting) self.findConnection() catch self.fail(.closed);
         if (self.phase == .dialing) self.continueDial() catch self.fail(.closed);
         if (self.phase == .exchanging and self.flags.is_withdrawn and self.sent == 0) {
@@ -344,6 +354,22 @@ pub const Fetch = struct {
         if (is_over or has_refilled or self.received_bytes != before or self.flags.has_more_body) {
             self.listener(self);
         }
+    }
+
+    /// Add the time since this step became possible to `node_delay_us`. Otherwise a node that lacks
+    /// CPU time would conclude that the origin is overloaded.
+    fn recordNodeDelay(self: *Fetch) void {
+        const now_us = self.fetches.loop.now_us;
+        var delay_us = now_us -| self.queued_at_us;
+        const is_slow = now_us -| self.started_us >= slow_first_byte_us;
+        if (is_slow and self.phase == .exchanging and self.connection.?.transport.is_readable) {
+            // The data may have arrived long before the thread got the event.
+            const age_us = sys.microsecondsSinceReceive(self.connection.?.transport.fd);
+            const arrived_us = sys.monotonicMicroseconds() -| age_us;
+            delay_us = @max(delay_us, now_us -| arrived_us);
+        }
+        self.node_delay_us += @min(delay_us, now_us -| self.stepped_at_us);
+        self.stepped_at_us = now_us;
     }
 
     /// Whether more bytes may be read from the origin.
@@ -552,7 +578,7 @@ pub const Fetch = struct {
         self.last_byte_us = self.fetches.loop.now_us -| self.started_us;
         if (had_head or self.reading.state == .head) return;
         const status = self.reading.head.status;
-        self.first_byte_us = self.last_byte_us;
+        self.first_byte_us = self.last_byte_us -| self.node_delay_us;
         self.stats().recordHead(status, self.first_byte_us);
         // The origin would parse any unread part of this request as the next one.
         const is_read = self.hasSentRequest() and
@@ -586,6 +612,7 @@ pub const Fetch = struct {
         }
         self.dropConnection();
         self.retry_count += 1;
+        self.node_delay_us = 0; // A close has no arrival time, so the origin's time was included.
         abi_types.bump(&self.stats().retries, 1);
         self.sent = 0;
         self.is_send_aborted = false;
