@@ -235,12 +235,12 @@ def _describe_stored(response: "ExplainResponse") -> list[str]:
     if stored is None:
         return ["nothing"] if "stored" in response else []
     size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
-    origin = response.get("filled_from") or "an unknown origin"
+    origin = response.get("filled_from")
     lines = [
         f"status {stored['status']}, {size}, {stored['age_s']} s old"
         + (f", in slices of {stored['slice_bytes']} bytes" if stored.get("slice_bytes") else "")
         + (", fill in progress" if stored["is_filling"] else ""),
-        f"filled {_format_time(stored['filled_at'])} from {origin}",
+        f"filled {_format_time(stored['filled_at'])}" + (f" from {origin}" if origin else ""),
     ]
     texts = {**stored["validators"], **stored["cache_control"]}
     texts["tags"] = " ".join(stored["tags"])
@@ -287,7 +287,7 @@ def _describe_state(response: "ExplainResponse") -> list[str]:
         kind = "soft" if item["soft"] else "hard"
         lines.append(f"{kind} purge at {_format_time(item['at'])} by {_escape(item['by'])}")
     peers = holders["peers"]
-    others = "unknown" if peers is None else ", ".join(peers) or "none"
+    others = "unknown" if peers is None else ", ".join(peers) or "none known"
     lines.append(f"stored on this node: {'yes' if holders['this_node'] else 'no'}; peers: {others}")
     if eviction := response["eviction"]:
         lines += _describe_eviction(eviction)

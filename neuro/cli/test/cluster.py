@@ -138,7 +138,8 @@ def _start_nodes(location: ClusterLocation, text: str) -> None:
             subject = "every node" if text == "stopped" else f"node {text}"
             raise LocalClusterError(f"{subject} is already running")
         for node in nodes:
-            print(format_command(node))
+            if not is_demo(cluster.state):
+                print(format_command(node))
             cluster.spawn_node(node.id)
         for node in nodes:
             cluster.wait_until_ready(node.id)

@@ -7,7 +7,7 @@ import { Table } from "../table.tsx";
 import { State } from "../tiles.tsx";
 
 export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
-  const nameDecider = (active: number) => (active === 0 ? "baseline" : active === nodes.length ? "PPO" : `PPO on ${active} of ${nodes.length}`);
+  const nameDecider = (active: number) => (active === 0 ? "baseline" : active === nodes.length ? "PPO" : `PPO on ${active} of ${nodes.length} nodes`);
   return (
     <Table
       caption="PPO decisions" note="Compared with fixed rules, since startup" textColumns={[1]} wideColumns={[1]} isProse empty="None"
@@ -21,7 +21,7 @@ export function DecisionSavingsTable({ nodes }: { nodes: NodeLearning[] }) {
           <b>{signedSeconds(saved_s)}</b>,
         ],
       }))}
-      footer="Estimated on the same requests; negative if the baseline would have saved more. A node returns to the baseline if PPO is clearly worse."
+      footer="Estimated on the same requests; negative if the baseline would have saved more. A node uses the baseline while PPO is clearly worse, and PPO keeps learning."
     />
   );
 }
