@@ -110,7 +110,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, directory)
         hosts = [SystemdHost(directory / f"host{n}", get_address(n)) for n in range(CLIENT)]
-        network = Network(dict.fromkeys(itertools.combinations(range(CLIENT + 1), 2), 1.0))
+        network = Network(dict.fromkeys(itertools.combinations(range(CLIENT + 1), 2), 10.0))
         stack.callback(network.close)
         with network.enter(CLIENT):
             address, first = get_address(CLIENT), hosts[0].address
@@ -134,6 +134,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         commands = [line for line in output.splitlines() if line.startswith("neurocache join ")]
         for host, command in zip(hosts[1:], commands, strict=True):
             host.run(f"{command} --address {host.address} --cache-size 64MiB")
+        # By default, sharing depends on round-trip times, which a busy host increases.
+        hosts[0].run(
+            """neurocache ctl config get | sed '/^recipe =/a peer_scope = "cluster"' > /opt/sites"""
+            " && grep peer_scope /opt/sites && neurocache ctl config push /opt/sites --canary 0s"
+        )
         yield cluster
 
 
