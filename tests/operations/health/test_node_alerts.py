@@ -220,7 +220,8 @@ def test_the_cache_disk_reads_slowly(filled: ServedNode) -> None:
         check(node, LARGE[0])
     with contextlib.ExitStack() as stack:
         try:
-            stack.enter_context(limit_reads(node.process.worker_pid, node.log_file, 16))
+            # Each read must exceed the threshold of 0.1 s, even if it waits for no other read.
+            stack.enter_context(limit_reads(node.process.worker_pid, node.log_file, 4))
         except OSError as error:
             pytest.skip(f"disk reads cannot be limited here: {error}")
         with observe(node) as faulty, ThreadPoolExecutor(4) as clients:
