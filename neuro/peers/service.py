@@ -112,6 +112,7 @@ class PeerService:
         self.port: int = parts.listener.getsockname()[1]
         self.is_alone = parts.is_alone
         self.get_unready_reasons: Callable[[], Sequence[str]] = tuple
+        self.find_public_url_problem: Callable[[], str] = str
         self.list_popular_keys: Callable[[], bytes] = bytes
         """Returns the recently hit keys, for the cache warming of a peer."""
         self.log_sources: dict[bytes, Callable[[bytes], AsyncGenerator[bytes, None]]] = {}
@@ -221,9 +222,10 @@ class PeerService:
         request, headers = exchange.request, exchange.headers
         is_far = node in self._topology.route((), is_cluster_wide=False).far
         url = request.scheme, request.authority, request.target
-        client = (*url, list(headers), b"cookie" in headers, True)
+        client = (*url, list(headers), b"cookie" in headers, request.is_relayed, True)
         response_bytes, public_url = response.content_length or 0, parse_result(response.headers)[1]
-        read = (request.key, size_bytes, response_bytes, fits, is_far, public_url, client)
+        sent = list(response.headers.without(b"connection", PEER_HEADER.lower()))
+        read = (request.key, size_bytes, response_bytes, fits, is_far, public_url, sent, client)
         return Handling(max(0, self._engine.control(Control.CHOOSE_HANDLING, encode(read))))
 
     # ---------------------------------------------------------- publishing
@@ -255,10 +257,15 @@ class PeerService:
             self._engine.control(Control.SET_CLUSTER, encoded)
 
     async def _watch_readiness(self) -> None:
-        """Keep peers from redirecting clients to this node while it is drained or not ready."""
+        """Keep peers from redirecting clients to this node while it might not serve them."""
+        logged = ""
         while True:
-            if (is_ready := not self.get_unready_reasons()) != self._accepts_redirects:
-                self._accepts_redirects = is_ready
+            if (problem := self.find_public_url_problem()) and problem != logged:
+                _log.warning("public URL not used for redirects", extra={"reason": problem})
+            logged = problem
+            is_usable = not (problem or self.get_unready_reasons())
+            if is_usable != self._accepts_redirects:
+                self._accepts_redirects = is_usable
                 self._publish()
             await sleep_until_tick(POLL_S)
 

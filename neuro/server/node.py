@@ -257,7 +257,7 @@ class Node:
         logs[ADVICE_PATH] = edge.advice.query
         logs[LEARNING_PATH] = partial(query_learning, identity.id, edge, self.policy)
         cluster = await self._join_cluster(stack, edge, store, logs)
-        readiness = self._make_readiness(cluster, edge)
+        readiness = self._make_readiness(cluster, edge, https)
         dns = self._publish_readiness(stack, edge, readiness)
         await https.start(self.control, dns)
         monitors = self._start_monitors(stack, edge, store, lag, readiness, dns, history=history)
@@ -373,8 +373,12 @@ class Node:
             _log.warning("saved revision used instead of the file", extra=extra)
         return ClusterServices(MembershipAdmin(self.control), self.control, self.shared, revisions)
 
-    def _make_readiness(self, cluster: ClusterServices, edge: EdgeService) -> NodeReadiness:
+    def _make_readiness(
+        self, cluster: ClusterServices, edge: EdgeService, https: HttpsService
+    ) -> NodeReadiness:
         assert self.capacity_monitor is not None
+        if edge.peers is not None:
+            edge.peers.find_public_url_problem = https.find_public_url_problem
         has_cache = not (self._config.cluster.witness or self._directory.is_read_only)
         return NodeReadiness(
             self._config.node.id,
@@ -383,6 +387,7 @@ class Node:
             edge.purger if has_cache else None,
             lambda: self._monitor is not None and self._monitor.is_unregistered,
             self._lacks_sites,
+            https.find_public_url_problem,
         )
 
     def _publish_readiness(

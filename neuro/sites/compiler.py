@@ -418,9 +418,9 @@ def _challenges(site: SiteConfig) -> Iterator[Row]:
         )
         fallback = [(FALLBACK_WAIT_S, own, limit)] if rule.fallback else []
         is_for_misses = rule.applies_to == "misses"
-        subresources = [_subresource_limits(rule, burst)] if is_for_misses else []
+        subresources = (is_for_misses, _subresource_limits(rule, burst))
         pages = (_challenge_page(mode, FALLBACK_WAIT_S if fallback else None) for mode in Mode)
-        action = ("challenge", policy, fallback, subresources, *pages, _too_many())
+        action = ("challenge", policy, fallback, *subresources, *pages, _too_many())
         yield Row(
             *("challenge", index, rule, action),
             group=Group.CHALLENGE,

@@ -131,6 +131,7 @@ class CertificateStore:
         self._error = ""  # Why the latest files were rejected.
         self._http3_error: str | None = None
         self._rejected_stamp: _Stamp = ()
+        self._issued: dict[str, list[ServerCertificate]] = {}  # Results of `find_issued`.
         self._warning = ExpiryWarner()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -150,6 +151,19 @@ class CertificateStore:
         """Whether there is at least one ACME certificate, and none has expired."""
         now = datetime.now(UTC)
         return bool(self._acme) and all(each.days_left(now) > 0 for each in self._acme)
+
+    def find_issued(self, host: str) -> list[ServerCertificate]:
+        """Return the certificates that are served for a host, except that of the node's own CA."""
+        if host not in self._issued:
+            has_files = isinstance(self._current.source, tuple)
+            own = () if has_files else self._current.certificates
+            # A handshake prefers the exact name to a wildcard, which covers one label.
+            exact, wildcard = (
+                [each for each in self.served if name in each.served.names]
+                for name in (host, f"*.{host.partition('.')[2]}")
+            )
+            self._issued[host] = [each for each in exact or wildcard if each not in own]
+        return self._issued[host]
 
     async def prepare(self, config: Config) -> PreparedCertificates:
         """Load and validate the configured certificates, without serving them yet.
@@ -225,6 +239,7 @@ class CertificateStore:
         }
 
     def _serve(self) -> None:
+        self._issued.clear()
         try:
             served = [each.served for each in _without_superseded(self.served)]
             self._engine.set_certificates(served, self._current.clients)

@@ -16,6 +16,7 @@ from neuro.config.sections.https import ACME, certificate_names
 from neuro.errors import StartError
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.certificate_store import CertificateStore, PreparedCertificates
+from neuro.tls.public_url import find_public_url_problem
 from neuro.tls.session_tickets import TicketKeys
 
 if TYPE_CHECKING:
@@ -83,6 +84,10 @@ class HttpsService:
     def parsed_count(self) -> int:
         """Number of server certificates that have been parsed from files."""
         return self._certificates.parsed_count
+
+    def find_public_url_problem(self) -> str:
+        """Return why clients might fail to connect to `sharing.public_url`, or an empty string."""
+        return find_public_url_problem(self._config, self._certificates)
 
     async def prepare(self, config: Config) -> PreparedCertificates:
         """Load and validate the configured certificates, without serving them yet.
@@ -159,6 +164,7 @@ class HttpsService:
         return {
             **self._certificates.describe(),
             "acme": None if self._acme is None else self._acme.describe(),
+            "public_url_error": self.find_public_url_problem() or None,
         }
 
     async def _run_acme(self) -> None:

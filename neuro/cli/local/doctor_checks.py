@@ -59,6 +59,8 @@ _FIXES: Final = {
     "config_file_not_applied": "`neurocache ctl config reload` prints the cause and the fix",
     "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "
     "push the configuration",
+    "public_url_unusable": "give the node a certificate for the host of `sharing.public_url`, or "
+    "remove that setting; `neurocache ctl status` shows the cause",
     "purges_replaying": "wait until the node has applied the purges that it missed while down",
     "purges_lagging": "check this node's disk and its connection to the leader or etcd; until it "
     "receives purges again, it revalidates cached objects",

@@ -361,8 +361,8 @@ class SiteConfig(OriginsConfig):
     redirect_downloads: bool = option(
         BOOLEAN,
         "Redirect a public download of more than 100 MiB to the `sharing.public_url` of the node "
-        "that has the file, instead of proxying it. The site's pages can then also be requested "
-        "under those URLs, subject to the site's rules",
+        "that has the file, instead of proxying it, if the request, the response and the site's "
+        "rules are known to work under that URL",
         default=False,
         effect=CacheEffect.NONE,
     )

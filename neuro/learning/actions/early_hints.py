@@ -37,7 +37,7 @@ PAGES_MAX: Final = 4_096
 """Pages with links, evicted in LRU order. They fit into the engine's table of 8 MiB."""
 LINKS_MAX: Final = 8
 LINK_BYTES_MAX: Final = 240
-"""Keeps the links of a page below 2 KiB. A proxy in front may allow only 4 KiB of headers."""
+"""Keeps the links of a page below 2 KiB. The engine omits those that a proxy has no room for."""
 _HASH_BYTES: Final = 16
 
 

@@ -170,6 +170,9 @@ def _check_https(https: Https) -> Iterator[Row]:
             f"HTTP/3 is off, because its UDP port cannot be opened: {reason}",
             "ss -uanp",
         )
+    if reason := https.get("public_url_error"):
+        text = f"peers do not redirect clients to `sharing.public_url`: {reason}"
+        yield "warning", text, "neurocache doctor"
     for order in https.get("acme") or ():
         if order["failures"] and not order["has_certificate"]:
             text = f"{order['name']} has no publicly trusted certificate: {order['reason']}"

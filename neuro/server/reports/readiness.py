@@ -49,6 +49,7 @@ class NodeReadiness:
         purger: Purger | None,
         is_unregistered: Callable[[], bool],
         lacks_revision: Callable[[], bool],
+        find_public_url_problem: Callable[[], str],
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
@@ -56,6 +57,7 @@ class NodeReadiness:
         self._purger = purger
         self._is_unregistered = is_unregistered
         self._lacks_revision = lacks_revision
+        self._find_public_url_problem = find_public_url_problem
         self.is_edge_listening = False
         self.is_draining = False
         self.is_engine_stalled = False
@@ -105,6 +107,8 @@ class NodeReadiness:
         warnings = self._find_lag_warnings()
         if (revisions := self._cluster.revisions) and revisions.reconciler.importer.error:
             warnings.append("config_file_not_applied")
+        if self._find_public_url_problem():
+            warnings.append("public_url_unusable")
         warnings += [warning.code for warning in self._capacity.warnings]
         for member in members:
             if member["node"] != self._node_id:

@@ -60,6 +60,7 @@ class Https(ServedCertificates):
     """The certificates served to clients, and their source."""
 
     acme: Annotated[list[AcmeOrder] | None, "Null if ACME is not used"]
+    public_url_error: Annotated[str | None, "Why peers do not redirect to `sharing.public_url`"]
 
 
 class Admin(TypedDict):

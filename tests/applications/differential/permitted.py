@@ -51,6 +51,10 @@ def proxy_headers(difference: Difference, exchange: Exchange) -> bool:
 
 
 def cached_responses(difference: Difference, exchange: Exchange) -> bool:
+    match difference:
+        case ("interim responses", _, list(direct), proxied) if _may_have_proxy(exchange):
+            if proxied == [each for each in direct if each[0] != 103]:
+                return True
     if not exchange.proxied.request.is_read:
         return False
     match difference:
@@ -67,6 +71,15 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
         case ("response header", "etag", None, _):
             return exchange.proxied.request.method == "HEAD"  # Django has an ETag only for GET.
     return False
+
+
+def _may_have_proxy(exchange: Exchange) -> bool:
+    headers = exchange.proxied.request.headers
+    return (
+        "shield" in exchange.site.table
+        or not {"sec-fetch-dest", "via", "x-forwarded-for", "x-real-ip"}.isdisjoint(headers)
+        or headers.get("accept", "").startswith("text/html")
+    )
 
 
 def compression(difference: Difference, exchange: Exchange) -> bool:

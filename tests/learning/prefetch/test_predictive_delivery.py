@@ -22,6 +22,7 @@ from neuro.learning.candidates.html_references import find_anchors, find_preload
 from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import poll_until
+from tests.support.http2_client import get_over_http2
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import read_site
@@ -58,16 +59,9 @@ async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
 async def get_hints(edge: Any, visitor: int, *lines: bytes) -> list[bytes]:
     """Navigate to /page, and return the targets of the 103 response."""
     await poll_until(lambda: edge.begun_count == 0)  # This also delivers the previous sample.
-    reader, writer = await asyncio.open_connection(
-        "127.0.0.1", edge.service.port, local_addr=(f"127.{visitor}.0.1", 0)
-    )
-    head = (b"GET /page HTTP/1.1", b"Host: site.test", b"Connection: close", AGENT, *lines)
-    writer.write(
-        b"\r\n".join((*head, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip\r\n\r\n"))
-    )
-    interim = (await reader.read()).partition(b"HTTP/1.1 200")[0]
-    writer.close()
-    return re.findall(rb"Link: <(.*?)>", interim)
+    head = (AGENT, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip", *lines)
+    hints, _ = await get_over_http2(edge, b"/page", *head, address=f"127.{visitor}.0.1")
+    return [link[1 : link.index(b">")] for link in hints]
 
 
 async def get_rules(edge: Any, visitor: int, page: bytes, *lines: bytes) -> dict[str, list[str]]:
@@ -135,7 +129,7 @@ async def test_new_version_of_a_page_drops_the_previous_links(origin: Any, edge:
         await edge.request(b"POST", b"/page")  # This invalidates the page.
         await get_hints(edge, 1)
         links.append((await edge.get(b"/page", b"Accept-Encoding: gzip")).get(b"link"))
-    old, new = (b"</%b.js>; rel=preload; as=script" % name for name in (b"old", b"new"))
+    old, new = (b"</%b.js>; rel=preload; as=script; neurocache" % name for name in (b"old", b"new"))
     assert links == [None, old, None, new]
 
 

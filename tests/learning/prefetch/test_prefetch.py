@@ -19,6 +19,7 @@ from neuro.learning.actions import prefetch_budget
 from neuro.learning.candidates.html_references import to_reference
 from tests.support.edge import poll_until
 from tests.support.explain import explain
+from tests.support.http2_client import get_over_http2
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many
 
 if TYPE_CHECKING:
@@ -91,12 +92,12 @@ async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edg
             while origin.counts[b"/c.png"] == 0:
                 await asyncio.sleep(0.05)
         await asyncio.sleep(TTL_S + 0.2)
-        reply = await edge.get(b"/page", AGENT, b"Sec-Fetch-Mode: navigate")
+        hints, reply = await get_over_http2(edge, b"/page", AGENT, b"Sec-Fetch-Mode: navigate")
         part = await edge.get(b"/a.css", AGENT)
         assert edge.service.prediction.describe()["hints"]["early"] == 1
-    assert reply.informed == [103]
-    links = [value for name, value in reply.lines if name == b"Link"]
-    assert links == [b"</a.css>; rel=preload; as=style", b"</b.js>; rel=preload; as=script"]
+    assert hints == [b"</a.css>; rel=preload; as=style", b"</b.js>; rel=preload; as=script"]
+    links = [value for name, value in reply.lines if name == b"link"]
+    assert links == [hint + b"; neurocache" for hint in hints]
     assert b"; hit" in part.cache_status
     assert all(origin.counts[part] == 1 for part in (b"/a.css", b"/b.js", b"/c.png"))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import signal
 import subprocess
 import sys
@@ -19,7 +20,7 @@ from tests.engine.protocols.tls_transports import (
     visit,
 )
 from tests.support.certificate_files import issue, write
-from tests.support.https import get
+from tests.support.https import NamedConnection, get
 from tests.support.node_process import (
     ServedNode,
     request,
@@ -96,6 +97,10 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             status, fields = get(node.edge, "localhost", own)
             assert (status, "hit" in fields["cache-status"]) == (200, False)
             assert fields["alt-svc"] == 'h3=":443"; ma=86400'
+            for name in ("X-Forwarded-For", "Sec-Fetch-Dest"):  # These are signs of a proxy.
+                with contextlib.closing(NamedConnection(node.edge, "localhost", own)) as proxy:
+                    proxy.request("GET", "/fresh", headers={name: "unknown"})
+                    assert proxy.getresponse().getheader("Alt-Svc") is None
             # Both schemes share one port, and here one cached response.
             localhost = f"localhost:{node.edge.port}"
             status, fields, _ = request(node.edge, "GET", "/fresh", headers={"Host": localhost})

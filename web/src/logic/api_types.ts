@@ -594,6 +594,8 @@ export interface Https {
   http3_error: string | null;
   /** Null if ACME is not used */
   acme: AcmeOrder[] | null;
+  /** Why peers do not redirect to `sharing.public_url` */
+  public_url_error: string | null;
 }
 
 /** A parameter that can change at run time. */

@@ -32,6 +32,8 @@ pub const State = struct {
     offer: ?jobs.Offer = null,
     /// Whether the request is a hit that is dispatched only to wait for its delta.
     awaits_delta: bool = false,
+    /// Whether the node adds Use-As-Dictionary to the response.
+    is_announced: bool = false,
 };
 
 /// Set `exchange.dictionary` for the request that `loop.evaluation` has just evaluated.
@@ -119,7 +121,7 @@ fn restore(
 /// dictionary. Returns null if nothing changes. The caller must call `deinit` on the result.
 pub fn plan(
     loop: *LoopContext,
-    exchange: *const Exchange,
+    exchange: *Exchange,
     request: *const Request,
     object: *Object,
     status: u16,
@@ -142,6 +144,7 @@ pub fn plan(
         result.is_dictionary = allowsSingleUse(request, object);
         if (result.is_dictionary) result.expired_age_s = age_s;
     }
+    exchange.dictionary.is_announced = result.is_dictionary;
     const network = exchange.client.address.network();
     if (result.is_dictionary) jobs.retain(loop, object, described, network, known_body);
 

@@ -8,7 +8,8 @@ const abi_types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge/purge.zig");
 const origin_state = @import("../upstream/origin_state.zig");
 const origin_set = @import("../upstream/origin_set.zig");
-const peer_redirect = @import("../rules/peer_redirect.zig");
+const peer_redirect_safety = @import("../rules/peer_redirect_safety.zig");
+const Header = @import("../http/headers.zig").Header;
 const config_publish = @import("config_publish.zig");
 const dry_run = @import("dry_run.zig");
 const peer_connections = @import("peer_connections.zig");
@@ -267,8 +268,11 @@ fn chooseHandling(engine: *Engine, encoded: []const u8) !Handling {
         fits: bool,
         is_far: bool,
         public_url: []const u8,
-        client: peer_redirect.Client,
+        response_headers: []const Header,
+        client: peer_redirect_safety.Client,
     }, arena.allocator());
+    const host = engine.sites.current.load(.monotonic).findHost(read.client.authority);
+    const has_page_policy = engine.shared.page_policies.find(host.siteId()).load(.monotonic);
     const rules = &engine.cluster.current.load(.monotonic).view.rules;
     return rules.decide(.{
         .size_bytes = read.size_bytes,
@@ -276,7 +280,8 @@ fn chooseHandling(engine: *Engine, encoded: []const u8) !Handling {
         .fits = read.fits,
         // A short range or a 304 costs less than a redirect.
         .can_redirect = read.response_bytes > rules.proxy_bytes_max and
-            peer_redirect.mayRedirect(read.client, read.public_url),
+            peer_redirect_safety.permitsResponse(.{ .lines = read.response_headers }) and
+            peer_redirect_safety.permitsRequest(read.client, read.public_url, has_page_policy),
         .is_needed = read.is_far,
     });
 }

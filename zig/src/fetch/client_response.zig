@@ -23,6 +23,7 @@ const slices = @import("slices/slices.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const slicing = @import("drivers/slicing.zig");
+const navigation_retry = @import("../rules/access/navigation_retry.zig");
 const early_hints = @import("learning/early_hints.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("state/error.zig").Error;
@@ -303,12 +304,20 @@ fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
 /// Between peers, this distinguishes an origin's interim response from a heartbeat.
 const origin_interim = http_headers.Header{ .name = "neurocache-interim", .value = "?1" };
 
+/// Whether the client gets the origin's 103. Over HTTP/1.1, a browser ignores it, and a proxy may
+/// take it for the final response (RFC 8297 section 3).
+fn forwardsHints(miss: *const Miss) bool {
+    const client = miss.client() orelse return false;
+    if (client.peer.is_node or client.peer.protocol != .http1) return true;
+    return !client.may_be_proxied and !navigation_retry.isNavigation(&miss.input.snapshot.request);
+}
+
 /// Forward the interim responses that have arrived (RFC 9110 section 15.2).
 pub fn sendInterim(miss: *Miss, scratch: *Scratch) Error!void {
     const reading = &miss.fetch.?.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const interim = &reading.interims.items[0];
-        if (interim.status == 100) continue;
+        if (interim.status == 100 or (interim.status == 103 and !forwardsHints(miss))) continue;
         if (interim.lines.len > head_bytes_max) continue;
         const received = try Headers.parse(scratch, interim.lines);
         var headers = try forwarding.withoutOriginHop(scratch, received);

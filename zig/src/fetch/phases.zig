@@ -109,8 +109,9 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
 }
 
 fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Error!void {
-    if (!miss.hasClient()) return;
-    const lines = try early_hints.findHints(&miss.input, &miss.cache, scratch) orelse return;
+    const client = miss.client() orelse return;
+    const lines = try early_hints.findHints(&miss.input, client, &miss.cache, scratch) orelse
+        return;
     const command = try miss.command(.inform, lines);
     command.status = 103;
     miss.execute(command);

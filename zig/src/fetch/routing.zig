@@ -116,7 +116,7 @@ fn serveRules(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     if (!speculation_rules.admitQuery(&miss.input, &exchange.account.access, headers)) {
         return sendRules(miss, scratch, null);
     }
-    const visitor = browser_prefetch.identifyVisitor(exchange, &miss.input.snapshot.request);
+    const visitor = browser_prefetch.identifyVisitor(exchange);
     const payload = std.mem.toBytes([_]u64{ exchange.client.hash, visitor });
     const id = miss.input.context.nextId();
     const is_sent = control_plane.queryRoutine(&miss.input, "speculation-rules", id, &payload);

@@ -78,14 +78,18 @@ pub const Entry = struct {
     metadata: []const u8,
 };
 
-/// Return the URL at which the sender of a response would serve the client itself, or an empty
-/// string. It follows an `Entry`, or the result of an `object` request.
-pub fn findPublicUrl(words: []const u8) []const u8 {
+/// The URL at which the sender of a response would serve the client itself, and for a site the
+/// `Grant` of rules/peer_redirect.zig. Both are empty if the sender offers no redirect.
+pub const Offer = struct { public_url: []const u8 = "", grant: []const u8 = "" };
+
+/// Return the offer that follows an `Entry`, or the result of an `object` request.
+pub fn findOffer(words: []const u8) Offer {
     var rest = std.mem.tokenizeScalar(u8, words, ' ');
     while (rest.next()) |word| {
-        if (std.mem.indexOf(u8, word, "://") != null) return word;
+        if (std.mem.indexOf(u8, word, "://") == null) continue;
+        return .{ .public_url = word, .grant = rest.next() orelse "" };
     }
-    return "";
+    return .{};
 }
 
 /// Return a hash on which two nodes must agree to share a response.

@@ -52,6 +52,8 @@ pub const Known = enum(u8) {
     navigation_preload,
     /// Any of the headers with which browsers mark a prefetch.
     purpose,
+    /// Any of the headers that reverse proxies commonly add.
+    proxy,
 
     pub const count = @typeInfo(Known).@"enum".field_names.len;
 };
@@ -180,6 +182,7 @@ pub const ValueIterator = struct {
 pub fn classify(name: []const u8) ?Known {
     // Switch on length first, which rules out most browser headers without comparing bytes.
     const candidates: []const struct { []const u8, Known } = switch (name.len) {
+        3 => &.{.{ "via", .proxy }},
         4 => &.{.{ "host", .host }},
         5 => &.{ .{ "range", .range }, .{ "x-moz", .purpose } },
         6 => &.{
@@ -192,7 +195,7 @@ pub fn classify(name: []const u8) ?Known {
             .{ "if-match", .if_match },
             .{ "cdn-loop", .cdn_loop },
         },
-        9 => &.{.{ "x-purpose", .purpose }},
+        9 => &.{ .{ "x-purpose", .purpose }, .{ "forwarded", .proxy }, .{ "x-real-ip", .proxy } },
         10 => &.{ .{ "connection", .connection }, .{ "user-agent", .user_agent } },
         11 => &.{.{ "sec-purpose", .purpose }},
         12 => &.{.{ "content-type", .content_type }},
@@ -202,11 +205,12 @@ pub fn classify(name: []const u8) ?Known {
             .{ "authorization", .authorization },
         },
         14 => &.{ .{ "content-length", .content_length }, .{ "sec-fetch-dest", .sec_fetch_dest } },
-        15 => &.{.{ "accept-encoding", .accept_encoding }},
-        16 => &.{.{ "x-requested-with", .x_requested_with }},
+        15 => &.{ .{ "accept-encoding", .accept_encoding }, .{ "x-forwarded-for", .proxy } },
+        16 => &.{ .{ "x-requested-with", .x_requested_with }, .{ "x-forwarded-host", .proxy } },
         17 => &.{
             .{ "transfer-encoding", .transfer_encoding },
             .{ "if-modified-since", .if_modified_since },
+            .{ "x-forwarded-proto", .proxy },
         },
         19 => &.{.{ "if-unmodified-since", .if_unmodified_since }},
         20 => &.{.{ "available-dictionary", .available_dictionary }},

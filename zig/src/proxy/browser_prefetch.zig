@@ -89,19 +89,16 @@ var last_visitor_tag = std.atomic.Value(u32).init(0);
 ///
 /// Only a browser's own HTTP/2 or HTTP/3 connection proves that two requests are from one visitor.
 /// An address or a header does not, because others in the same network can send them too.
-pub fn identifyVisitor(exchange: *Exchange, request: *const Request) u64 {
+pub fn identifyVisitor(exchange: *Exchange) u64 {
     const peer = exchange.peer;
-    if (peer.protocol == .http1 or exchange.is_relayed) return exchange.client.hash;
-    inline for (.{ "via", "forwarded", "x-forwarded-for", "x-real-ip", "cdn-loop" }) |name| {
-        if (request.hasNamed(name)) return exchange.client.hash;
-    }
+    if (!exchange.isKnownDirect()) return exchange.client.hash;
     while (peer.visitor_tag == 0) peer.visitor_tag = last_visitor_tag.fetchAdd(1, .monotonic);
     return exchange.client.hash ^ peer.visitor_tag;
 }
 
 /// Return the client of an access record. A speculative request is charged to its visitor.
 pub fn hashClient(exchange: *Exchange, request: *const Request) u64 {
-    return if (isSpeculative(request)) identifyVisitor(exchange, request) else exchange.client.hash;
+    return if (isSpeculative(request)) identifyVisitor(exchange) else exchange.client.hash;
 }
 
 /// Whether a script, such as a service worker, receives the response instead of the browser.

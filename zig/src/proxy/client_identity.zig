@@ -38,6 +38,9 @@ pub fn identify(
         exchange.client = .at(address, slab);
     }
     exchange.is_relayed = is_relayed;
+    // Browsers send Sec-Fetch-Dest over TLS, where they would have negotiated HTTP/2.
+    exchange.may_be_proxied = is_relayed or request.has(.proxy) or request.has(.cdn_loop) or
+        (peer.protocol == .http1 and request.has(.sec_fetch_dest));
 }
 
 fn applyForwarded(

@@ -13,10 +13,12 @@ const exchange_state = @import("exchange_state.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const peer_requests = @import("peer_requests.zig");
 const Account = @import("event_loop_context.zig").Account;
+const CookielessKind = @import("../rules/access/cookieless.zig").Kind;
 const Decision = rule_table.Decision;
 const Blob = @import("request_events.zig").Blob;
 const Command = @import("../shared/python_command.zig").Command;
 const Link = @import("../net/transport_interface.zig").Link;
+const PagePolicies = @import("../rules/peer_redirect_safety.zig").PagePolicies;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
 const Slot = @import("../shared/limits/in_flight_request_limit.zig").Slot;
 const Source = @import("body_source.zig").Source;
@@ -56,6 +58,12 @@ pub const Exchange = struct {
     /// The peer, or the client named by a trusted proxy; see client_identity.zig.
     client: remote_address.Client = .{},
     is_relayed: bool = false,
+    /// Whether the request shows a sign of any proxy, trusted or not.
+    may_be_proxied: bool = false,
+    /// Set if the client has no pass for a challenge, and may get only this kind of response.
+    cookieless: ?CookielessKind = null,
+    /// Set if the policies of this site's pages decide about peer redirects.
+    page_policy: ?*PagePolicies.Entry = null,
     from_peer: peer_requests.State = .{},
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
@@ -158,6 +166,17 @@ pub const Exchange = struct {
     pub fn exceedsBodyLimit(self: *const Exchange, count: usize) bool {
         const limit = (self.decision orelse return false).body_limit orelse return false;
         return self.uploaded_bytes + count > limit.bytes_max;
+    }
+
+    /// Whether the request has come over the client's own HTTP/2 or HTTP/3 connection. A proxy
+    /// that adds no header looks like any other HTTP/1.1 client.
+    pub fn isKnownDirect(self: *const Exchange) bool {
+        return self.peer.protocol != .http1 and !self.may_be_proxied;
+    }
+
+    /// Whether a challenge keeps a response with a body and these header lines from the client.
+    pub fn withholdsBody(self: *const Exchange, lines: []const u8) bool {
+        return !(self.cookieless orelse return false).permitsBody(lines);
     }
 
     pub fn isOpen(self: *const Exchange) bool {

@@ -7,9 +7,13 @@ const peer_requests = @import("peer_requests.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
+const PagePolicies = @import("../rules/peer_redirect_safety.zig").PagePolicies;
 
 /// Upper bound on the lines that the engine adds to stored headers, or to those of a rule.
 pub const overhead_bytes_max = 512;
+/// nginx responds with 502 to a head of more than 4 KiB, its default `proxy_buffer_size`. This
+/// leaves room for Alt-Svc, Connection and the empty line.
+const proxy_head_bytes_max = 4096 - 80;
 /// This cache's name in Cache-Status (RFC 9211).
 pub const cache_name = "NeuroCache";
 /// Header lines for the node's own responses. The Cache API of service workers ignores `no-store`,
@@ -189,12 +193,21 @@ pub const Writer = struct {
                 self.confirmed,
             );
         }
+        if (exchange.page_policy) |entry| PagePolicies.observe(entry, self.buffer[0..self.length]);
+        const peer = exchange.peer;
+        if (self.length > proxy_head_bytes_max and !peer.is_node and !exchange.isKnownDirect()) {
+            self.length = response_headers.removeOptional(self.buffer, self.length, .{
+                .bytes_max = proxy_head_bytes_max,
+                .has_own_dictionary = exchange.dictionary.is_announced,
+            });
+        }
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
-        // Other clients may be behind a firewall that blocks it.
-        if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) {
+        // Other clients may be behind a firewall that blocks it. The clients of a proxy would use
+        // this port on the proxy's host, which either fails or bypasses the proxy.
+        if (peer.scheme == .https and peer.is_beside_http3 and !exchange.may_be_proxied) {
             self.text(loop.alt_svc);
         }
-        if (exchange.peer.is_node) peer_requests.writeResult(loop, exchange, self);
+        if (peer.is_node) peer_requests.writeResult(loop, exchange, self);
         self.endHead(exchange.disposition);
     }
 

@@ -100,6 +100,7 @@ pub fn lookUp(
     // A fill that began before a reload may lack what the key now selects by.
     if (site.key.selecting_names.len == 0 and
         !exchange.peer.is_node and
+        exchange.cookieless == null and
         read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial))
     {
         return .served;
@@ -218,8 +219,8 @@ fn mayRevalidate(
     return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
 
-/// Respond from a cached object. Returns false, with nothing sent, if a slice of it is missing or
-/// its delta has yet to be created.
+/// Respond from a cached object. Returns false, with nothing sent, if a slice of it is missing, its
+/// delta has yet to be created, or a challenge withholds it.
 pub fn serveHit(
     loop: *LoopContext,
     exchange: *Exchange,
@@ -231,6 +232,7 @@ pub fn serveHit(
     is_stale: bool,
 ) bool {
     if (loop.is_dry_run) return true;
+    if (exchange.withholdsBody(object.headers())) return false;
     const layout = SliceLayout.of(object);
     if (layout != null and exchange.from_peer.operation == .lookup) return false;
     const length = if (layout) |sliced| sliced.total_bytes else object.bodyLength();
@@ -292,7 +294,7 @@ pub fn serveHit(
 
 inline fn planDelivery(
     loop: *LoopContext,
-    exchange: *const Exchange,
+    exchange: *Exchange,
     request: *const Request,
     object: *Object,
     decision: hit_status.Decision,

@@ -48,6 +48,8 @@ pub const State = struct {
     is_for_one_client: bool = false,
     /// Whether the response states this node's public URL, so that the sender may redirect to it.
     offers_redirect: bool = false,
+    /// For a site, the key with which the sender signs that redirect.
+    redirect_grant: ?peer_redirect.Grant = null,
     node: u16 = 0,
     digest: u64 = 0,
     /// See `protocol.Request`.
@@ -102,6 +104,10 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
         header.write_age_s,
         header.etag_hash orelse 0,
     };
+    if (exchange.from_peer.offers_redirect and !request.is_object_api) {
+        const keys = &loop.shared.challenge_keys;
+        exchange.from_peer.redirect_grant = .issue(keys, request, loop.wall_s);
+    }
     return true;
 }
 
@@ -145,16 +151,18 @@ pub fn writeResult(
     }
     writer.text(peer_protocol.header_name ++ ": ");
     writer.text(@tagName(state.result));
-    endPeerHeader(loop, writer, state.offers_redirect and state.operation == .object);
+    if (state.operation == .object) writeOffer(loop, state, writer);
+    writer.text("\r\n");
 }
 
-/// End the peer header; see `peer_protocol.findPublicUrl`.
-fn endPeerHeader(loop: *const LoopContext, writer: *head_writer.Writer, has_url: bool) void {
-    if (has_url) {
-        writer.text(" ");
-        writer.text(loop.cluster.public_url);
-    }
-    writer.text("\r\n");
+/// Write the last words of the peer header; see `peer_protocol.findOffer`.
+fn writeOffer(loop: *const LoopContext, state: *const State, writer: *head_writer.Writer) void {
+    if (!state.offers_redirect) return;
+    writer.text(" ");
+    writer.text(loop.cluster.public_url);
+    const grant = state.redirect_grant orelse return;
+    writer.text(" ");
+    writer.text(&grant.toText());
 }
 
 /// If a peer can store a copy of the object or of a range of it, write the response head that
@@ -207,7 +215,8 @@ pub fn writeEntryHead(
         date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
     }
     writeEntryHeader(loop, &writer, object, is_complete and is_whole);
-    endPeerHeader(loop, &writer, exchange.from_peer.offers_redirect);
+    writeOffer(loop, &exchange.from_peer, &writer);
+    writer.text("\r\n");
     writer.endHead(exchange.disposition);
     loop.commit(writer.length);
     loop.shared.cluster.count(.received_entry, 1);

@@ -8,6 +8,7 @@ const dot_segments = @import("../http/dot_segments.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const navigation_retry = @import("../rules/access/navigation_retry.zig");
 const peer_redirect = @import("../rules/peer_redirect.zig");
+const peer_redirect_safety = @import("../rules/peer_redirect_safety.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const site_table = @import("../rules/site_table.zig");
@@ -21,6 +22,7 @@ const peer_requests = @import("peer_requests.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const Decision = @import("../rules/rule_table.zig").Decision;
 const Disposition = @import("exchange_state.zig").Disposition;
+const Evaluation = @import("../rules/rule_table.zig").Evaluation;
 const Exchange = @import("exchange.zig").Exchange;
 const FetchSettings = @import("../rules/fetch_settings.zig").FetchSettings;
 const Hash = @import("../arena/object_layout.zig").Hash;
@@ -148,7 +150,7 @@ pub fn route(
     else
         .miss;
     const is_miss = lookup == .miss and !exchange.dictionary.awaits_delta;
-    if (is_miss and mayReachOrigin(request, site)) try evaluation.evaluateMiss();
+    if (is_miss and mayReachOrigin(request, site)) try applyMissRules(evaluation, exchange, site);
 
     var routed = Route{
         .next = switch (lookup) {
@@ -198,11 +200,24 @@ fn applyRules(
         .skipped_tags = exchange.from_peer.skippedTags(),
     }, &loop.rule_scratch);
     if (is_from_peer) return;
+    if (decision.cookieless) |admitted| exchange.cookieless = admitted.kind;
     decision.prefetch_edits = browser_prefetch.chooseEdits(request, site);
     if (!request.is_object_api) decision.removed_query = .init(key, request.target);
     if (response_headers.hasEffect(decision) or decision.body_limit != null) {
         exchange.decision = decision;
     }
+}
+
+fn applyMissRules(
+    evaluation: *Evaluation,
+    exchange: *Exchange,
+    site: *const Site,
+) error{UrlTooLong}!void {
+    try evaluation.evaluateMiss();
+    const decision = &evaluation.decision;
+    if (decision.cookieless) |admitted| exchange.cookieless = admitted.kind;
+    decision.permits_peer_redirect = site.flags & site_table.Flag.redirects_downloads != 0 and
+        !exchange.peer.is_node and peer_redirect_safety.permitsRules(evaluation);
 }
 
 /// Keep a request from the control plane if the engine has the response to it.
@@ -236,10 +251,12 @@ fn identify(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.minor_version = request.head.minor_version;
     exchange.disposition = dispositionOf(loop, request);
     exchange.decoder = .{};
+    exchange.cookieless, exchange.page_policy = .{ null, null };
     if (exchange.peer.is_node) return peer_requests.admit(loop, exchange, request);
     abi_types.bump(&loop.stats.requests, 1);
     client_identity.identify(loop.sites, loop.slab, exchange, request);
-    peer_redirect.restore(loop.sites, loop.cluster.public_url, request);
+    const keys = &loop.shared.challenge_keys;
+    peer_redirect.restore(loop.sites, loop.cluster.public_url, keys, loop.wall_s, request);
     return true;
 }
 
@@ -249,6 +266,11 @@ fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_ta
     if (!exchange.peer.is_node) {
         request.is_object_api = loop.sites.isObjectPath(request.authority.slice(), request.target);
         exchange.row = if (request.is_object_api) 0 else host.row;
+        if (host.site.flags & site_table.Flag.redirects_downloads != 0 or
+            loop.sites.object_hosts.len > 0)
+        {
+            exchange.page_policy = loop.shared.page_policies.find(host.siteId());
+        }
     }
     // Object API keys are opaque. For a site, the key, the rules and the origin all use the
     // normalized path.

@@ -5,6 +5,7 @@
 const std = @import("std");
 const challenge = @import("access/challenge.zig");
 const char_scan = @import("../http/char_scan.zig");
+const cookieless = @import("access/cookieless.zig");
 const cors = @import("cors.zig");
 const header_edit = @import("origin/header_edit.zig");
 const http_headers = @import("../http/headers.zig");
@@ -263,13 +264,14 @@ const Signature = struct {
 };
 
 /// Admits clients that have a pass, and sends a puzzle to the others; see challenge.zig.
-const Challenge = struct {
+pub const Challenge = struct {
     policy: challenge.Policy,
     /// Admits clients without JavaScript after a wait. The limits are for each and for all of them.
     fallback: ?struct { wait_s: u32, limits: [2]rate_limit.Limit },
-    /// Set if cached pages need no pass. Their subresources and scripts cannot show a puzzle, so
-    /// these limits admit them instead.
-    subresource_limits: ?[2]rate_limit.Limit,
+    /// Set if cached pages need no pass. Their subresources and scripts cannot show a puzzle.
+    admits_subresources: bool,
+    /// The limits on those, and on the misses of cookieless.zig: for each client and for all.
+    subresource_limits: [2]rate_limit.Limit,
     pages: [navigation_retry.Mode.count]Template,
     too_many: Template,
 
@@ -287,23 +289,31 @@ const Challenge = struct {
             return true;
         }
         if (self.admitsSubresource(evaluation)) return true;
-        if (gate.findWaitedS()) |waited_s| {
-            if (self.admitsAfter(waited_s, evaluation)) return true;
-        } else {
-            try gate.writePuzzle(&evaluation.lines);
+        const waited_s = gate.findWaitedS();
+        if (waited_s != null and self.admitsAfter(waited_s.?, evaluation)) return true;
+        if (cookieless.Kind.of(gate.request)) |kind| {
+            evaluation.decision.cookieless = .{ .kind = kind, .challenge = self };
+            return true;
         }
+        if (waited_s == null) try gate.writePuzzle(&evaluation.lines);
         const wait_s = if (self.fallback) |fallback| fallback.wait_s else null;
         try navigation_retry.writeLines(&evaluation.lines, gate.request, wait_s);
         evaluation.respond(&self.pages[@backingInt(navigation_retry.Mode.of(gate.request))]);
         return true;
     }
 
+    /// Count a miss that `run` has admitted as a request without cookies.
+    pub fn limitCookieless(self: *const Challenge, evaluation: *Evaluation) Error!void {
+        const limiter = evaluation.limiter orelse return;
+        try evaluation.rejectFor(limiter.take(&self.subresource_limits), &self.too_many);
+    }
+
     fn admitsSubresource(self: *const Challenge, evaluation: *const Evaluation) bool {
-        const limits = self.subresource_limits orelse return false;
+        if (!self.admits_subresources) return false;
         const request = evaluation.subject.request;
         if (navigation_retry.isNavigation(request)) return false;
         if (!navigation_retry.isSameOrigin(request)) return false;
-        return (evaluation.limiter orelse return true).take(&limits) == 0;
+        return (evaluation.limiter orelse return true).take(&self.subresource_limits) == 0;
     }
 
     fn admitsAfter(self: *const Challenge, waited_s: u64, evaluation: *const Evaluation) bool {

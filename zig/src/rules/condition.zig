@@ -76,7 +76,10 @@ pub const RequestCondition = union(enum) {
     scheme: request_semantics.Scheme,
     signed_in,
 
-    fn matches(self: *const RequestCondition, subject: *const Subject) error{UnknownAddress}!bool {
+    pub fn matches(
+        self: *const RequestCondition,
+        subject: *const Subject,
+    ) error{UnknownAddress}!bool {
         const request = subject.request;
         return switch (self.*) {
             .path => |path| path.matches(path.mode, subject.path),

@@ -1,12 +1,16 @@
-//! Redirects of clients to the node that has a large object. `Rules.decide` in shared/cluster.zig
-//! says when one is worthwhile; this file says when one is safe.
+//! Signed redirects of clients to the node that has a large object. `Rules.decide` in
+//! shared/cluster.zig says when one is worthwhile, and peer_redirect_safety.zig when one is safe.
 //!
 //! 1. A node that would serve a redirected client states its public URL in its response to a peer
-//!    (`isOffered`). The URL is therefore that of a running node that has the object.
-//! 2. The peer sends its client there if the request would still work (`mayRedirect`). It appends
-//!    `marker` to the query, and for a site also the requested host, which is part of the key.
-//! 3. The node restores the host and the target (`restore`), and then applies all rules of the site
-//!    as to any request. A request that has the marker is never redirected again.
+//!    (`isOffered`). The URL is therefore that of a running node that has the object. For a site,
+//!    it adds a `Grant`: a key that signs URLs of the requested host for a limited time.
+//! 2. The peer appends `marker` to the query. For a site, its value is the expiry time, the
+//!    signature and the requested host, which is part of the cache key.
+//! 3. The node verifies the signature, restores the host and the target (`restore`), and applies
+//!    all rules of the site. A request that has the marker is never redirected again.
+//!
+//! Grants derive from the cluster's signing keys. The node that issues one can verify its
+//! signatures even while the peer has other keys.
 //!
 //! Source: docs/development/decisions/0111-peer-objects.md.
 
@@ -15,28 +19,85 @@ const http_authority = @import("../http/authority.zig");
 const http_headers = @import("../http/headers.zig");
 const site_table = @import("site_table.zig");
 const Authority = http_authority.Authority;
-const Decision = @import("rule_table.zig").Decision;
+const Keys = @import("access/challenge.zig").Keys;
+const Mac = std.crypto.auth.siphash.SipHash128(2, 4);
 const Request = @import("../http/request_semantics.zig").Request;
 const Scheme = @import("../http/request_semantics.zig").Scheme;
+const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// Mirrored in neuro/endpoints/object_api.py.
 pub const marker = "neurocache-redirected";
-/// With the marker and a host, a longer target could exceed the limits of the client or the node.
-const target_bytes_max = 4096;
-/// A client would not send credentials to another host, a script could not read a response from
-/// there, and a cache in front of this node would not follow the redirect.
-const excluding_headers = http_headers.staticNames(&.{ "authorization", "origin", "cdn-loop" });
+/// Long enough to seek in a video or resume a download. A signing key stays valid for 24 hours.
+const lifetime_s = 12 * std.time.s_per_hour;
+/// These belong to the host of the public URL, not to the restored one.
+const credentials = http_headers.staticNames(&.{ "authorization", "cookie" });
 
-const Url = struct {
+pub const Url = struct {
     scheme: Scheme,
     authority: Authority = .{},
 
-    fn parse(text: []const u8) ?Url {
+    pub fn parse(text: []const u8) ?Url {
         const scheme, const rest = std.mem.cut(u8, text, "://") orelse return null;
         var self = Url{ .scheme = std.meta.stringToEnum(Scheme, scheme) orelse return null };
         if (!http_authority.normalize(rest, &self.authority)) return null;
         if (self.scheme == .https) http_authority.dropPort(&self.authority, ":443");
         return self;
+    }
+};
+
+/// A MAC with an expiry time, as text in hexadecimal. That of a scheme and a host is the key with
+/// which a peer signs targets; that of a target is the signature in a URL.
+pub const Grant = extern struct {
+    /// Unix time, big-endian.
+    expires_s: [5]u8,
+    mac: [Mac.mac_length]u8,
+
+    pub const text_bytes = 2 * @sizeOf(Grant);
+
+    /// Return the key for the scheme and the host of a peer's request.
+    pub fn issue(keys: *const Keys, request: *const Request, now_s: u64) Grant {
+        var expires_s: [5]u8 = undefined;
+        std.mem.writeInt(u40, &expires_s, @truncate(now_s + lifetime_s), .big);
+        return derive(keys, 0, expires_s, request.scheme, request.authority.slice());
+    }
+
+    pub fn parse(text: []const u8) ?Grant {
+        if (text.len != text_bytes) return null;
+        var self: Grant = undefined;
+        _ = std.fmt.hexToBytes(std.mem.asBytes(&self), text) catch return null;
+        return self;
+    }
+
+    pub fn toText(self: Grant) [text_bytes]u8 {
+        return std.fmt.bytesToHex(std.mem.toBytes(self), .lower);
+    }
+
+    fn derive(keys: *const Keys, key: usize, time: [5]u8, scheme: Scheme, host: []const u8) Grant {
+        const parts = [_][]const u8{ "redirect", &time, @tagName(scheme), "://", host };
+        return .{ .expires_s = time, .mac = keys.sign(key, &parts) };
+    }
+
+    fn sign(self: Grant, target: []const u8) Grant {
+        var signature = self;
+        Mac.create(&signature.mac, target, &self.mac);
+        return signature;
+    }
+
+    /// Whether this is an unexpired signature of the URL.
+    fn verify(
+        self: Grant,
+        keys: *const Keys,
+        url: *const Url,
+        target: []const u8,
+        now_s: u64,
+    ) bool {
+        if (now_s >= std.mem.readInt(u40, &self.expires_s, .big)) return false;
+        for (0..Keys.count) |key| {
+            const grant = derive(keys, key, self.expires_s, url.scheme, url.authority.slice());
+            const expected = grant.sign(target).mac;
+            if (std.crypto.timing_safe.eql(@TypeOf(expected), expected, self.mac)) return true;
+        }
+        return false;
     }
 };
 
@@ -62,109 +123,81 @@ fn mayServe(
     const host = sites.findHost(named);
     if (host.site.flags & site_table.Flag.redirects_downloads == 0) return false;
     if (sites.isObjectPath(named, target)) return false;
-    // Under the name of another site, a page would have access to that site's cookies.
+    // Under the name of another site, a response would have access to that site's cookies.
     const public_host = sites.findHost(public);
     return public_host.site.flags & site_table.Flag.unknown_host != 0 or
         (public_host.site == host.site and public_host.siteId() == host.siteId());
 }
 
+/// Return the URL to which a site's request is redirected.
+pub fn makeLocation(
+    scratch: *Scratch,
+    public_url: []const u8,
+    grant: Grant,
+    request: *const Request,
+) Scratch.Error![]const u8 {
+    const target = request.target;
+    return scratch.concat(&.{
+        public_url,
+        target,
+        if (std.mem.indexOfScalar(u8, target, '?') == null) "?" else "&",
+        marker ++ "=",
+        &grant.sign(target).toText(),
+        ".",
+        request.authority.slice(),
+    });
+}
+
 /// If a client has followed a site's redirect to `public_url`, restore the host and the target that
-/// it requested first. Any other request is left as it is.
-pub fn restore(sites: *const site_table.Table, public_url: []const u8, request: *Request) void {
+/// it requested first, and remove its credentials. Any other request is left as it is.
+pub fn restore(
+    sites: *const site_table.Table,
+    public_url: []const u8,
+    keys: *const Keys,
+    now_s: u64,
+    request: *Request,
+) void {
     if (public_url.len == 0 or (request.method != .get and request.method != .head)) return;
     const query_at = std.mem.indexOfScalar(u8, request.target, '?') orelse return;
     const at = std.mem.lastIndexOfScalar(u8, request.target[query_at..], '&') orelse 0;
     const target, const parameter =
         .{ request.target[0 .. query_at + at], request.target[query_at + at + 1 ..] };
-    const host = std.mem.cutPrefix(u8, parameter, marker ++ "=") orelse return;
-    const url = Url.parse(public_url) orelse return;
-    const public = url.authority.slice();
-    var named = Authority{};
+    const value = std.mem.cutPrefix(u8, parameter, marker ++ "=") orelse return;
+    const signature_text, const host = std.mem.cut(u8, value, ".") orelse return;
+    const signature = Grant.parse(signature_text) orelse return;
+    const public_parts = Url.parse(public_url) orelse return;
+    const public = public_parts.authority.slice();
+    var named = Url{ .scheme = request.scheme };
     if (!std.mem.eql(u8, request.authority.slice(), public) or
-        !http_authority.normalize(host, &named))
+        !http_authority.normalize(host, &named.authority) or
+        !signature.verify(keys, &named, target, now_s) or
+        !mayServe(sites, public, named.authority.slice(), target))
     {
         return;
     }
-    if (request.scheme == .https) http_authority.dropPort(&named, ":443");
-    if (!mayServe(sites, public, named.slice(), target)) return;
-    request.authority, request.target, request.was_redirected = .{ named, target, true };
+    request.authority, request.target, request.was_redirected = .{ named.authority, target, true };
+    request.remove(credentials);
 }
 
-/// The parts of a client's GET that decide whether it can be redirected.
-pub const Client = struct {
-    scheme: Scheme,
-    authority: []const u8,
-    target: []const u8,
-    headers: []const http_headers.Header,
-    has_session_cookie: bool,
-    is_object_api: bool,
-};
-
-/// Whether a request would get the same response from the node at `public_url`, which may be empty.
-pub fn mayRedirect(client: Client, public_url: []const u8) bool {
-    const url = Url.parse(public_url) orelse return false;
-    // The scheme is part of a site's cache key, and a client never loses TLS.
-    if (url.scheme != client.scheme and !(client.is_object_api and url.scheme == .https)) {
-        return false;
+test "a peer redirect's signature covers the URL, and ends with its lifetime or its key" {
+    const expect = std.testing.expect;
+    var keys = Keys{};
+    try keys.set(&(@as([16]u8, @splat(1)) ++ @as([32]u8, @splat(2))));
+    const url = Url.parse("https://site.example").?;
+    const request = Request{ .scheme = .https, .authority = url.authority };
+    const grant = Grant.parse(&Grant.issue(&keys, &request, 1000).toText()).?;
+    var signature = grant.sign("/file");
+    try expect(signature.verify(&keys, &url, "/file", 999 + lifetime_s));
+    try expect(!signature.verify(&keys, &url, "/file", 1000 + lifetime_s));
+    try expect(!signature.verify(&keys, &url, "/file?", 1000));
+    try expect(!grant.verify(&keys, &url, "/file", 1000));
+    for ([_][]const u8{ "http://site.example", "https://site.example:444" }) |other| {
+        try expect(!signature.verify(&keys, &Url.parse(other).?, "/file", 1000));
     }
-    // The client has used this URL already, so it is that of a load balancer.
-    if (std.mem.eql(u8, url.authority.slice(), client.authority)) return false;
-    if (client.target.len > target_bytes_max or
-        std.mem.indexOf(u8, client.target, marker) != null or
-        std.mem.indexOfScalar(u8, client.target, '#') != null)
-    {
-        return false;
-    }
-    const headers = http_headers.Headers{ .lines = client.headers };
-    const mode = headers.first("sec-fetch-mode") orelse "navigate";
-    return !client.has_session_cookie and !headers.hasAny(excluding_headers) and
-        (std.mem.eql(u8, mode, "navigate") or std.mem.eql(u8, mode, "no-cors"));
-}
-
-/// Whether a rule requires a credential, which may be valid only for the requested host or address.
-pub fn isProtected(decision: *const Decision) bool {
-    inline for (.{ .password, .signature, .challenge, .forward_auth }) |kind| {
-        if (decision.hasAction(kind)) return true;
-    }
-    return false;
-}
-
-/// Return the parts of the URL to which a site's request is redirected.
-pub fn locationParts(public_url: []const u8, request: *const Request) [5][]const u8 {
-    const separator = if (std.mem.indexOfScalar(u8, request.target, '?') == null) "?" else "&";
-    return .{ public_url, request.target, separator, marker ++ "=", request.authority.slice() };
-}
-
-test "a peer redirect is only for requests that work on another host, and never repeats" {
-    const public_url = "https://node2.example:443";
-    const plain = Client{
-        .scheme = .https,
-        .authority = "site.example",
-        .target = "/file?a=1",
-        .headers = &.{.{ .name = "Sec-Fetch-Mode", .value = "no-cors" }},
-        .has_session_cookie = false,
-        .is_object_api = false,
-    };
-    try std.testing.expect(mayRedirect(plain, public_url));
-    for ([_][]const u8{ "", "http://node2.example", "https://site.example:443" }) |url| {
-        try std.testing.expect(!mayRedirect(plain, url));
-    }
-    const Lines = []const http_headers.Header;
-    inline for (.{
-        .{ "scheme", .http },
-        .{ "target", "/file?" ++ marker },
-        .{ "target", "/file#" },
-        .{ "has_session_cookie", true },
-        .{ "headers", @as(Lines, &.{.{ .name = "Authorization", .value = "Basic YTpi" }}) },
-        .{ "headers", @as(Lines, &.{.{ .name = "Sec-Fetch-Mode", .value = "cors" }}) },
-    }) |change| {
-        var client = plain;
-        @field(client, change[0]) = change[1];
-        try std.testing.expect(!mayRedirect(client, public_url));
-    }
-    var upload = plain;
-    upload.is_object_api = true;
-    try std.testing.expect(!mayRedirect(upload, "http://node2.example"));
-    upload.scheme = .http;
-    try std.testing.expect(mayRedirect(upload, public_url));
+    try keys.set(&(@as([32]u8, @splat(3)) ++ @as([16]u8, @splat(1))));
+    try expect(signature.verify(&keys, &url, "/file", 1000));
+    signature.expires_s[0] += 1;
+    try expect(!signature.verify(&keys, &url, "/file", 1000));
+    try keys.set(&@as([48]u8, @splat(3)));
+    try expect(!grant.sign("/file").verify(&keys, &url, "/file", 1000));
 }

@@ -16,6 +16,10 @@ pub const Response = @import("condition.zig").Response;
 /// fixed parts of CORS, HSTS and `PrefetchEdits`, and a restored query.
 pub const added_bytes_max = 32768 + 1024 + redirect_query.added_bytes_max;
 
+/// Ends the `Link` headers that the node adds to a page, so that they differ from the origin's.
+/// Clients ignore unknown parameters (RFC 8288 section 3.4.2).
+pub const own_link_suffix = "; neurocache";
+
 const cors_names = [_]wildcard.Pattern{
     .{ .parts = &.{"access-control-allow-origin"} },
     .{ .parts = &.{"access-control-allow-credentials"} },
@@ -82,6 +86,23 @@ pub fn restoreQuery(decision: *const Decision, buffer: []u8, length: usize) usiz
         return length;
     const offset = @intFromPtr(location.ptr) - @intFromPtr(buffer.ptr);
     head.replace(offset + edit.start, offset + edit.end, edit.text);
+    return head.length;
+}
+
+/// Like `apply`, but remove headers that the node has added only to speed up a page, until the head
+/// has at most `bytes_max`. The least useful ones go first.
+pub fn removeOptional(
+    buffer: []u8,
+    length: usize,
+    options: struct { bytes_max: usize, has_own_dictionary: bool },
+) usize {
+    var head = Head{ .buffer = buffer, .length = length };
+    while (head.length > options.bytes_max) {
+        const line = head.findLastOwnLink() orelse
+            (if (options.has_own_dictionary) head.find("use-as-dictionary") else null) orelse
+            head.findOwnRules() orelse break;
+        head.replace(line.start, line.end, "");
+    }
     return head.length;
 }
 
@@ -154,11 +175,25 @@ const Head = struct {
             self.remove(&.{.{ .parts = &.{"vary"} }}, &.{});
             self.append(&.{"Vary: *\r\n"});
         }
-        if (!edits.removes_rules) return;
-        const rules = self.find("speculation-rules") orelse return;
-        if (std.mem.startsWith(u8, rules.value, "\"" ++ PrefetchEdits.speculation_rules_path)) {
+        if (edits.removes_rules and self.findOwnRules() != null) {
             self.remove(&.{.{ .parts = &.{"speculation-rules"} }}, &.{});
         }
+    }
+
+    fn findOwnRules(self: *const Head) ?Line {
+        const line = self.find("speculation-rules") orelse return null;
+        const prefix = "\"" ++ PrefetchEdits.speculation_rules_path;
+        return if (std.mem.startsWith(u8, line.value, prefix)) line else null;
+    }
+
+    fn findLastOwnLink(self: *const Head) ?Line {
+        var last: ?Line = null;
+        var next = self.firstHeader();
+        while (next) |line| : (next = self.lineAt(line.end)) {
+            if (!char_scan.equalsIgnoringCase(line.name, "link")) continue;
+            if (std.mem.endsWith(u8, line.value, own_link_suffix)) last = line;
+        }
+        return last;
     }
 
     fn status(self: *const Head) u16 {

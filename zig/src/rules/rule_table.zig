@@ -9,6 +9,7 @@ const std = @import("std");
 const rules_action = @import("action.zig");
 const challenge = @import("access/challenge.zig");
 const condition = @import("condition.zig");
+const cookieless = @import("access/cookieless.zig");
 const cors = @import("cors.zig");
 const redirect_query = @import("origin/redirect_query.zig");
 const rules_path = @import("path.zig");
@@ -115,6 +116,10 @@ pub const Decision = struct {
     bypasses_cache: bool = false,
     /// Whether an authentication server must allow the request before the cache lookup.
     needs_authorization: bool = false,
+    /// Set if a challenge admits the request only for some kinds of response.
+    cookieless: ?struct { kind: cookieless.Kind, challenge: *const rules_action.Challenge } = null,
+    /// Whether the rules permit a peer redirect; see peer_redirect_safety.zig.
+    permits_peer_redirect: bool = false,
     /// Set if the length of the request body is limited but not declared.
     body_limit: ?*const rules_action.BodyLimit = null,
     /// The origin request's target is `base_path`, then `rewritten` or the path, then the query.
@@ -297,6 +302,9 @@ pub const Evaluation = struct {
             const rule = &self.decision.rules[match.index];
             if (rule.is_for_misses) _ = try self.run(rule);
         }
+        if (self.decision.response != null) return;
+        const admitted = self.decision.cookieless orelse return;
+        admitted.challenge.limitCookieless(self) catch return error.UrlTooLong;
     }
 
     /// End the evaluation with a response, which gets the header lines written to `lines`.

@@ -48,7 +48,7 @@ pub const Rules = struct {
         /// Whether this node can store the object, as a whole or in slices.
         fits: bool = true,
         is_sliced: bool = false,
-        /// Whether the client can be sent to the peer; see rules/peer_redirect.zig.
+        /// Whether the client can be sent to the peer; see rules/peer_redirect_safety.zig.
         can_redirect: bool = false,
         is_predicted: bool = false,
         /// Whether the predictor may learn from the request, for which it needs a copy.

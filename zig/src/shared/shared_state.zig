@@ -19,6 +19,7 @@ const DeltaBudget = @import("limits/delta_budget.zig").DeltaBudget;
 const DictionaryStore = @import("dictionary_store.zig").DictionaryStore;
 const FairSlots = @import("limits/fair_slots.zig").FairSlots;
 const Leases = @import("limits/revalidation_rate_limit.zig").Leases;
+const PagePolicies = @import("../rules/peer_redirect_safety.zig").PagePolicies;
 const RequestQuota = @import("limits/in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
 const PurgeHistory = @import("../slab/purge/purge_history.zig").PurgeHistory;
@@ -33,6 +34,7 @@ pub const Shared = struct {
     events: Queue,
     rate_limits: *RateLimitBuckets,
     challenge_keys: ChallengeKeys = .{},
+    page_policies: PagePolicies = .{},
     client_counts: ClientCounts = .{},
     leases: Leases = .{},
     active_fills: ActiveFills = .{},

@@ -13,7 +13,6 @@ const origin_request = @import("../origin_request.zig");
 const passthrough = @import("../passthrough.zig");
 const peers_request = @import("../peers/request.zig");
 const peers_response = @import("../peers/response.zig");
-const peer_redirect = @import("../../rules/peer_redirect.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const slices = @import("../slices/slices.zig");
@@ -141,7 +140,7 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
         },
         .plain => |plain| try usePlain(miss, scratch, plain),
         .copy => |*copy| try useCopy(miss, scratch, copy),
-        .redirect => |public_url| try redirect(miss, scratch, public_url),
+        .redirect => |location| try redirect(miss, scratch, location),
     }
 }
 
@@ -220,9 +219,7 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Err
 }
 
 /// Send the client to the peer. No cache may store the redirect, because the object can move.
-fn redirect(miss: *Miss, scratch: *Scratch, public_url: []const u8) Error!void {
-    const parts = peer_redirect.locationParts(public_url, &miss.input.snapshot.request);
-    const location = try scratch.concat(&parts);
+fn redirect(miss: *Miss, scratch: *Scratch, location: []const u8) Error!void {
     miss.releaseLock(.retry_lookup);
     try failure.send(miss, scratch, .{
         .status = 307,

@@ -9,7 +9,9 @@ const memory_account = @import("../../memory_account.zig");
 const http_headers = @import("../../http/headers.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
+const own_link_suffix = @import("../../rules/response_headers.zig").own_link_suffix;
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
+const Exchange = @import("../../proxy/exchange.zig").Exchange;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Hash = @import("../../arena/object_layout.zig").Hash;
 const Headers = http_headers.Headers;
@@ -27,12 +29,16 @@ const url_burst = 8;
 
 /// Return the header lines of a 103, which lets a browser load a page's styles and scripts while
 /// the origin generates the page. Returns null if the client gets none.
+///
+/// Browsers use a 103 only over HTTP/2 and HTTP/3, and some proxies, such as nginx before 1.29,
+/// take it for the final response (RFC 8297 section 3).
 pub fn findHints(
     input: *const Input,
+    client: *const Exchange,
     cache: *const CacheUse,
     scratch: *Scratch,
 ) Scratch.Error!?[]const u8 {
-    if (!appliesTo(input, cache) or input.isForPeer()) return null;
+    if (!appliesTo(input, cache) or input.isForPeer() or !client.isKnownDirect()) return null;
     if (!input.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return null;
     const entry = try findEntry(input, scratch) orelse return null;
     return entry[@sizeOf(Hash)..];
@@ -60,7 +66,13 @@ pub fn linksFor(input: *const Input, fetch: *const Fetch, scratch: *Scratch) Scr
     if (Lines.find(fetch.reading.head.lines, "link") != null) return .{};
     const entry = try findEntry(input, scratch) orelse return .{};
     if (!std.mem.startsWith(u8, entry, &hashStart(input, fetch.reading.body.items))) return .{};
-    return .parse(scratch, entry[@sizeOf(Hash)..]);
+    const links = try Headers.parse(scratch, entry[@sizeOf(Hash)..]);
+    const marked = try scratch.alloc(http_headers.Header, links.lines.len);
+    for (links.lines, marked) |link, *line| {
+        const value = try scratch.concat(&.{ link.value, own_link_suffix });
+        line.* = .{ .name = link.name, .value = value };
+    }
+    return .{ .lines = marked };
 }
 
 /// The start of a page as the origin sends it, collected for Python.

@@ -12,8 +12,10 @@
 //! streamed, because its pauses and failures are usually the origin's.
 
 const std = @import("std");
+const abi_types = @import("../../shared/abi_types.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
 const peer_redirect = @import("../../rules/peer_redirect.zig");
+const peer_redirect_safety = @import("../../rules/peer_redirect_safety.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
@@ -40,7 +42,6 @@ const PeerCheck = @import("../forwarding/peer_check.zig").PeerCheck;
 const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
-const SiteFlag = @import("../../rules/site_table.zig").Flag;
 const Spec = @import("../../slab/fill.zig").Spec;
 
 const small_bytes_max = 256 << 10;
@@ -70,8 +71,7 @@ pub const Copy = struct {
     content: ?Content = null,
     /// Whether the body can only be stored in slices.
     needs_slices: bool = false,
-    /// The URL at which the peer would serve the client itself, or empty.
-    public_url: []const u8 = "",
+    offer: peer_protocol.Offer = .{},
     /// How far this node's clock is ahead of the peer's.
     skew_s: i64,
 
@@ -116,7 +116,7 @@ pub const Verdict = union(enum) {
     plain: Plain,
     /// An accepted response from the peer's cache.
     copy: Copy,
-    /// The client must be sent to the peer, which has this public URL.
+    /// The client must be sent to the peer, at this URL.
     redirect: []const u8,
 };
 
@@ -144,7 +144,7 @@ pub fn evaluate(
         }
         var copy = try readCopy(self, input, fetch, scratch, entry, headers) orelse
             return discard(input, .sent_wrong);
-        copy.public_url = peer_protocol.findPublicUrl(head.words);
+        copy.offer = peer_protocol.findOffer(head.words);
         return evaluateCopy(self, input, cache, fetch, scratch, &copy);
     }
     if (result == .declined or operation == .lookup) return discard(input, .sent_miss);
@@ -406,7 +406,14 @@ fn evaluateCopy(
         self.progress.handling = try chooseHandling(self, input, cache, fetch, scratch, copy);
         accept(self, input, fetch, copy.entry.now_s);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
-        if (self.progress.handling == .redirect) return .{ .redirect = copy.public_url };
+        if (self.progress.handling == .redirect) return .{
+            .redirect = try peer_redirect.makeLocation(
+                scratch,
+                copy.offer.public_url,
+                peer_redirect.Grant.parse(copy.offer.grant).?,
+                &input.snapshot.request,
+            ),
+        };
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
     }
     return .{ .copy = copy.* };
@@ -461,10 +468,11 @@ fn chooseHandling(
 fn canRedirect(input: *const Input, scratch: *Scratch, copy: *const Copy) Error!bool {
     const snapshot = input.snapshot;
     const sent = &snapshot.request;
-    if (copy.public_url.len == 0 or snapshot.site.flags & SiteFlag.redirects_downloads == 0 or
+    if (!snapshot.decision.permits_peer_redirect or
+        peer_redirect.Grant.parse(copy.offer.grant) == null or
         input.is_background or input.isForPeer() or sent.method != .get or sent.was_redirected or
         copy.content == null or copy.entry.expires_s <= copy.entry.now_s or
-        peer_redirect.isProtected(snapshot.decision))
+        !peer_redirect_safety.permitsResponse(copy.headers))
     {
         return false;
     }
@@ -472,14 +480,17 @@ fn canRedirect(input: *const Input, scratch: *Scratch, copy: *const Copy) Error!
     for (copy.meta.vary_names) |name| {
         if (!std.mem.eql(u8, name, "accept-encoding")) return false;
     }
-    return peer_redirect.mayRedirect(.{
+    const site_id = snapshot.table.findHost(sent.authority.slice()).siteId();
+    const has_page_policy = input.loop().shared.page_policies.find(site_id).load(.monotonic);
+    return peer_redirect_safety.permitsRequest(.{
         .scheme = sent.scheme,
         .authority = sent.authority.slice(),
         .target = sent.target,
         .headers = (try input.clientHeaders(scratch)).lines,
         .has_session_cookie = sent.has_session_cookie,
+        .is_relayed = input.event.event.flags & abi_types.EventFlag.relayed != 0,
         .is_object_api = false,
-    }, copy.public_url);
+    }, copy.offer.public_url, has_page_policy);
 }
 
 // ---------------------------------------------------------------- verification

@@ -21,12 +21,12 @@ const pass_cookie = own_cookie_prefix ++ "pass";
 /// Upper bound on what `Gate.writePuzzle` writes.
 pub const line_bytes_max = 256;
 
-/// The signing keys, newest first. The first signs, and all verify.
+/// The keys of puzzles and of peer redirects, newest first. The first signs, and all verify.
 pub const Keys = struct {
     words: [count][2]std.atomic.Value(u64) = @splat(@splat(.init(0))),
 
     /// Mirrors `_KEY_COUNT` in neuro/sites/challenge_page.py.
-    const count = 3;
+    pub const count = 3;
 
     /// Replace the keys. A rotation moves each key back by one, and this writes the last one first,
     /// so that a concurrent reader finds every key that stays.
@@ -40,7 +40,8 @@ pub const Keys = struct {
         }
     }
 
-    fn sign(self: *const Keys, index: usize, parts: []const []const u8) [Mac.mac_length]u8 {
+    /// Return the MAC of `parts` under one key. The first part must name its purpose.
+    pub fn sign(self: *const Keys, index: usize, parts: []const []const u8) [Mac.mac_length]u8 {
         const words = &self.words[index];
         const key = [2]u64{ words[0].load(.acquire), words[1].load(.acquire) };
         var mac = Mac.init(std.mem.asBytes(&key));

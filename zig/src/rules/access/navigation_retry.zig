@@ -38,6 +38,8 @@ pub const Mode = enum {
 /// The last query parameter in the URL of the retry page. The rest is the URL that it loads.
 /// Mirrored in `RETRY_SCRIPT`.
 const parameter = "neurocache_retry";
+/// With a longer URL in `Refresh`, the head might not fit into the buffer of a proxy.
+const refresh_url_bytes_max = 2048;
 const no_referrer = "Referrer-Policy: no-referrer\r\n";
 
 pub const page_lines = no_referrer ++ "Content-Security-Policy: sandbox allow-scripts " ++
@@ -77,7 +79,12 @@ pub fn writeLines(out: *Writer, request: *const Request, delay_s: ?u32) Writer.E
     };
     // Without a URL, browsers would only scroll if the location has a fragment.
     const reference = withoutDirectory(request.target);
-    try out.print("Refresh: {d}; url=./{s}{s}\r\n", .{ delay_s orelse return, reference, suffix });
+    const seconds = delay_s orelse return;
+    if (reference.len <= refresh_url_bytes_max) {
+        try out.print("Refresh: {d}; url=./{s}{s}\r\n", .{ seconds, reference, suffix });
+    } else if (mode == .reload) {
+        try out.print("Refresh: {d}\r\n", .{seconds});
+    }
 }
 
 /// If the request is for the retry page, return the target that it must load.

@@ -1,0 +1,118 @@
+"""A challenge admits what browsers request without cookies, and no page in its place."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from neuro.config.sites.access import STRICT_BURST
+from tests.engine.access.configured_edge import open_edge
+from tests.support.http2_client import get_over_http2
+from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.site_toml import FRESH, read_site
+from tests.support.video import MIB, SLICE, Video
+
+RULES = "challenge = [{ difficulty = 8 }]"
+HTML = b"Content-Type: text/html"
+PNG = b"Content-Type: image/png"
+PREFLIGHT = (b"Origin: https://app.test", b"Access-Control-Request-Method: PUT")
+FILES = {
+    b"/site.webmanifest": b"application/manifest+json",
+    b"/app.webmanifest?v=1.2": b"application/octet-stream",
+    b"/static/manifest.json": b"application/json; charset=utf-8",
+    b"/img/192.png": b"image/png",
+    b"/favicon.ico": b"image/x-icon",
+    b"/icon?3f9a": b"image/svg+xml",
+    b"/opensearch.xml": b"application/opensearchdescription+xml",
+    b"/.well-known/assetlinks.json": b"application/json",
+}
+
+
+@pytest.mark.parametrize("applies_to", ["all", "misses"])
+async def test_manifest_and_icons_need_no_pass(
+    origin: ScriptedOrigin, tmp_path: Path, applies_to: str
+) -> None:
+    rules = f'challenge = [{{ difficulty = 8, applies_to = "{applies_to}" }}]'
+    async with open_edge(tmp_path, origin.url, rules) as edge:
+        for target, media_type in FILES.items():
+            origin.gives(target.partition(b"?")[0], b"file", FRESH, b"Content-Type: " + media_type)
+            assert [(await edge.get(target)).body for _ in range(2)] == [b"file"] * 2
+            assert origin.counts[target] == 1
+
+
+async def test_other_requests_do_not_reach_the_origin(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    async with open_edge(tmp_path, origin.url, RULES) as edge:
+        for method, target, line in (
+            (b"GET", b"/page", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/page?a.png", b"Sec-Fetch-Dest: image"),
+            (b"GET", b"/manifest/page", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/api.php/manifest.json?title=Page", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/api.php/manifest.json?v=1&title=Page", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/.well-known/page", b"Accept: */*"),
+            (b"GET", b"/wiki/File:A.png", b"Sec-Fetch-Mode: navigate"),
+            (b"POST", b"/site.webmanifest", b"Sec-Fetch-Dest: manifest"),
+            (b"OPTIONS", b"/page", b"Accept: */*"),
+        ):
+            reply = await edge.request(method, target, line)
+            assert (reply.status, b"<script>" in reply.body) == (403, True), target
+    assert not origin.requests
+
+
+@pytest.mark.parametrize("caching", [FRESH, b"Cache-Control: no-store"])
+@pytest.mark.parametrize("size_bytes", [10, 2 * MIB])
+async def test_page_under_the_name_of_an_icon_is_withheld(
+    origin: ScriptedOrigin, tmp_path: Path, caching: bytes, size_bytes: int
+) -> None:
+    ranges = (b"Accept: */*", b"Range: bytes=0-4", b"Range: bytes=0-1,4-5")
+    async with open_edge(tmp_path, origin.url, RULES) as edge:
+        for target in (b"/index.php/a.png", b"/wiki/Manifesto"):
+            origin.gives(target, b"x" * size_bytes, HTML, caching)
+            replies = await asyncio.gather(*(edge.get(target) for _ in range(3)))
+            client = await edge.connect()
+            for line in ranges:  # No rest of a body may follow on the connection.
+                client.send(b"GET", target, [line])
+                replies.append(await client.read())
+            client.close()
+            replies.append((await get_over_http2(edge, target))[1])
+            assert {(reply.status, reply.body) for reply in replies} == {(403, b"")}
+
+
+async def test_sliced_file_under_the_name_of_an_icon_is_withheld(
+    origin: ScriptedOrigin, start_edge: Any
+) -> None:
+    Video(origin, 2 * MIB)
+    rules = read_site(RULES + '\nrewrite = [{ path = "/a.png", to = "/clip" }]')
+    options = {"rules": rules, "slice_bytes": SLICE, "object_bytes_max": MIB}
+    async with start_edge(origin.url, **options) as edge:
+        for lines in ((), (b"Range: bytes=0-9",), (b"Range: bytes=-9",), ()):
+            replies = (
+                await edge.get(b"/a.png", *lines),
+                (await get_over_http2(edge, b"/a.png", *lines))[1],
+            )
+            assert {(reply.status, reply.body) for reply in replies} == {(403, b"")}
+
+
+async def test_preflight_gets_only_a_response_without_a_body(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    origin.gives(b"/api", b"", b"Access-Control-Allow-Origin: *")
+    origin.gives(b"/page", b"page", HTML)
+    async with open_edge(tmp_path, origin.url, RULES) as edge:
+        allowed = await edge.request(b"OPTIONS", b"/api", *PREFLIGHT)
+        withheld = await edge.request(b"OPTIONS", b"/page", *PREFLIGHT)
+    assert (allowed.status, allowed.get(b"access-control-allow-origin")) == (200, b"*")
+    assert (withheld.status, withheld.body) == (403, b"")
+
+
+async def test_only_misses_count_toward_the_limit(origin: ScriptedOrigin, tmp_path: Path) -> None:
+    origin.gives(b"/a.png", b"icon", FRESH, PNG)
+    rules = 'challenge = [{ path = ["/a*"], rate = "1/h" }]'
+    async with open_edge(tmp_path, origin.url, rules) as edge:
+        statuses = [(await edge.get(b"/a.png?v=%d" % n)).status for n in range(STRICT_BURST + 1)]
+        assert statuses == [200] * STRICT_BURST + [429]
+        assert (await edge.get(b"/a.png?v=0")).status == 200

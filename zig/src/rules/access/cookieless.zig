@@ -1,0 +1,91 @@
+//! The requests that browsers send without cookies, and therefore without the pass of a challenge.
+//!
+//! Any client can imitate them, so neither the request nor its path is trusted: an application may
+//! serve a page for `/index.php/icon.png`. A request of a known form is admitted, and its response
+//! is sent only if it has no body or one of the media types of that `Kind`.
+//!
+//! Source: HTML Standard section 4.6.7 (link type "manifest"); Fetch Standard section 4.8 (CORS
+//! preflight).
+
+const std = @import("std");
+const char_scan = @import("../../http/char_scan.zig");
+const cors = @import("../cors.zig");
+const http_headers = @import("../../http/headers.zig");
+const navigation_retry = @import("navigation_retry.zig");
+const Lines = @import("../../http/response_parser.zig").Lines;
+const Request = @import("../../http/request_semantics.zig").Request;
+
+const icon_extensions = [_][]const u8{ ".ico", ".png", ".svg", ".webp" };
+/// Next.js serves icons without an extension.
+const icon_names = [_][]const u8{ "icon", "apple-icon" };
+/// The files under /.well-known/ that browsers and their operating systems read.
+const well_known_names = [_][]const u8{
+    "apple-app-site-association", "assetlinks.json", "traffic-advice",
+    "web-app-origin-association", "web-identity",    "webauthn",
+};
+/// Web servers use the last two for extensions that they do not know.
+const manifest_types = [_][]const u8{
+    "application/json", "application/manifest+json", "application/trafficadvice+json",
+    "text/plain",       "application/octet-stream",
+};
+const icon_types = [_][]const u8{
+    "image/png", "image/svg+xml", "image/vnd.microsoft.icon", "image/webp", "image/x-icon",
+};
+
+pub const Kind = enum {
+    /// A web app manifest, or a similar file under /.well-known/.
+    manifest,
+    icon,
+    /// An OpenSearch description.
+    search,
+    preflight,
+
+    /// Return the kind of a request, or null if a browser would send it with cookies.
+    pub fn of(request: *const Request) ?Kind {
+        if (request.hasBody() or request.is_upgrade) return null;
+        if (cors.isPreflight(request)) return .preflight;
+        if (request.method != .get and request.method != .head) return null;
+        const path, const query = http_headers.partition(request.target, '?');
+        if (navigation_retry.isNavigation(request) or !isVersion(query orelse "")) return null;
+        const name = path[1 + (std.mem.lastIndexOfScalar(u8, path, '/') orelse return null) ..];
+        for (icon_extensions) |extension| {
+            if (std.ascii.endsWithIgnoreCase(name, extension)) return .icon;
+        }
+        if (http_headers.indexOf(&icon_names, name) != null) return .icon;
+        if (std.ascii.findIgnoreCase(name, "manifest") != null) return .manifest;
+        if (std.ascii.findIgnoreCase(name, "opensearch") != null) return .search;
+        const file = std.mem.cutPrefix(u8, path, "/.well-known/") orelse "";
+        return if (http_headers.indexOf(&well_known_names, file) != null) .manifest else null;
+    }
+
+    /// Whether a client without a pass may get a response with a body and these header lines.
+    pub fn permitsBody(self: Kind, lines: []const u8) bool {
+        const content_type = Lines.find(lines, "content-type") orelse return false;
+        const media_type = char_scan.trim(std.mem.sliceTo(content_type.value, ';'));
+        const permitted: []const []const u8 = switch (self) {
+            .manifest => &manifest_types,
+            .icon => &icon_types,
+            .search => &.{"application/opensearchdescription+xml"},
+            .preflight => &.{},
+        };
+        for (permitted) |each| {
+            if (std.ascii.eqlIgnoreCase(each, media_type)) return true;
+        }
+        return false;
+    }
+};
+
+/// Whether a query only names a version, such as `v=1.2` or `3f9a`. Any other could select the
+/// content of an application that ignores the end of the path.
+fn isVersion(query: []const u8) bool {
+    const name, const value = http_headers.partition(query, '=');
+    if (value != null and http_headers.indexOf(&.{ "v", "ver", "version" }, name) == null) {
+        return false;
+    }
+    for (value orelse name) |byte| {
+        if (!std.ascii.isAlphanumeric(byte) and std.mem.indexOfScalar(u8, "-._", byte) == null) {
+            return false;
+        }
+    }
+    return true;
+}
