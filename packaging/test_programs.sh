@@ -11,6 +11,7 @@ programs=(
     "curl|curl|the README's commands, and 100-continue with a real client"
     "openssl|openssl|TLS with a real client, and certificates of other authorities"
     "nginx|nginx-light|nginx as an origin and in benchmarks"
+    "caddy|caddy|the differential test in a browser behind Caddy"
     "haproxy|haproxy|the PROXY protocol from a real sender"
     "h2load|nghttp2-client|HTTP/2 with a real client"
     "cc|gcc|the comparison with other servers"

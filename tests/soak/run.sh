@@ -25,7 +25,7 @@ stress) # run a node under guard pages with a faulty origin, TLS, HTTP/2 and HTT
 differential) # send 200,000 requests to real origins with and without a node, in all pairs of features, and compare the results; needs nginx
     $python -m tests.applications.differential ${SOAK_ARGS:-}
     ;;
-browser) # compare 1,000 visits in Chromium with and without NeuroCache, on one node and on three (about 30 minutes); needs chromium-headless-shell
+browser) # compare 3,000 visits in Chromium with and without NeuroCache, on one to three nodes, directly and behind proxies (about an hour); needs chromium-headless-shell, nginx and caddy
     $python -m tests.applications.browser ${SOAK_ARGS:-}
     ;;
 disk) # run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root

@@ -6,8 +6,10 @@ every step, the test compares what the page shows and what the origin has receiv
 - `shop.py` is the application, and `workers.js` has its service workers.
 - `visits.py` defines the sites and generates the visits.
 - `visitor.py` performs one visit, behind a SOCKS proxy that selects the origin or a node.
+- `proxies.py` runs nginx or Caddy in front of a node.
 - `permitted.py` has the differences that docs/reference/browser-differences.md lists.
 - `runner.py` starts the servers and compares the results.
 
-`make soak NAME=browser` runs 1,000 visits on one node, and as many on three.
+`make soak NAME=browser` runs every proxy, and none, with one node, with three, and with two that
+redirect to each other.
 """

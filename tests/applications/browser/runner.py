@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from playwright.async_api import Browser
 
 from tests.applications.browser.permitted import PERMITTED, Difference, repeated_navigations
+from tests.applications.browser.proxies import run_proxy
 from tests.applications.browser.shop import PAGES, Shop
 from tests.applications.browser.visitor import Observation, Route, perform
-from tests.applications.browser.visits import SITES, Visit
+from tests.applications.browser.visits import DOMAINS, DOWNLOAD_SITES, SITES, Visit
 from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.sites import write_files
 from tests.operations.web.browser import find_key_digest, open_browser
@@ -28,33 +31,51 @@ COMPARED = ("url", "headings", "color", "result", "requests")
 CONCURRENT_VISITS = 4
 CHROMIUM = "chromium-headless-shell"
 """In this build of Chromium, a new profile takes much less CPU time."""
+DIRECT = "none"
+"""Takes the place of a proxy's name if browsers connect to the nodes."""
+REDIRECTING_NODE_COUNT = 2
+"""The nodes of a cluster of this size have public URLs."""
 
 
 class Comparison:
     """Runs visits, and collects their unlisted differences."""
 
-    def __init__(self, browser: Browser, shop: Shop, cluster: Deployment) -> None:
-        self._browser, self._shop = browser, shop
-        self._nodes = itertools.cycle(cluster.nodes.values())
+    def __init__(
+        self,
+        browser: Browser,
+        shop: Shop,
+        cluster: Deployment,
+        open_ports: Callable[[str, int], dict[str, int]],
+    ) -> None:
+        self._browser, self._shop, self._open_ports = browser, shop, open_ports
+        self._nodes = itertools.cycle(cluster.nodes.items())
+        self._public_ports = {_name_node(n): node.edge.port for n, node in cluster.nodes.items()}
         self._addresses = (str(IPv4Address("127.3.0.1") + 256 * n) for n in itertools.count())
         self.counts = Counter[str]()
         """Visits, compared steps, the ways in which pages arrived, and permitted differences."""
         self.failures: list[str] = []
 
-    async def run(self, visits: Iterable[Visit]) -> None:
+    async def run(self, visits: Iterable[Visit], proxy: str = DIRECT) -> None:
+        """Run the visits through a proxy. Consecutive ones go to different nodes."""
         remaining = iter(visits)
 
         async def work() -> None:
             for visit in remaining:
-                await self._run_visit(visit)
+                await self._run_visit(visit, proxy)
 
         await asyncio.gather(*(work() for _ in range(CONCURRENT_VISITS)))
 
-    async def _run_visit(self, visit: Visit) -> None:
-        node = next(self._nodes)
+    async def _run_visit(self, visit: Visit, proxy: str) -> None:
+        number, node = next(self._nodes)
+        host, port = (
+            visit.site.get_host(visit.scheme),
+            self._open_ports(proxy, number)[visit.scheme],
+        )
+        ports = {host: port, **self._public_ports}
+        visit = replace(visit, name=f"{visit.name} (node {number}, proxy: {proxy})")
         routes = (
-            Route(next(self._addresses), self._shop.server_port),
-            Route(next(self._addresses), node.edge.port, lambda url: purge(node, urls=[url])),
+            Route(next(self._addresses), {}),
+            Route(next(self._addresses), ports, lambda url: purge(node, urls=[url])),
         )
         direct, proxied = [await perform(self._browser, self._shop, visit, each) for each in routes]
         self.counts["visits"] += 1
@@ -93,15 +114,32 @@ async def open_comparison(
     (directory / "tls.pem").write_bytes(certificate.chain_pem + certificate.key_pem)
     with Shop(directory / "tls.pem") as shop, contextlib.ExitStack() as stack:
         stack.callback(shop.shutdown)
-        tables = [site.build_table(f"http://127.0.0.1:{shop.server_port}") for site in SITES]
-        cluster = Deployment(directory / "node.toml", tables)
-        cluster.start(stack, program, reserve_ports(node_count))
+        origin = f"http://127.0.0.1:{shop.server_port}"
+        tables = [site.build_table(origin) for site in (*SITES, *DOWNLOAD_SITES)]
+        cluster = Deployment(directory / "node.toml", tables, trusted_proxies=["127.0.0.1"])
+
+        def list_own_args(node: int) -> list[str]:
+            args = ["--set", f"sharing.public_url=https://{_name_node(node)}"]
+            return args if node_count == REDIRECTING_NODE_COUNT else []
+
+        @functools.cache
+        def open_ports(proxy: str, node: int) -> dict[str, int]:
+            port, own = cluster.nodes[node].edge.port, directory / f"{proxy}-{node}"
+            if proxy == DIRECT:
+                return dict.fromkeys(DOMAINS, port)
+            return stack.enter_context(run_proxy(proxy, own, directory / "tls.pem", port))
+
+        cluster.start(stack, program, reserve_ports(node_count), list_own_args)
         _warm(cluster)
         trust = f"--ignore-certificate-errors-spki-list={find_key_digest(cluster.nodes[1].edge)}"
         async with open_browser(trust, "--disable-quic", program=CHROMIUM) as browser:
-            comparison = Comparison(browser, shop, cluster)
+            comparison = Comparison(browser, shop, cluster, open_ports)
             yield comparison
         comparison.failures += cluster.list_errors()
+
+
+def _name_node(node: int) -> str:
+    return f"node{node}.{DOMAINS['https']}"
 
 
 def _warm(cluster: Deployment) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
+import struct
 import threading
 import time
 import zlib
@@ -26,7 +27,20 @@ PAGES = ("/", "/caf%C3%A9", "/cart", REUSABLE_PAGE, "/framed")
 ACTIONS = ("/do/login", "/do/add", "/do/logout")
 LINKS = (*PAGES, *ACTIONS[1:], "/account", "/account?tab=1#orders", "/cart#total", "/sale?gclid=7")
 STYLESHEET = "/static/site.css"
+ICON = "/static/192.png"
 STRICT_COOKIE = "csrf=1"
+_POLICIES = {
+    "/large-head": "img-src data: " + " ".join(f"https://cdn{n}.example.org" for n in range(125)),
+    "/own-media": "media-src 'self'",
+}
+"""Further pages, with their `Content-Security-Policy`. The first nearly fills nginx's buffer."""
+_AUDIO_BYTES = 101 << 20
+"""Just enough for a peer redirect."""
+_AUDIO_HEADER = struct.pack(
+    "<4sI4s4sIHHIIHH4sI",
+    *(b"RIFF", _AUDIO_BYTES - 8, b"WAVE", b"fmt ", 16, 1, 2, 44_100, 176_400, 4, 16),
+    *(b"data", _AUDIO_BYTES - 44),
+)
 _TLS_HANDSHAKE = b"\x16"
 _HTML = "text/html; charset=utf-8"
 _FOOTER = " ".join(str(zlib.crc32(bytes([number]))) for number in range(200))
@@ -99,14 +113,21 @@ class _Handler(BaseHTTPRequestHandler):
             self._record(cookies)
         if path.startswith("/do/"):
             self._act(path, dict(parse_qsl(cookies, separator="; ")), is_script=bool(query))
-        elif path in PAGES or path in ("/account", "/widget"):
+        elif path in PAGES or path in ("/account", "/widget", *_POLICIES):
             self._send_page(path, cookies)
         elif path == "/sale":
             self._send(302, "", "s-maxage=600", headers=[("Location", f"/cart{mark}{query}")])
         elif path == STYLESHEET:
             self._send(200, "body { color: teal }", "max-age=0, s-maxage=5", "text/css")
-        elif path == "/static/font.css":
+        elif path.startswith("/static/font"):
             self._send(200, "body { font-family: serif }", "max-age=600", "text/css")
+        elif path == "/site.webmanifest":
+            text = f'{{"name": "Shop", "icons": [{{"src": "{ICON}"}}]}}'
+            self._send(200, text, "max-age=600", "application/manifest+json")
+        elif path == ICON:
+            self._send(200, "icon", "max-age=600", "image/png")
+        elif path.startswith("/audio/"):
+            self._send_audio(path)
         elif path == "/worker.js":
             self._send_script(Path(__file__).with_name("workers.js"))
         elif path.startswith("/workbox/"):
@@ -150,13 +171,36 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             caching = "max-age=600" if path == REUSABLE_PAGE else "max-age=0, s-maxage=600"
         frame = "<iframe src=/widget></iframe>" if path == "/framed" else ""
+        fonts = [f"font{n}{'/a' * 80}" for n in range(6)] if path == "/large-head" else ["font"]
+        head = "".join(f"<link rel=stylesheet href=/static/{font}.css>" for font in fonts)
+        head += "<link rel=manifest href=/site.webmanifest>" if path == REUSABLE_PAGE else ""
         html = (
             f"<!doctype html><link rel=icon href=data:,><link rel=stylesheet href={STYLESHEET}>"
-            "<link rel=stylesheet href=/static/font.css>"
-            f"<h1>{path} {describe_state(cookies)}</h1>{_render_controls('')}{frame}"
+            f"{head}<h1>{path} {describe_state(cookies)}</h1>{_render_controls('')}{frame}"
             f"<footer hidden>{_FOOTER}</footer>"
         )
-        self._send(200, html, caching, headers=[("ETag", f'"{zlib.crc32(html.encode())}"')])
+        headers = [("ETag", f'"{zlib.crc32(html.encode())}"')]
+        headers += [("Content-Security-Policy", _POLICIES[path])] if path in _POLICIES else []
+        self._send(200, html, caching, headers=headers)
+
+    def _send_audio(self, path: str) -> None:
+        """Send silence, or the range of it that the request has."""
+        start, _, end = self.headers.get("Range", "bytes=0-").removeprefix("bytes=").partition("-")
+        first, last = int(start), min(int(end or _AUDIO_BYTES), _AUDIO_BYTES - 1)
+        self.send_response(206 if "Range" in self.headers else 200)
+        if "Range" in self.headers:
+            self.send_header("Content-Range", f"bytes {first}-{last}/{_AUDIO_BYTES}")
+        self.send_header("Content-Type", "audio/wav")
+        self.send_header("Content-Length", str(last + 1 - first))
+        self.send_header("Cache-Control", "max-age=600")
+        self.send_header("Accept-Ranges", "bytes")
+        self.send_header("ETag", '"1"')
+        if "same-origin" in path:
+            self.send_header("Cross-Origin-Resource-Policy", "same-origin")
+        self.end_headers()
+        for offset in range(first, last + 1, 1 << 20):
+            count = min(1 << 20, last + 1 - offset)
+            self.wfile.write(_AUDIO_HEADER[offset : offset + count].ljust(count, b"\0"))
 
     def _send_script(self, file: Path) -> None:
         self._send(200, file.read_text(), "max-age=600", "text/javascript")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from playwright.async_api import Browser, Error, Frame, Page, Response
 
-from tests.applications.browser.shop import STRICT_COOKIE, Received, Shop
+from tests.applications.browser.shop import ICON, STRICT_COOKIE, Received, Shop
 from tests.applications.browser.visits import DOMAINS, Visit
 
 STEP_TIMEOUT_S = 60
@@ -38,6 +38,15 @@ _INSTALL = """(strategy) => new Promise((resolve, reject) => {
     navigator.serviceWorker.oncontrollerchange = () => resolve();
     navigator.serviceWorker.register("/worker.js?" + strategy).catch(reject);
 })"""
+_PLAY = """(src) => new Promise((resolve) => {
+    const audio = Object.assign(new Audio(), {preload: "metadata", src});
+    audio.onloadedmetadata = () => (audio.currentTime = 0.9 * audio.duration);
+    audio.onseeked = audio.onerror = (event) => {
+        resolve(event.type);
+        audio.removeAttribute("src");
+        audio.load();
+    };
+})"""
 _WAIT_FOR_WORKER = """() => navigator.serviceWorker?.controller && new Promise((resolve) => {
     const channel = new MessageChannel();
     channel.port1.onmessage = () => resolve();
@@ -64,10 +73,11 @@ class Observation:
 
 @dataclass(frozen=True)
 class Route:
-    """The visitor's source address, and the server that receives its requests for the site."""
+    """The visitor's source address, and the servers that receive its requests."""
 
     address: str
-    port: int
+    ports: Mapping[str, int]
+    """By host. The shop serves all others."""
     purge: Callable[[str], object] = lambda _url: None
 
 
@@ -75,7 +85,7 @@ async def perform(browser: Browser, shop: Shop, visit: Visit, route: Route) -> l
     """Return an observation for each step, up to the first that fails."""
     host = visit.site.get_host(visit.scheme)
     async with (
-        _run_proxy(host, route, shop.server_port) as proxy,
+        _run_proxy(route, shop.server_port) as proxy,
         await browser.new_context(
             proxy={"server": proxy}, java_script_enabled=visit.has_javascript
         ) as context,
@@ -176,6 +186,17 @@ class Visitor:
         script = "(src) => new Promise((onerror) => Object.assign(new Image(), {onerror, src}))"
         await self._page.evaluate(script, f"{path}?script")
 
+    async def play(self, path: str) -> object:
+        """Load the start of an audio file and a later range, and return the last event."""
+        return await self._page.evaluate(_PLAY, path)
+
+    async def manifest(self) -> object:
+        """Return the web app manifest, and the status of a request for its icon without cookies."""
+        session = await self._page.context.new_cdp_session(self._page)
+        text = (await session.send("Page.getAppManifest")).get("data")
+        script = "(url) => fetch(url, {credentials: 'omit'}).then((response) => response.status)"
+        return text, await self._page.evaluate(script, ICON)
+
     async def cookie(self, pair: str) -> None:
         await self._page.evaluate(f"document.cookie = '{pair}; path=/; samesite=lax'")
 
@@ -190,6 +211,8 @@ class Visitor:
         is_challenge = "detail=challenge" in response.headers.get("cache-status", "")
         if is_challenge and response.request.is_navigation_request():
             self._events.add("challenge")
+        if "?neurocache-redirected=" in response.url:
+            self._events.add("peer-redirect")
 
     async def _read(self, frame: Frame) -> dict[str, Any]:
         """Wait until the frame has loaded a page on which a visitor would stop waiting."""
@@ -212,7 +235,7 @@ class Visitor:
 
 
 @contextlib.asynccontextmanager
-async def _run_proxy(host: str, route: Route, other_port: int) -> AsyncIterator[str]:
+async def _run_proxy(route: Route, other_port: int) -> AsyncIterator[str]:
     """Yield the URL of a SOCKS 5 proxy (RFC 1928). With it, both visits use the same URLs."""
     tasks = []
 
@@ -220,13 +243,14 @@ async def _run_proxy(host: str, route: Route, other_port: int) -> AsyncIterator[
         with contextlib.closing(sink), contextlib.suppress(OSError):
             while data := await source.read(65_536):
                 sink.write(data)
+                await sink.drain()
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
             await reader.readexactly((await reader.readexactly(2))[1])
             writer.write(b"\5\0")
             name = (await reader.readexactly((await reader.readexactly(5))[4] + 2))[:-2]
-            port = route.port if name == host.encode() else other_port
+            port = route.ports.get(name.decode(), other_port)
             server = await asyncio.open_connection("127.0.0.1", port, local_addr=(route.address, 0))
             with contextlib.closing(server[1]):
                 writer.write(b"\5\0\0\1" + bytes(6))

@@ -25,6 +25,10 @@ WORKERS = (
 )
 DOMAINS = {"https": "shop.localhost", "http": "shop.test"}
 """Chromium uses dictionaries with a private CA only on localhost, which is always a secure context."""
+_AUDIO_RULES = [
+    {"path": ["/audio/cookie*"], "action": "deny", "unless": {"cookies": ["_ga=1"]}},
+    {"path": ["/audio/referer*"], "action": "deny", "unless": {"headers": ["Referer: */cart"]}},
+]
 
 
 class Site(NamedTuple):
@@ -32,9 +36,11 @@ class Site(NamedTuple):
 
     delivery: str = "plain"
     challenge: str = "off"
+    downloads: str = ""
+    """If set, the site has `redirect_downloads`, and this distinguishes its host."""
 
     def get_host(self, scheme: str) -> str:
-        return f"{self.delivery}-{self.challenge}.{DOMAINS[scheme]}"
+        return f"{self.delivery}-{self.challenge}{self.downloads}.{DOMAINS[scheme]}"
 
     def build_table(self, origin: str) -> dict[str, Any]:
         table: dict[str, Any] = tomllib.loads(f"[[site]]\n{RECIPES['django'].rules}")["site"][0]
@@ -45,10 +51,13 @@ class Site(NamedTuple):
         table["overload"] = {"mode": "off"}  # On a slow host, it would shed requests at random.
         if self.challenge != "off":
             table["challenge"] = [{"applies_to": self.challenge, "difficulty": 8, "rate": "99/s"}]
+        if self.downloads:
+            table |= {"redirect_downloads": True, "response_headers": [], "client": _AUDIO_RULES}
         return table | DELIVERY[self.delivery]
 
 
 SITES = tuple(itertools.starmap(Site, itertools.product(DELIVERY, CHALLENGES)))
+DOWNLOAD_SITES = (Site("rules", downloads="-open"), Site("rules", downloads="-policy"))
 
 
 @dataclass(frozen=True)
@@ -72,6 +81,12 @@ _FORM = "leave cross-site, click post /do/add"
 _LINK = "leave cross-site, click /account?tab=1#orders"
 _CART = "open /, hover /cart"
 _NO_THEME = "theme=;max-age=0"
+_EXPIRE = "purge /large-head, reload"
+PROXY_SCENARIOS = (
+    _script("page with a large head", _PREDICTIVE, f"open /large-head, {_EXPIRE}, {_EXPIRE}"),
+    _script("challenge of a long URL", _ALL, f"open /cart?q={'a' * 3_900}"),
+)
+"""Visits that have failed behind nginx."""
 # fmt: off
 SCENARIOS = (
     _script("cross-site form", _ALL, _FORM, is_signed_in=True),
@@ -106,9 +121,23 @@ SCENARIOS = (
     _script("prefetch in the HTTP cache", Site("rules"),
             "open /, hover /about, post /do/login, click /about"),
     _script("campaign redirect", _PREDICTIVE, "open /sale?gclid=7"),
+    _script("web app manifest", _ALL, "open /about, manifest"),
+    _script("web app manifest over HTTP", _ALL, "open /about, manifest", scheme="http"),
+    *PROXY_SCENARIOS,
 )
 # fmt: on
 """Visits that have found a bug. Every run starts with them."""
+DOWNLOADS = 2 * (
+    _script(
+        "audio",
+        DOWNLOAD_SITES[0],
+        "open /cart, cookie _ga=1, play /audio/plain, play /audio/same-origin, play /audio/cookie, "
+        "play /audio/referer",
+    ),
+) + 2 * (
+    _script("audio in a page with a policy", DOWNLOAD_SITES[1], "open /own-media, play /audio/1"),
+)
+"""Each visit runs twice, so that one of two nodes gets its files from the other."""
 
 
 def generate_visit(seed: int) -> Visit:

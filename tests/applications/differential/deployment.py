@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import tomli_w
@@ -35,14 +35,18 @@ class Deployment:
         file.write_text(tomli_w.dumps(self._document))
 
     def start(
-        self, stack: contextlib.ExitStack, program: Sequence[str], ports: Sequence[int]
+        self,
+        stack: contextlib.ExitStack,
+        program: Sequence[str],
+        ports: Sequence[int],
+        own_args: Callable[[int], Sequence[str]] = lambda _: (),
     ) -> None:
         """Start a node on each port. `stack` stops them."""
         cluster = Cluster(
             self.file.with_suffix(""),
             *("--config", str(self.file)),
             count=len(ports),
-            node_args=lambda node: ("--edge", f"127.0.0.1:{ports[node - 1]}"),
+            node_args=lambda node: ("--edge", f"127.0.0.1:{ports[node - 1]}", *own_args(node)),
             threads=0,
             memory="256MiB",
             program=program,
