@@ -57,6 +57,12 @@ def get_entry(kind: str, inputs: Iterable[bytes], fill: Callable[[Path], object]
     return entry
 
 
+def read_tree(tree: Path) -> Iterator[bytes]:
+    """Yield the name and the content of each file in a directory, as inputs for `get_entry`."""
+    for file in sorted(filter(Path.is_file, tree.rglob("*"))):
+        yield from (bytes(file.relative_to(tree)), file.read_bytes())
+
+
 @contextlib.contextmanager
 def using_zig_caches() -> Iterator[None]:
     """Protect Zig's caches during the block. Empty them first if they are too large and unused."""

@@ -71,8 +71,17 @@ def _apply_patches(root: Path) -> None:
     series = root / "debian" / "patches" / "series"
     if series.exists():
         for name in re.findall(r"^[ \t]*([^#\s]+)", series.read_text(), re.MULTILINE):
-            # Inside a repository, git would silently skip all paths of the patch.
-            _run("git", f"--git-dir={os.devnull}", "apply", str(series.parent / name), folder=root)
+            apply_patch(series.parent / name, root)
+
+
+def apply_patch(patch: Path, root: Path) -> None:
+    """Apply a unified diff to a source tree.
+
+    Raises:
+        PackagesUnavailable: The patch does not apply, or the host lacks git.
+    """
+    # Inside a repository, git would silently skip all paths of the patch.
+    _run("git", f"--git-dir={os.devnull}", "apply", str(patch), folder=root)
 
 
 def _write_version_headers(root: Path) -> None:

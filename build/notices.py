@@ -27,6 +27,13 @@ repository that is named after a component's version provides its source code.
 """
 
 
+class Patch(TypedDict):
+    """A change that the build applies to a component: a file name and its unified diff."""
+
+    name: str
+    diff: str
+
+
 class Component(TypedDict):
     """Third-party software in a distribution.
 
@@ -48,6 +55,7 @@ class Component(TypedDict):
     url: NotRequired[str]
     purl: NotRequired[str]
     cpe: NotRequired[str]
+    patches: NotRequired[list[Patch]]
     components: NotRequired[list[Component]]
 
 

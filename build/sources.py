@@ -9,7 +9,8 @@ A library comes from the first of these places that applies:
 4. Debian's current signed source, if the pinned archive is unavailable. The checkout keeps it
    until `make clean`.
 
-An archive is verified before it is unpacked. A release accepts only pinned archives.
+An archive is verified before it is unpacked. A release accepts only pinned archives. The files in
+patches/NAME are then applied to a copy of the sources, wherever these came from.
 
 Usage: `python build/sources.py` fetches the sources. With a directory as its argument, it saves the
 pinned archives there for an offline build.
@@ -23,6 +24,7 @@ import http.client
 import io
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -31,7 +33,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -41,6 +43,7 @@ import source_archive
 
 ROOT = Path(__file__).resolve().parent.parent
 LOCK = ROOT / "build" / "sources.toml"
+PATCHES = ROOT / "build" / "patches"
 DEBIAN_SOURCES = ROOT / "build" / "out" / "debian-sources"
 
 DIRECTORY_VARIABLE = "NEUROCACHE_SOURCES"
@@ -99,6 +102,11 @@ class Pin:
         return self.archive.format(release=self.release)
 
     @property
+    def patches(self) -> list[Path]:
+        """The project's changes to the library, in the order in which they are applied."""
+        return sorted((PATCHES / self.name).glob("*.patch"))
+
+    @property
     def publisher(self) -> str:
         return "the Python package index" if self.python_package else self.repository
 
@@ -141,6 +149,8 @@ class Source:
         }
         if self.origin == "pinned":
             entry |= {"archive": pin.file_name, "sha256": pin.sha256}
+        if patches := pin.patches:
+            entry["patches"] = [{"name": each.name, "diff": each.read_text()} for each in patches]
         return entry
 
     def _read_notice(self, name: str) -> str:
@@ -186,7 +196,31 @@ def _resolve(pin: Pin) -> Source:
         )
     if parse_version(source.version) < parse_version(pin.version_min):
         raise SystemExit(f"cannot use {found}: expected {pin.version_min} or later")
-    return source
+    return _patch(source) if pin.patches else source
+
+
+def _patch(source: Source) -> Source:
+    """Return a copy of the source with its patches. Exit if one cannot be applied."""
+    pin, original = source.pin, source.directory
+    if original is None:
+        raise SystemExit(
+            f"cannot use the system's {pin.name}: it lacks the patches in {PATCHES / pin.name}\n"
+            f"Remove {pin.name} from {SYSTEM_VARIABLE}"
+        )
+
+    def fill(entry: Path) -> None:
+        shutil.copytree(original, entry, copy_function=shutil.copyfile, dirs_exist_ok=True)
+        for patch in pin.patches:
+            try:
+                debian_packages.apply_patch(patch, entry)
+            except debian_packages.PackagesUnavailable as error:
+                raise SystemExit(
+                    f"cannot apply {patch} to {pin.name} {source.version}: {error}\n"
+                    "Update the patch, or delete it if this version contains its changes"
+                ) from None
+
+    inputs = [*build_cache.read_tree(original), *map(Path.read_bytes, pin.patches)]
+    return replace(source, directory=build_cache.get_entry(f"patched-{pin.name}", inputs, fill))
 
 
 def _locate(pin: Pin) -> Source:

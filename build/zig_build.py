@@ -142,11 +142,11 @@ def _list_inputs(trees: Sequence[Path]) -> Iterator[bytes]:
     for source in _resolve_sources():
         pin = source.pin
         yield f"{source.origin} {source.version} {pin.sha256} {pin.subdirectory}".encode()
+        yield from map(Path.read_bytes, pin.patches)
         if source.directory and source.origin != "pinned":
             trees = [*trees, source.directory]
     for tree in trees:
-        for file in sorted(filter(Path.is_file, tree.rglob("*"))):
-            yield from (bytes(file.relative_to(tree)), file.read_bytes())
+        yield from build_cache.read_tree(tree)
 
 
 def describe_libraries() -> list[dict[str, Any]]:

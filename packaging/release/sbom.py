@@ -84,6 +84,12 @@ def _convert(component: notices.Component) -> dict[str, Any]:
         part["description"] = f"Built from {archive}"
     if url := component.get("url"):
         part["externalReferences"] = [{"type": "distribution", "url": url}]
+    if patches := component.get("patches"):
+        diffs = ({"contentType": "text/x-diff", "content": patch["diff"]} for patch in patches)
+        part["pedigree"] = {
+            "patches": [{"type": "unofficial", "diff": {"text": diff}} for diff in diffs],
+            "notes": f"Built with {', '.join(patch['name'] for patch in patches)}",
+        }
     if "version_min" in component:
         part["properties"] = [{"name": "neurocache:version-is-lower-bound", "value": "true"}]
     return {key: value for key, value in part.items() if value}

@@ -22,6 +22,7 @@ from PyInstaller.archive.readers import CArchiveReader
 
 import notices
 import python_packages
+import sources
 from neuro.cli.main import main
 from tests.distribution.scripts import load
 from tests.support.program import find_single_binary
@@ -52,6 +53,8 @@ def test_sbom_and_notices_list_what_the_binary_contains(tmp_path: Path) -> None:
     assert not {"pytest", "gunicorn", "werkzeug", "websockets", "setuptools"} & parts.keys()
     for name in ("cpython", "libuv", "libwebp", "nghttp2"):
         assert f":{parts[name]['version']}:" in parts[name]["cpe"]
+    patches = [each["diff"]["text"]["content"] for each in parts["ngtcp2"]["pedigree"]["patches"]]
+    assert patches == [file.read_text() for file in sources.read_lock()["ngtcp2"].patches]
     for holder in ("LiteSpeed", "Nathaniel J. Smith", "Tatsuhiro Tsujikawa", "Meta Platforms"):
         assert holder in text
     assert ("Intel Simplified" in text) == (os.uname().machine == "x86_64")

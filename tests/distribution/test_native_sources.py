@@ -74,6 +74,7 @@ def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         url = f"http://127.0.0.1:{server.server_port}"
         write(tmp_path / "sources.toml", LOCK.format(sha256=SHA256, url=url).encode())
         monkeypatch.setattr(sources, "LOCK", tmp_path / "sources.toml")
+        monkeypatch.setattr(sources, "PATCHES", tmp_path / "patches")
         monkeypatch.setattr(sources, "DEBIAN_SOURCES", tmp_path / "fallback")
         monkeypatch.setattr(debian_packages, "find_mirrors", lambda: (f"{url}/debian", ""))
         monkeypatch.setattr(debian_packages, "unpack_source", unpack_source)
@@ -168,6 +169,48 @@ def test_own_source_tree_must_be_recent_and_cannot_be_released(
     monkeypatch.setenv("NEUROCACHE_RELEASE", "1")
     with pytest.raises(SystemExit, match="a release cannot use demo 1.10"):
         resolve()
+
+
+def write_patch(served: Path, old: str, new: str) -> str:
+    text = f"Reason\n\n--- a/demo.h\n+++ b/demo.h\n@@ -1,3 +1,3 @@\n /* Copyright Demo */\n-{old}\n+{new}\n"
+    text += " " + make_header("2.0").decode().splitlines(keepends=True)[-1]
+    write(served / "patches/demo/0001-change.patch", text.encode())
+    return text
+
+
+@pytest.mark.parametrize("origin", ["pinned", "directory"])
+def test_patches_are_applied_to_a_copy_and_listed(
+    served: Path, monkeypatch: pytest.MonkeyPatch, origin: str
+) -> None:
+    write(served / UPSTREAM, ARCHIVE)
+    if origin == "directory":
+        write(served / "own/demo/demo.h", make_header("2.0"))
+        monkeypatch.setenv(sources.DIRECTORY_VARIABLE, str(served / "own"))
+    for line in ("/* First */", "/* Second */"):
+        diff = write_patch(served, "/* Other */", line)
+        (source,) = sources.resolve_all()
+        assert source.origin == origin and source.directory
+        assert line in (source.directory / "demo.h").read_text()
+        assert source.describe()["patches"] == [{"name": "0001-change.patch", "diff": diff}]
+
+
+def test_patch_that_does_not_apply_stops_the_build(served: Path) -> None:
+    write(served / UPSTREAM, ARCHIVE)
+    write_patch(served, "/* Absent */", "/* New */")
+    with pytest.raises(SystemExit, match=r"cannot apply .*0001-change.patch to demo 2.0"):
+        resolve()
+
+
+def test_library_with_patches_cannot_come_from_the_system(
+    served: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sources.LOCK.write_text(sources.LOCK.read_text() + 'pkg_config = ["demo"]\n')
+    monkeypatch.setenv(sources.SYSTEM_VARIABLE, "demo")
+    monkeypatch.setattr(sources, "run_pkg_config", lambda *_: ["2.0"])
+    assert [source.origin for source in sources.resolve_all()] == ["system"]
+    write_patch(served, "/* Other */", "/* New */")
+    with pytest.raises(SystemExit, match="cannot use the system's demo: it lacks the patches"):
+        sources.resolve_all()
 
 
 def test_unsupported_system_library_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
