@@ -1,13 +1,15 @@
 //! Deterministic simulation of the engine; see docs/development/internals/engine-simulation.md.
 //!
-//! Usage: `sim SEED REQUESTS [trace]`, with compiled sites on standard input, as tests/engine/sim
-//! runs it. It prints a JSON summary, or panics at the first violation.
+//! Usage: `sim WORKLOAD SEED COUNT [trace]`, with compiled sites and a certificate on standard
+//! input, as tests/engine/sim runs it. COUNT is the number of requests, or of fuzzed connections.
+//! It prints a JSON summary, or panics at the first violation.
 
 const std = @import("std");
 const builtin = @import("builtin");
 const client = @import("sim/client.zig");
 const content = @import("sim/content.zig");
 const control_plane = @import("sim/control_plane.zig");
+const fuzzer = @import("sim/fuzz/fuzzer.zig");
 const heap = @import("sim/heap.zig");
 const kernel = @import("sim/kernel.zig");
 const network = @import("sim/network.zig");
@@ -40,10 +42,12 @@ const cpu_s_max = if (builtin.mode == .debug) 300 else 20;
 
 pub fn main(init: std.process.Init) !void {
     const arguments = init.minimal.args.vector;
-    if (arguments.len < 3) return error.MissingArguments;
-    world.generator = .init(try std.fmt.parseInt(u64, std.mem.span(arguments[1]), 10));
-    request.count_max = try std.fmt.parseInt(u64, std.mem.span(arguments[2]), 10);
-    world.is_tracing = arguments.len > 3;
+    if (arguments.len < 4) return error.MissingArguments;
+    world.workload = std.meta.stringToEnum(world.Workload, std.mem.span(arguments[1])) orelse
+        return error.UnknownWorkload;
+    world.generator = .init(try std.fmt.parseInt(u64, std.mem.span(arguments[2]), 10));
+    const count = try std.fmt.parseInt(u64, std.mem.span(arguments[3]), 10);
+    world.is_tracing = arguments.len > 4;
     if (world.is_tracing) std.debug.attachSegfaultHandler();
 
     try std.posix.setrlimit(.CPU, .{ .cur = cpu_s_max, .max = cpu_s_max + 1 });
@@ -51,9 +55,10 @@ pub fn main(init: std.process.Init) !void {
     var input = std.Io.File.stdin().readerStreaming(init.io, &.{});
     var sites = Reader{ .bytes = try input.interface.allocRemaining(world.allocator, .unlimited) };
     control_plane.configurations = try sites.value([]control_plane.Configuration, world.allocator);
+    const certificate = try sites.value(fuzzer.Certificate, world.allocator);
 
     start();
-    run();
+    if (world.isFuzzing()) fuzz(count, certificate) else run(count);
     stop();
 
     var buffer: [4096]u8 = undefined;
@@ -70,17 +75,31 @@ fn start() void {
     node.all = world.must(world.allocator.alloc(node.Node, world.scenario.node_count));
     for (node.all, 1..) |*each, id| each.start(@intCast(id));
     operator.reload();
-    client.start(world.scenario.client_count);
 }
 
-fn run() void {
+fn run(request_count: u64) void {
+    request.count_max = request_count;
+    client.start(world.scenario.client_count);
     while (request.count < request.count_max and network.moved_bytes < moved_bytes_max) {
         std.debug.assert(world.runNext(world.never));
     }
     request.count_max = request.count;
     if (world.scenario.stops_under_load) return;
     while (client.active_count > 0) std.debug.assert(world.runNext(world.never));
-    // Check before the engines stop, because stopping also frees what a running node would keep.
+    checkIdle();
+}
+
+fn fuzz(connection_count: u64, certificate: fuzzer.Certificate) void {
+    fuzzer.start(connection_count, certificate);
+    while (fuzzer.count < connection_count) std.debug.assert(world.runNext(world.never));
+    world.count("connections", fuzzer.count);
+    if (world.scenario.stops_under_load) return;
+    while (fuzzer.active_count > 0) std.debug.assert(world.runNext(world.never));
+    checkIdle();
+}
+
+/// Check before the engines stop, because stopping also frees what a running node would keep.
+fn checkIdle() void {
     world.runFor(settle_us);
     for (node.all) |*each| each.checkIdle();
     node.expectNone("sockets", network.countOpen(.socket));
@@ -89,7 +108,7 @@ fn run() void {
 fn stop() void {
     for (node.all) |*each| each.engine.stop();
     for (node.all) |*each| each.destroy();
-    inline for (.{ .socket, .listener, .eventfd }) |kind| {
+    inline for (.{ .socket, .listener, .udp, .eventfd, .timer }) |kind| {
         node.expectNone("descriptors", network.countOpen(kind));
     }
     heap.checkEmpty();

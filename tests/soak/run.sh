@@ -47,6 +47,11 @@ clients) # fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, 
         tests/engine/protocols/test_http3_hostile.py \
         tests/engine/protocols/test_http3_handshake.py
     ;;
+protocols) # fuzz QUIC, HTTP/3 and HTTP/2 as state machines in the engine simulation, FUZZ_CONNECTIONS (100000) each
+    for protocol in quic http3 http2; do
+        $python -m tests.engine.sim --workload $protocol --count ${FUZZ_CONNECTIONS:-100000} ${SIM_ARGS:-}
+    done
+    ;;
 rules) # fuzz the site rules and origin responses with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
     NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=${FUZZ_RUNS:-5000000} pytest -s -m slow \
         tests/engine/rules/test_engine_fuzz.py

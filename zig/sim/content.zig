@@ -14,6 +14,8 @@ pub const name_header = "content-disposition";
 /// With any other disposition, images would not be converted.
 pub const name_prefix = "inline; name=";
 pub const languages = [_][]const u8{ "en", "de", "fr" };
+/// The fuzzers request only the first resources.
+pub const fuzzed_count = 8;
 
 /// Every body is a part of these random bytes.
 var noise: [2 << 20]u8 = undefined;
@@ -145,8 +147,15 @@ pub const Resource = struct {
 
     /// Return the resource that a request line or a cache key names.
     pub fn find(text: []const u8) ?*Resource {
+        if (world.isFuzzing()) return findFuzzed(text);
         _, const rest = std.mem.cut(u8, text, "/item-") orelse return null;
         return resources.items[http1.parseNumbers(1, rest)[0]];
+    }
+
+    /// Any text names a resource, because a fuzzer may have damaged the path.
+    fn findFuzzed(text: []const u8) *Resource {
+        _, const rest = std.mem.cut(u8, text, "/item-") orelse return get(0);
+        return get(if (rest.len > 0) (rest[0] -% '0') % fuzzed_count else 0);
     }
 
     fn create(number: u64) *Resource {

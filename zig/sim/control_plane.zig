@@ -315,7 +315,7 @@ pub const ControlPlane = struct {
 };
 
 /// Write an integer, a string or a list of strings.
-fn encode(out: *std.Io.Writer, value: anytype) std.Io.Writer.Error!void {
+pub fn encode(out: *std.Io.Writer, value: anytype) std.Io.Writer.Error!void {
     if (@TypeOf(value) == u64) return out.writeInt(u64, value, .little);
     try out.writeInt(u32, @intCast(value.len), .little);
     if (@TypeOf(value) != []const []const u8) return out.writeAll(value);

@@ -10,7 +10,7 @@ const must = world.must;
 /// A parsed message head, which points into its text.
 pub const Head = struct {
     start_line: []const u8,
-    fields: [64]struct { []const u8, []const u8 } = undefined,
+    fields: [128]struct { []const u8, []const u8 } = undefined,
     count: usize = 0,
 
     pub fn parse(text: []const u8) Head {
@@ -46,6 +46,7 @@ pub const Head = struct {
 
 /// The models put only ASCII into heads and error pages, so any other byte is from other memory.
 pub fn checkPrintable(text: []const u8) void {
+    if (world.isFuzzing()) return;
     var bits: u8 = 0;
     for (text) |byte| bits |= byte;
     if (!std.ascii.isAscii(bits)) world.fail("binary data in text: {s}", .{text});

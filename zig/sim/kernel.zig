@@ -4,6 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../src/sys.zig");
+const datagram_network = @import("datagram_network.zig");
 const network = @import("network.zig");
 const node = @import("node.zig");
 const origin = @import("origin.zig");
@@ -30,7 +31,12 @@ fn failWith(code: linux.E) c_int {
 
 // ---------------------------------------------------------------- connections
 
-pub fn socket(_: u32, _: u32, _: u32) c_int {
+pub fn socket(_: u32, kind: u32, _: u32) c_int {
+    if (kind & ~@as(u32, sys.socket_flags) == linux.SOCK.DGRAM) {
+        const file = File.create(.udp);
+        world.must(datagram_network.sockets.append(world.allocator, file));
+        return file.fd;
+    }
     if (preemption.is_in_engine and world.oneIn(4 * world.scenario.faults.connect)) {
         return failWith(.MFILE);
     }
@@ -49,6 +55,7 @@ pub fn listen(fd: c_int, _: u32) c_int {
 }
 
 pub fn getsockname(fd: c_int, address: *anyopaque, length: *u32) c_int {
+    length.* = @sizeOf(linux.sockaddr.in);
     @memcpy(@as([*]u8, @ptrCast(address)), fileOf(fd).address.bytes[0..length.*]);
     return 0;
 }
@@ -97,6 +104,8 @@ pub fn close(fd: c_int) c_int {
     if (file.kind == .socket and file.watch != null and world.oneIn(20)) {
         file.watch.?.epoll.late_tag = file.watch.?.tag;
     }
+    const udp = &datagram_network.sockets;
+    if (std.mem.indexOfScalar(*File, udp.items, file)) |at| _ = udp.orderedRemove(at);
     file.close();
     return 0;
 }
@@ -163,7 +172,49 @@ pub fn writev(fd: c_int, vectors: []const sys.Vector) isize {
     return if (count == 0 and total > 0) failWith(.AGAIN) else @intCast(count);
 }
 
-// ---------------------------------------------------------------- epoll and eventfds
+// ---------------------------------------------------------------- datagrams
+
+pub fn recvmmsg(fd: c_int, messages: []linux.mmsghdr) usize {
+    for (messages, 0..) |*message, count| {
+        const datagram = fileOf(fd).datagrams.popFront() orelse return count;
+        defer world.allocator.free(datagram.bytes);
+        const header = &message.hdr;
+        message.len = @intCast(datagram.bytes.len);
+        @memcpy(header.iov[0].base, datagram.bytes);
+        header.namelen = @sizeOf(linux.sockaddr.in);
+        @memcpy(@as([*]u8, @ptrCast(header.name.?)), datagram.source.bytes[0..header.namelen]);
+        const Control = extern struct { head: linux.cmsghdr, info: [3][4]u8 };
+        header.controllen = @sizeOf(Control);
+        @as(*Control, @ptrCast(@alignCast(header.control.?))).* = .{
+            .head = .{
+                .len = @sizeOf(Control),
+                .level = linux.IPPROTO.IP,
+                .type = linux.IP.PKTINFO,
+            },
+            .info = .{ @splat(0), datagram.local, datagram.local },
+        };
+    }
+    return messages.len;
+}
+
+pub fn sendmsg(_: c_int, message: *const linux.msghdr_const, _: u32) isize {
+    const bytes = message.iov[0].base[0..message.iov[0].len];
+    var segment_bytes, var at = [_]usize{ bytes.len, 0 };
+    while (at < message.controllen) {
+        const control = @as([*]const u8, @ptrCast(message.control.?)) + at;
+        const head: *const linux.cmsghdr = @ptrCast(@alignCast(control));
+        if (head.level == linux.IPPROTO.UDP) {
+            segment_bytes = std.mem.readInt(u16, control[@sizeOf(linux.cmsghdr)..][0..2], .native);
+        }
+        at += std.mem.alignForward(usize, head.len, 8);
+    }
+    const address: *const [8]u8 = @ptrCast(message.name.?);
+    var segments = std.mem.window(u8, bytes, segment_bytes, segment_bytes);
+    while (segments.next()) |segment| datagram_network.sendToClient(address[7], segment);
+    return @intCast(bytes.len);
+}
+
+// ---------------------------------------------------------------- epoll, eventfds and timers
 
 pub fn epoll_create1(_: u32) c_int {
     return File.create(.epoll).fd;
@@ -184,6 +235,17 @@ pub fn epoll_ctl(epoll: c_int, operation: u32, fd: c_int, event: ?*linux.epoll_e
 
 pub fn eventfd(_: u32, _: u32) c_int {
     return File.create(.eventfd).fd;
+}
+
+pub fn timerfd_create(_: linux.timerfd_clockid_t, _: c_int) c_int {
+    return File.create(.timer).fd;
+}
+
+pub fn timerfd_settime(fd: c_int, _: c_int, alarm: *const linux.itimerspec, _: ?*anyopaque) c_int {
+    const at_ns = alarm.it_value.sec * std.time.ns_per_s + alarm.it_value.nsec;
+    fileOf(fd).task.cancel();
+    fileOf(fd).task.wakeAt(@intCast(@divFloor(at_ns, std.time.ns_per_us)));
+    return 0;
 }
 
 pub fn write(event_fd: c_int, _: [*]const u8, count: usize) isize {

@@ -1,10 +1,11 @@
-//! Virtual TCP connections, listeners, eventfds and epoll sets.
+//! Virtual TCP connections, listeners, eventfds, timers and epoll sets.
 //!
 //! A connection is a pair of bounded byte queues. The models of clients and origins use a `File`
 //! directly, and the engine reaches it through the system calls in kernel.zig.
 
 const std = @import("std");
 const sys = @import("../src/sys.zig");
+const datagram_network = @import("datagram_network.zig");
 const world = @import("world.zig");
 const linux = std.os.linux;
 const EPOLL = linux.EPOLL;
@@ -18,7 +19,7 @@ pub var listeners: std.ArrayList(*File) = .empty;
 pub var moved_bytes: u64 = 0;
 
 pub const File = struct {
-    kind: enum { socket, listener, eventfd, epoll, closed },
+    kind: enum { socket, listener, udp, eventfd, timer, epoll, closed },
     fd: c_int,
     /// The task that is woken when the state changes.
     owner: ?*world.Task = null,
@@ -30,6 +31,10 @@ pub const File = struct {
     is_signaled: bool = false,
     /// The address of a listener, or the remote address of a socket.
     address: sys.Address = .{},
+
+    datagrams: std.Deque(datagram_network.Datagram) = .empty,
+    /// Signals a timerfd.
+    task: world.Task = .of(File, expire),
 
     peer: ?*File = null,
     input: std.ArrayList(u8) = .empty,
@@ -141,6 +146,7 @@ pub const File = struct {
     pub fn close(self: *File) void {
         world.trace("fd {d} is closed", .{self.fd});
         self.unwatch();
+        self.task.cancel();
         self.owner = null;
         if (self.resets_on_close or self.unread().len > 0) self.reset() else self.shutDown();
         if (self.kind == .listener) for (self.queue.items) |waiting| waiting.close();
@@ -160,6 +166,11 @@ pub const File = struct {
         watch.epoll.notify();
     }
 
+    fn expire(self: *File) void {
+        self.is_signaled = true;
+        self.notify();
+    }
+
     pub fn unwatch(self: *File) void {
         const queue = &(self.watch orelse return).epoll.queue;
         if (std.mem.indexOfScalar(*File, queue.items, self)) |at| _ = queue.swapRemove(at);
@@ -169,6 +180,7 @@ pub const File = struct {
     fn readyEvents(self: *const File) u32 {
         var ready: u32 = 0;
         if (self.is_signaled or self.queue.items.len + self.unread().len > 0) ready |= EPOLL.IN;
+        if (self.datagrams.len > 0) ready |= EPOLL.IN;
         if (self.room() > 0 or self.is_reset or self.has_sent_fin) ready |= EPOLL.OUT;
         if (self.has_received_fin or self.is_reset) ready |= EPOLL.IN | EPOLL.RDHUP;
         if (self.is_reset or (self.has_received_fin and self.has_sent_fin)) ready |= EPOLL.HUP;

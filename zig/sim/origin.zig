@@ -118,7 +118,7 @@ const Connection = struct {
     fn receive(self: *Connection) bool {
         switch (self.reader.next(self.socket) orelse return self.closeIfEnded()) {
             .head => |text| self.handleRequest(text),
-            .data => |data| {
+            .data => |data| if (!world.isFuzzing()) {
                 self.expected_upload = std.mem.cutPrefix(u8, self.expected_upload, data) orelse
                     world.fail("wrong bytes in the upload on fd {d}", .{self.socket.fd});
             },
@@ -186,7 +186,7 @@ const Connection = struct {
         // A background fetch has no client.
         const agent = std.mem.cutPrefix(u8, request.get("user-agent") orelse "", "request/");
         const id, const upload_bytes = http1.parseNumbers(2, agent orelse "0/0");
-        if (std.mem.startsWith(u8, text, "POST")) {
+        if (std.mem.startsWith(u8, text, "POST") and !world.isFuzzing()) {
             const entry = world.must(posts.getOrPut(world.allocator, id));
             if (entry.found_existing) world.fail("request {d}: the POST was sent twice", .{id});
         }

@@ -95,6 +95,8 @@ pub const Scenario = struct {
         }
         if (self.theme == .mixed and world.oneIn(6)) self.theme = .deltas;
         if (self.theme == .large_files and world.oneIn(2)) self.purge_during_lookup = 20;
+        // The protocol libraries leak memory after some failed allocations.
+        if (world.isFuzzing()) self.node_count, self.faults.allocation = .{ 1, 0 };
         return self;
     }
 

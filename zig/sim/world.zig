@@ -14,6 +14,10 @@ pub const never = std.math.maxInt(u64);
 /// Memory of the simulation itself, which is neither checked nor made to fail.
 pub const allocator = std.heap.c_allocator;
 
+/// The checked requests of well-behaved clients, or the protocol that is fuzzed.
+pub const Workload = enum { requests, quic, http3, http2 };
+
+pub var workload: Workload = .requests;
 pub var scenario: Scenario = undefined;
 pub var now_us: u64 = 1000 * second;
 pub var is_tracing = false;
@@ -24,6 +28,10 @@ pub var generator: std.Random.DefaultPrng = undefined;
 var due: Queue = .{};
 var wake_count: u64 = 0;
 var counters: std.StringArrayHashMapUnmanaged(u64) = .empty;
+
+pub fn isFuzzing() bool {
+    return workload != .requests;
+}
 
 /// Unwrap the result of an operation of the simulation itself.
 pub fn must(result: anytype) @typeInfo(@TypeOf(result)).error_union.payload {

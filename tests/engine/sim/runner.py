@@ -11,22 +11,26 @@ import tempfile
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from tests.engine.sim.sites import compile_sites
+from tests.engine.sim.sites import compile_sites, encode_certificate
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 OUT = ROOT / "build" / "out"
-REQUESTS_PER_SEED = 4000
+PROTOCOLS = ("quic", "http3", "http2")
+"""The workloads that fuzz a protocol. The other one is `requests`."""
+COUNT_PER_SEED = {"requests": 4000} | dict.fromkeys(PROTOCOLS, 500)
+"""The default number of requests, or of fuzzed connections."""
 
 
 @dataclass(frozen=True)
 class Result:
     """The outcome of one seed."""
 
+    workload: str
     seed: int
-    request_count: int
+    count: int
     summary: dict[str, int]
     """The trace hash and the counters of a run that has passed."""
     failure: str | None = None
@@ -34,7 +38,7 @@ class Result:
 
     def describe_failure(self) -> str:
         """Return the failure and the command that replays it."""
-        options = f"--seed {self.seed} --requests {self.request_count} --trace"
+        options = f"--workload {self.workload} --seed {self.seed} --count {self.count} --trace"
         command = f'make sim NAME=engine SIM_ARGS="{options}"'
         return f"seed {self.seed} failed: {self.failure}\nReplay it with: {command}"
 
@@ -51,15 +55,17 @@ def build(mode: str, sources: Path = ROOT / "zig", prefix: Path = OUT) -> Path:
 def run_seed(
     program: Path,
     seed: int,
-    request_count: int = REQUESTS_PER_SEED,
+    count: int | None = None,
     *,
+    workload: str = "requests",
     mutant: str = "",
     trace: bool = False,
 ) -> Result:
     """Run one seed. With `trace`, its events and its failure go to standard error."""
+    count = count or COUNT_PER_SEED[workload]
     done = subprocess.run(
-        [program, str(seed), str(request_count), *(["trace"] if trace else [])],
-        input=compile_sites(),
+        [program, workload, str(seed), str(count), *(["trace"] if trace else [])],
+        input=compile_sites() + encode_certificate(),
         stdout=subprocess.PIPE,
         stderr=None if trace else subprocess.PIPE,
         cwd=tempfile.gettempdir(),  # The engine creates and unlinks its spill files there.
@@ -67,8 +73,8 @@ def run_seed(
         check=False,
     )
     if done.returncode == 0:
-        return Result(seed, request_count, json.loads(done.stdout))
+        return Result(workload, seed, count, json.loads(done.stdout))
     message = (done.stderr or b"").decode(errors="replace").strip()
     return Result(
-        seed, request_count, {}, message or f"signal: {signal.strsignal(abs(done.returncode))}"
+        workload, seed, count, {}, message or f"signal: {signal.strsignal(abs(done.returncode))}"
     )

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import datetime
 import functools
 import random
 import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from neuro.config.load import load_config
 from neuro.engine.abi_constants import encode
@@ -86,6 +91,17 @@ def compile_sites() -> bytes:
             (directory / "neurocache.toml").write_text(TEMPLATE.format_map(values))
             compiled.append(_compile_site(directory, generator.choice(SLICE_BYTES)))
     return encode(compiled)
+
+
+@functools.cache
+def encode_certificate() -> bytes:
+    """Return the same `Certificate` (zig/sim/fuzz/fuzzer.zig) on every call."""
+    key = Ed25519PrivateKey.from_private_bytes(bytes(32))
+    name = x509.Name.from_rfc4514_string("CN=site.test")
+    start = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, start, start)
+    chain = builder.sign(key, None).public_bytes(Encoding.PEM)
+    return encode((chain, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())))
 
 
 def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]]:

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from tests.engine.sim.mutants import MUTANTS, Mutant
-from tests.engine.sim.runner import build, run_seed
+from tests.engine.sim.runner import PROTOCOLS, build, run_seed
 from tests.support.repository import ROOT
 from tests.support.seeds import choose_seed
 
@@ -18,17 +18,19 @@ REACHED = (
     *("checked cold fetches", "expired responses"),
 )
 """Counters that show that the workload still reaches each feature."""
+FUZZED = ("frames", "responses", "stream resets", "origin requests", "closed by the node")
+FUZZED_OVER_QUIC = ("HTTP/3 frames", "path challenges", "key updates", "retries", "0-RTT packets")
 
 
-def check_seeds(seeds: range, request_count: int) -> Counter[str]:
+def check_seeds(seeds: range, count: int, workload: str = "requests") -> Counter[str]:
     """Run the seeds, and the first two a second time. Return the sum of the counters."""
     program = build("debug")
     totals: Counter[str] = Counter()
     for seed in seeds:
-        result = run_seed(program, seed, request_count)
+        result = run_seed(program, seed, count, workload=workload)
         assert not result.failure, result.describe_failure()
         if seed in seeds[:2]:
-            assert run_seed(program, seed, request_count) == result
+            assert run_seed(program, seed, count, workload=workload) == result
         totals.update(result.summary)
     return totals
 
@@ -42,6 +44,13 @@ def test_short_runs_pass_and_repeat_exactly() -> None:
 def test_more_seeds_pass() -> None:
     first = choose_seed(100)
     check_seeds(range(first, first + 80), 400)
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_fuzzed_connections_do_not_abort_the_node(protocol: str) -> None:
+    totals = check_seeds(range(1, 9), 40, protocol)
+    expected = FUZZED if protocol == "http2" else (*FUZZED, *FUZZED_OVER_QUIC)
+    assert not [name for name in expected if not totals[name]]
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)

@@ -84,7 +84,7 @@ pub fn openHttp3(engine: *Engine) c_int {
         const fd = datagrams.open(&address);
         if (fd < 0) return sys.errno();
         const endpoint = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
-            defer _ = std.c.close(fd);
+            defer _ = sys.os.close(fd);
             return sys.errno();
         };
         unpublished.appendAssumeCapacity(endpoint);

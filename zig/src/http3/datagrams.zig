@@ -28,23 +28,23 @@ pub const Route = struct { remote: sys.Address, local: sys.Address };
 /// Return 0 if no UDP socket uses the address, or else the errno of binding it. `open` would join
 /// another program's SO_REUSEPORT group, whose sockets would then receive the datagrams.
 pub fn probeAddress(address: *const sys.Address) c_int {
-    const fd = std.c.socket(address.family(), linux.SOCK.DGRAM | sys.socket_flags, 0);
+    const fd = sys.os.socket(address.family(), linux.SOCK.DGRAM | sys.socket_flags, 0);
     if (fd < 0) return sys.errno();
-    defer _ = std.c.close(fd);
-    return if (std.c.bind(fd, @ptrCast(&address.bytes), address.length) == 0) 0 else sys.errno();
+    defer _ = sys.os.close(fd);
+    return if (sys.os.bind(fd, @ptrCast(&address.bytes), address.length) == 0) 0 else sys.errno();
 }
 
 /// Return a bound UDP socket, or -1 with errno set. All threads must bind the same address in
 /// thread order.
 pub fn open(address: *const sys.Address) c_int {
-    const fd = std.c.socket(address.family(), linux.SOCK.DGRAM | sys.socket_flags, 0);
+    const fd = sys.os.socket(address.family(), linux.SOCK.DGRAM | sys.socket_flags, 0);
     if (fd < 0) return -1;
     const on: c_int = 1;
     if (!sys.setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEPORT, &on) or
         !sys.enableDualStack(fd, address) or
-        std.c.bind(fd, @ptrCast(&address.bytes), address.length) != 0)
+        sys.os.bind(fd, @ptrCast(&address.bytes), address.length) != 0)
     {
-        _ = std.c.close(fd);
+        _ = sys.os.close(fd);
         return -1;
     }
     // These options are best effort.
@@ -66,7 +66,7 @@ pub fn open(address: *const sys.Address) c_int {
 /// Return the address that a socket is bound to, or null on error.
 pub fn addressOf(fd: c_int) ?sys.Address {
     var address = sys.Address{};
-    if (std.c.getsockname(fd, @ptrCast(&address.bytes), &address.length) == 0) return address;
+    if (sys.os.getsockname(fd, @ptrCast(&address.bytes), &address.length) == 0) return address;
     return null;
 }
 
@@ -111,6 +111,7 @@ pub const Batch = struct {
                 .controllen = control_bytes,
             } };
         }
+        if (sys.is_simulated) return sys.os.recvmmsg(fd, &self.messages);
         return @intCast(@max(
             c.recvmmsg(fd, @ptrCast(&self.messages), batch_count, linux.MSG.DONTWAIT, null),
             0,
@@ -184,7 +185,7 @@ pub fn send(fd: c_int, route: *const Route, bytes: []const u8, segment_bytes: us
         .control = if (length > 0) &control else null,
         .controllen = length,
     };
-    while (std.c.sendmsg(fd, &message, linux.MSG.DONTWAIT) < 0) switch (sys.errno()) {
+    while (sys.os.sendmsg(fd, &message, linux.MSG.DONTWAIT) < 0) switch (sys.errno()) {
         c.EINTR => {},
         c.EAGAIN => return .full,
         // Segmentation fails on a network card without checksum offload.

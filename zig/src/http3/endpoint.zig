@@ -112,7 +112,7 @@ pub const Endpoint = struct {
         const address = datagrams.addressOf(fd) orelse return error.System;
         const timer = timerfd.createTimer();
         if (timer < 0) return error.System;
-        errdefer _ = std.c.close(timer);
+        errdefer _ = sys.os.close(timer);
         const head_buffer = try memory.alloc(u8, worker.buffers.large_bytes);
         errdefer memory.free(head_buffer);
         const self = try memory.create(Endpoint);
@@ -166,7 +166,7 @@ pub const Endpoint = struct {
         for ([_]c_int{ self.timer, self.fd }) |fd| {
             // close() alone leaves a descriptor in the epoll set while a starting child shares it.
             sys.unwatch(self.worker.epoll, fd);
-            _ = std.c.close(fd);
+            _ = sys.os.close(fd);
         }
         memory.destroy(self);
     }

@@ -1,11 +1,12 @@
 //! Wrappers for `timerfd`.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const linux = std.os.linux;
 
 pub fn createTimer() c_int {
     const flags = linux.TFD{ .CLOEXEC = true, .NONBLOCK = true };
-    return std.c.timerfd_create(.MONOTONIC, @bitCast(flags));
+    return sys.os.timerfd_create(.MONOTONIC, @bitCast(flags));
 }
 
 pub fn setTimer(fd: c_int, time_ns: u64) void {
@@ -15,5 +16,5 @@ pub fn setTimer(fd: c_int, time_ns: u64) void {
         .sec = @intCast(at / std.time.ns_per_s),
         .nsec = @intCast(at % std.time.ns_per_s),
     } };
-    _ = std.c.timerfd_settime(fd, @bitCast(linux.TFD.TIMER{ .ABSTIME = true }), &alarm, null);
+    _ = sys.os.timerfd_settime(fd, @bitCast(linux.TFD.TIMER{ .ABSTIME = true }), &alarm, null);
 }
