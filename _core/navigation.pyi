@@ -43,8 +43,6 @@ class Url:
     """When the newest of its cached objects was generated."""
     is_document: bool
     """Whether a response was HTML. It may be set only if `is_page`."""
-    checksum: int
-    """CRC-32 of the body that was parsed last."""
     needs_parsing: bool
     has_successor: bool
     """Whether a manifest or `rel=next` may name the URL that follows."""
@@ -63,6 +61,8 @@ class Url:
     @property
     def is_shared(self) -> bool:
         """Whether several clients have requested it."""
+    @property
+    def link_count(self) -> int: ...
     @property
     def visits(self) -> int: ...
     @property
@@ -205,6 +205,8 @@ class Navigation:
     keeps_requests: bool
     keeps_ended: bool
     """Whether `pop_requests` and `pop_ended_sessions` are used."""
+    is_busy: bool
+    """If true, prefetches after the same URL are looked for only every 5 s."""
     seed: int
     """Selects the clients that are sampled under overload."""
     def __init__(self, bytes_max: int, horizon_s: float = 300, time_scale: float = 1) -> None:
@@ -239,14 +241,20 @@ class Navigation:
         self,
         records: bytes,
         read_object: Callable[[int], Url | None],
-        parse_object: Callable[[Url, int], None],
+        parse_object: Callable[[Url, int, int], None],
     ) -> None:
         """Learn from the nc_access records of anonymous requests that the cache has served.
 
         Args:
             read_object: Called with the handle of an unknown object. It must call
                 `Url.add_object`, or return None if the object is gone.
-            parse_object: Called with a URL that `needs_parsing`, and a handle.
+            parse_object: Called with a URL that `needs_parsing`, a handle and the client.
+        """
+    def use_references(self, client: int, url: Url, had_links: bool) -> None:
+        """Predict again for a client, after the document that it has requested was parsed.
+
+        Args:
+            had_links: Whether the prediction at the time of the request knew links of the page.
         """
     def admit_query(
         self,
@@ -306,8 +314,8 @@ class Navigation:
     def estimate_client_rate(self, url: Url, now_s: float) -> tuple[int, float]:
         """Return the number of a URL's recent clients, up to 8, and their rate per second."""
     def list_sessions(self) -> list[Session]: ...
-    def end_sessions(self, now_s: float) -> None:
-        """End the sessions that have been idle for `SESSION_GAP_S`."""
+    def end_sessions(self, now_s: float) -> bool:
+        """End up to 1,024 sessions that were idle for `SESSION_GAP_S`. True if more may be due."""
     def pop_ended_sessions(self) -> list[Session]: ...
     def list_views(self, session: Session, first: int) -> list[tuple[Url | None, float]]:
         """Return a session's page views from number `first` on, at most the last 64, with times."""

@@ -59,8 +59,8 @@ cdef enum:
     PARSE_WORK = 30
     CLIENT_WORK_MAX = 1200  # per minute, without spare budget
     ENDED_MAX = 4096
+    ENDED_AT_ONCE = 1024
     RECENT_CLICKS = 32
-    BUSY_RECORDS = 64  # records in one batch from which the node is busy
     SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
 cdef double RECHECK_S = 120  # how long an object that was just served counts as cached
@@ -99,7 +99,7 @@ cdef class Navigation:
     cdef readonly UrlTable urls
     cdef readonly PrefetchCandidates prefetch
     cdef readonly uint64_t clicks, model_hits, rule_hits
-    cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended
+    cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended, is_busy
     cdef public uint64_t seed
     cdef PageCandidates page_candidates
     cdef object sessions  # by client, longest idle first
@@ -107,7 +107,6 @@ cdef class Navigation:
     cdef list ended, page_views, sequence_steps, requests
     cdef double time_scale, horizon_s_max
     cdef Allowance general, protected
-    cdef bint is_busy
     cdef ScoredClick recent_clicks[RECENT_CLICKS]  # a ring
     cdef int64_t recent_count
     cdef uint64_t decisions[<int>DECISION_COUNT]
@@ -146,7 +145,6 @@ cdef class Navigation:
         cdef const nc_access *record = <const nc_access *>PyBytes_AS_STRING(records)
         cdef Decision decision
         cdef Py_ssize_t i, count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
-        self.is_busy = count >= BUSY_RECORDS
         for i in range(count):
             decision = classify_record(&record[i], self.with_cookies)
             if decision == LEARNED:
@@ -159,6 +157,16 @@ cdef class Navigation:
             self.urls.now_s = at_s * self.time_scale
             session = self.open_session(client, is_remote)
             self.learn(session, url, is_shared, not self.get_allowance(url).is_scarce)
+
+    def use_references(self, uint64_t client, Url url not None, bint had_links):
+        cdef Session session = self.sessions.get(client)
+        if session is None or self.urls.get(url.id) is not url:
+            return
+        if url.has_successor:
+            self.report_sequence(session, url)
+        if url.link_count and not (had_links or session.is_bot) and session.page_step.id == url.id:
+            self.add_page_view(session, session.list_history(self.urls, url.host),
+                               not self.get_allowance(url).is_scarce)
 
     def admit_query(self, uint64_t client, Url page, link_count, allowance, double now_s):
         cdef int work = VIEW_WORK + (PARSE_WORK if link_count is None else link_count // 8)
@@ -235,11 +243,12 @@ cdef class Navigation:
 
     def end_sessions(self, double now_s):
         cdef Session session
-        while self.sessions:
+        for _ in range(min(len(self.sessions), <Py_ssize_t>ENDED_AT_ONCE)):
             session = next(iter(self.sessions.values()))
             if fabs(now_s * self.time_scale - session.last_s) <= GAP_S:
-                break
+                return False
             self.end_session(self.sessions.pop(session.client))
+        return bool(self.sessions)
 
     def pop_ended_sessions(self):
         ended, self.ended = self.ended, []
@@ -302,7 +311,7 @@ cdef class Navigation:
         url.site.done_work += REQUEST_WORK
         if url.needs_parsing and not is_scarce:
             self.charge(session, url, PARSE_WORK)
-            parse_object(url, record.object)
+            parse_object(url, record.object, session.client)
         cdef int at = url.find_object(record.object)
         if at < 0 or self.urls.get(url.id) is not url:
             return PRIVATE_URL

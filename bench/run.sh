@@ -72,6 +72,9 @@ browser) # measure predictive delivery in Chromium with WordPress (10 minutes); 
 sites) # measure a start, a reload and a push on 3 nodes with 10,000 sites and certificates (2 minutes)
     $python -m bench.many_sites --check ${BENCH_ARGS:-}
     ;;
+event-loop) # measure how long floods of anonymous requests keep the event loop busy (4 minutes)
+    $python -m bench.event_loop ${BENCH_ARGS:-}
+    ;;
 advice) # measure the CPU time of the caching advice (1 minute)
     $python -m bench.caching_advice ${BENCH_ARGS:-}
     ;;

@@ -7,6 +7,10 @@ if __name__ == "__main__":
         from neuro.images import worker
 
         sys.exit(worker.main())
+    if sys.argv[1:] == ["parser-worker"]:
+        from neuro.parsing import worker as parser_worker
+
+        sys.exit(parser_worker.main())
     if sys.argv[1:] == ["file-server"]:
         from neuro.files import worker as file_server
 

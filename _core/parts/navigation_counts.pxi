@@ -204,7 +204,6 @@ cdef class Url:
     cdef readonly uint64_t key_hash
     cdef readonly uint32_t daily_clients
     cdef public uint64_t size_bytes
-    cdef public uint32_t checksum
     cdef public double ttl_s, born_s
     cdef public bint needs_parsing, has_successor, is_numbered
     cdef public object tags
@@ -225,7 +224,7 @@ cdef class Url:
     cdef float recent_views, recent_clicks, trend
     cdef uint64_t clock
     cdef uint64_t *links
-    cdef int link_count
+    cdef readonly int link_count
     cdef Ranking *ranking
 
     # The text of the URL.

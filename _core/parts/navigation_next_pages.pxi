@@ -265,8 +265,8 @@ cdef class PageCandidates:
     cdef Considered *consider(self, Url url, bint is_known_to_client=False) noexcept:
         """Return the item of a URL, or NULL if it must not be predicted.
 
-        A URL may be unlisted even if several clients have opened it. A prediction can reveal it, so
-        it must be linked, in the client's own history, or reached from the site's other pages.
+        It must be linked, in the client's own history, or opened by two clients after other pages
+        of the site. It may still be unlisted, so speculation rules check for a link themselves.
         """
         if url is None or url is self.page:
             return NULL

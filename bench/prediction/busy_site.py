@@ -4,6 +4,8 @@ A real log is replayed 20 times as fast, in many independent sections of one sit
 URLs and visitors. Every section sees the same traffic, so the gain should not depend on their
 number. Two deployments get the same requests: one with predictive delivery, and one without
 prediction. docs/benchmarks/busy-site.md has the results.
+
+The log has no pages. Their links are the clicks in its later part, which is not replayed.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from tests.support.cluster import Cluster
 from tests.support.program import SOURCES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from neuro.util.units import Address
 
@@ -41,6 +43,7 @@ KEPT_SHARE_MIN: Final = 0.85
 """The part of the smallest run's gains that the largest run must keep."""
 _SLEEP_S_MIN: Final = 0.004
 _LATE_S: Final = 0.25
+_URL: Final = re.compile(r"[\w/.-]+")
 _REQUEST: Final = (
     "GET {} HTTP/1.1\r\nHost: site.test\r\nUser-Agent: Mozilla/5.0 Chrome/156.0.0.0\r\n"
     "Accept: */*\r\nX-Forwarded-For: 2001:db8:{:x}:{:x}::1\r\nX-Forwarded-Proto: https\r\n\r\n"
@@ -63,7 +66,8 @@ class Visit(NamedTuple):
 class Deployment:
     """An origin, the connections to the nodes in front of it, and what their clients have seen."""
 
-    def __init__(self) -> None:
+    def __init__(self, links: Mapping[str, Iterable[str]]) -> None:
+        self._links = links
         self.counts = Counter[str]()
         self.edges: list[Address] = []
         self._idle: dict[Address, list[tuple[asyncio.StreamReader, asyncio.StreamWriter]]] = {}
@@ -82,9 +86,13 @@ class Deployment:
                 self.counts["origin"] += 1
                 kind, ttl_s = ("text/html", PAGE_TTL_S) if is_page(url) else ("image/gif", 86_400)
                 await asyncio.sleep(PAGE_LATENCY_S * is_page(url))
+                section, _, path = url[1:].partition("/")
+                links = self._links.get(f"/{path}", ())
+                body = "".join([url, *(f'<a href="/{section}{link}"></a>' for link in links)])
                 writer.write(
                     f"HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nCache-Control: max-age={ttl_s}\r\n"
-                    f"X-Sent: {time.time()}\r\nContent-Length: 800\r\n\r\n{url:800}".encode()
+                    f"X-Sent: {time.time()}\r\nContent-Length: {max(800, len(body))}\r\n\r\n"
+                    f"{body:800}".encode()
                 )
 
     async def visit(self, visit: Visit) -> None:
@@ -132,7 +140,7 @@ def make_visits(folder: Path, copies: int) -> list[Visit]:
     requests = list(log_formats.SOURCES["nasa"].read(folder))
     log, clients, free_s = [], dict[str, int](), dict[str, float]()
     for at_s, name, url, *_ in requests:
-        if re.fullmatch(r"[\w/.-]+", url):
+        if _URL.fullmatch(url):
             start_s = max((at_s - requests[0].at_s) / SPEED, free_s.get(name, 0))
             free_s[name] = start_s + (0.15 if is_page(url) else 0.01)
             if start_s < DURATION_S:
@@ -148,6 +156,17 @@ def make_visits(folder: Path, copies: int) -> list[Visit]:
             for at_s, client, url in log
         ]
     return sorted(visits)
+
+
+def infer_links(folder: Path) -> dict[str, dict[str, None]]:
+    """Return the pages that were opened after each page, in the part that is not replayed."""
+    requests = list(log_formats.SOURCES["nasa"].read(folder))
+    links, last_pages = dict[str, dict[str, None]](), dict[str, str]()
+    for at_s, name, url, *_ in requests:
+        if at_s - requests[0].at_s >= SPEED * DURATION_S and is_page(url) and _URL.fullmatch(url):
+            links.setdefault(last_pages.get(name, ""), {})[url] = None
+            last_pages[name] = url
+    return links
 
 
 def read_cpu_s(pid: int) -> float:
@@ -178,9 +197,12 @@ def run_nodes(
             yield cluster
 
 
-async def measure(visits: list[Visit], count: int, program: Sequence[str]) -> tuple[float, float]:
+async def measure(
+    folder: Path, copies: int, count: int, program: Sequence[str]
+) -> tuple[float, float]:
     """Print a row of the table, and return the gain and the percentage of named clicks."""
-    on, off = deployments = Deployment(), Deployment()
+    visits, links = make_visits(folder, copies), infer_links(folder)
+    on, off = deployments = Deployment(links), Deployment(links)
     with contextlib.ExitStack() as stack:
         clusters = []
         for each in deployments:
@@ -236,7 +258,7 @@ def main() -> int:
     program = [str(options.program.resolve())] if options.program else SOURCES
     print(_HEADING)
     results = [
-        uvloop.run(measure(make_visits(options.traces, copies), options.nodes, program))
+        uvloop.run(measure(options.traces, copies, options.nodes, program))
         for copies in options.copies
     ]
     pairs = zip(results[0], results[-1], strict=True)

@@ -55,7 +55,7 @@ class ChangingSite(Deployment):
     """A deployment whose responses carry the version of their page."""
 
     def __init__(self, scenario: Scenario) -> None:
-        super().__init__()
+        super().__init__({})
         self.start_s = 0.0
         self._changes = scenario.changes
 

@@ -11,7 +11,7 @@ import argparse
 import json
 import time
 from collections import Counter
-from itertools import accumulate, islice, pairwise
+from itertools import accumulate, pairwise
 from pydoc_data.topics import topics
 from random import Random
 from typing import TYPE_CHECKING, Final
@@ -21,9 +21,8 @@ import numpy as np
 from bench.browser.sessions import PageView
 from bench.prediction.next_page import rank_pages
 from bench.results import write_section
-from neuro.learning.candidates.html_references import find_anchors
-from neuro.learning.candidates.page_reader import ANCHORS_MAX
 from neuro.learning.sessions.object_reader import is_page
+from neuro.parsing.html_references import find_references, parse_markup
 from tests.applications.harness import open_site
 from tests.applications.wordpress_site import install
 
@@ -80,11 +79,9 @@ def crawl(site: Site) -> dict[str, list[str]]:
     waiting = ["/"]
     while waiting:
         if (path := waiting.pop()) not in links:
-            anchors = find_anchors(site.url + path, site.fetch(path).text.encode())
-            found = dict.fromkeys(
-                each.removeprefix(site.url) for each in islice(anchors, ANCHORS_MAX)
-            )
-            links[path] = [each for each in found if each not in ("", path)]
+            markup = parse_markup(site.fetch(path).text.encode())
+            urls = find_references(site.url + path, [], markup).links
+            links[path] = [each for url in urls if (each := url.removeprefix(site.url)) != path]
             waiting += filter(_is_followed, links[path])
     return links
 

@@ -43,10 +43,15 @@ class AccessSubscription:
 
     def __init__(self, records_max: int, pick: Callable[[bytes], bytes] | None = None) -> None:
         self._pick = pick
-        self._blocks: deque[bytes] = deque()
+        self._blocks: deque[memoryview] = deque()
         self._bytes_max = records_max * RECORD_BYTES
         self._bytes = 0
         self.dropped = 0  # Records lost because they were not read in time.
+
+    @property
+    def count(self) -> int:
+        """The number of unread records."""
+        return self._bytes // RECORD_BYTES
 
     def push(self, block: bytes) -> None:
         """Append a block of complete access records, dropping the oldest blocks if the queue is
@@ -54,7 +59,7 @@ class AccessSubscription:
         """
         if self._pick is not None and not (block := self._pick(block)):
             return
-        self._blocks.append(block)
+        self._blocks.append(memoryview(block))
         self._bytes += len(block)
         while self._bytes > self._bytes_max:
             lost = len(self._blocks.popleft())
@@ -63,7 +68,7 @@ class AccessSubscription:
 
     def poll(self, count: int) -> bytes:
         """Remove and return up to `count` access records, oldest first; empty if there are none."""
-        taken: list[bytes] = []
+        taken: list[memoryview] = []
         left = count * RECORD_BYTES
         while left > 0 and self._blocks:
             block = self._blocks.popleft()

@@ -18,6 +18,7 @@ from neuro import native
 from neuro.engine.client_exchange import ClientExchange
 from neuro.engine.request_handler_wrapper import run_handler
 from neuro.errors import EngineError
+from neuro.util.tasks import TimeSlice
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-POLL_COUNT_MAX = 256
-"""Maximum events per loop iteration. The event descriptor stays readable if more are pending."""
+POLL_COUNT: Final = 16
+"""Events between two checks of the time slice. The descriptor stays readable if more wait."""
 ITERATION_TARGET_S: Final = 0.004
 """Target duration of a loop iteration while requests are queued. Other tasks need several each."""
 BATCH_SIZE_MAX: Final = 64
@@ -111,21 +112,26 @@ class Dispatcher:
     # ------------------------------------------------------------- events
 
     def poll_events(self) -> int:
-        """Dispatch one batch of pending engine events, and return their number."""
+        """Dispatch pending engine events for one time slice, and return their number."""
         if not self._is_reading:
             return 0
-        try:
-            events = self._engine.poll(POLL_COUNT_MAX)
-        except EngineError:
-            _log.exception("cannot read events from the edge engine")
-            asyncio.get_running_loop().remove_reader(self._engine.event_fd)
-            return 0
-        self._on_wake()
-        for event in events:
-            self._dispatch(event)
+        count, time_slice = 0, TimeSlice()
+        while True:
+            try:
+                events = self._engine.poll(POLL_COUNT)
+            except EngineError:
+                _log.exception("cannot read events from the edge engine")
+                asyncio.get_running_loop().remove_reader(self._engine.event_fd)
+                return count
+            self._on_wake()
+            for event in events:
+                self._dispatch(event)
+            count += len(events)
+            if len(events) < POLL_COUNT or time_slice.is_over:
+                break
         if not self._is_batch_scheduled:
             self._begin_next()
-        return len(events)
+        return count
 
     def _dispatch(self, event: Event) -> None:
         if isinstance(event, self._fetch_event_type):

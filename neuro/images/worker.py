@@ -1,7 +1,5 @@
 """The image worker: a sandboxed process that converts one untrusted image at a time.
 
-It reads a `JOB` header and an image from standard input, and writes a `REPLY` header and the result
-to standard output. Its first reply precedes any job, and reports whether it could start.
 Importing this module does not load libvips.
 """
 
@@ -13,11 +11,10 @@ import sys
 from typing import Any, Final
 
 from neuro.images import png_color
+from neuro.util.worker_jobs import Handler, serve_jobs
 
-JOB: Final = struct.Struct("<8pII")
-"""The output format, the width or 0 to keep it, and the length of the image."""
-REPLY: Final = struct.Struct("<?I")
-"""Whether the job succeeded, and the length of the image or else of an error message."""
+HEADER: Final = struct.Struct("<8pI")
+"""The header of a job: the output format, and the width or 0 to keep it."""
 PIXELS_MAX: Final = 50_000_000
 SIDE_PIXELS_MAX: Final = 16_383
 """The limit of WebP. It also bounds memory: a PNG of 8,000,000 by 6 pixels would need 745 MB."""
@@ -106,31 +103,22 @@ def _save(image: Any, output_format: str) -> bytes:
     return bytes(save(keep="none", **_SAVE_OPTIONS[output_format]))
 
 
-def _reply(result: bytes | Exception) -> None:
-    data = result if isinstance(result, bytes) else (str(result) or repr(result)).encode()
-    sys.stdout.buffer.writelines((REPLY.pack(isinstance(result, bytes), len(data)), data))
-    sys.stdout.buffer.flush()
+def _load_handler() -> Handler:
+    vips = _load_libvips()
+
+    def run_job(header: bytes, data: bytes) -> bytes:
+        output_format, width = HEADER.unpack(header)
+        try:
+            return _convert(vips, data, output_format.decode(), width)
+        except vips.Error as error:
+            raise ValueError(str(error)) from error
+
+    return run_job
 
 
 def main() -> int:
     """Convert images until standard input ends, and return the exit code."""
-    try:
-        from neuro.util.sandbox import enter_sandbox  # noqa: PLC0415 (only for this process)
-
-        vips = _load_libvips()
-        enter_sandbox()
-    except (ImportError, OSError, ValueError) as error:
-        _reply(error)
-        return 1
-    _reply(b"")
-    while header := sys.stdin.buffer.read(JOB.size):
-        output_format, width, length = JOB.unpack(header)
-        data = sys.stdin.buffer.read(length)
-        try:
-            _reply(_convert(vips, data, output_format.decode(), width))
-        except (vips.Error, ValueError) as error:
-            _reply(error)
-    return 0
+    return serve_jobs(_load_handler)
 
 
 if __name__ == "__main__":

@@ -15,8 +15,9 @@ Prediction is one pipeline of five stages, which `pipeline` connects:
    objects before they expire, and names the next pages in the browser's speculation rules.
 
 The per-request work of the first three stages is in Cython (_core/navigation.pyx). It runs in
-batches on the event loop, never on the engine's threads, so no request waits for it. All learning
-shares one CPU budget (`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
+short time slices on the event loop, never on the engine's threads, so no request waits for it.
+Pages are parsed in a separate process (`neuro.parsing`). All learning shares one CPU budget
+(`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
 
 `ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
 decides admission and eviction in the engine. `stale` enforces the staleness budget, and `tuning`

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
         Accuracy,
         Hints,
         LearningCpu,
+        Parsing,
         PatternStats,
         Prediction,
     )
@@ -136,8 +137,21 @@ def prediction_metrics(stats: Prediction) -> Iterator[Metric]:
         yield from _browser_metrics(stats["hints"])
     if "cpu" in stats:
         yield from _cpu_metrics(stats["cpu"])
+    if "parsing" in stats:
+        yield _parsing_metric(stats["parsing"])
     if "next" in stats:
         yield from _model_metrics(stats["next"])
+
+
+def _parsing_metric(parsing: Parsing) -> Metric:
+    documents = CounterMetricFamily(
+        "neurocache_parser_documents",
+        "Pages and manifests for the parser worker: `parsed`, `dropped` or `failed`",
+        labels=["result"],
+    )
+    for result, count in parsing["results"].items():
+        documents.add_metric([result], count)
+    return documents
 
 
 def _cpu_metrics(cpu: LearningCpu) -> Iterator[Metric]:

@@ -16,11 +16,14 @@ from neuro.learning.actions.speculation_rules import SpeculationRules
 from neuro.learning.candidates.purged_pages import PurgedPages
 from neuro.learning.predictor import Predictor
 from neuro.learning.sessions.variants import BROWSER_HEADERS
+from neuro.parsing.parser import Parser
 from neuro.telemetry.schemas.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
-from neuro.util.tasks import Watcher, keep_running
+from neuro.util.tasks import Watcher, keep_running, run_in_slices
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.learned_values import LearnedValues
@@ -36,8 +39,14 @@ if TYPE_CHECKING:
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
 """Shortest tick interval when a log is replayed at high speed."""
-RECORDS_AT_ONCE: Final = 512
-"""Access records that are processed before yielding to the event loop, which take about 15 ms."""
+BATCH_RECORDS: Final = 512
+"""Access records whose page views are predicted together."""
+BUSY_RECORDS: Final = 64
+"""Access records in one batch from which the node is busy."""
+STEP_RECORDS: Final = 8
+"""Access records between two checks of the time slice. One takes at most about 1 ms."""
+PARSE_WAIT_S: Final = 0.05
+"""How long a tick waits for the documents that its requests have passed to the parser."""
 RECORDS_MAX: Final = 65_536
 """Access records that may wait."""
 _ADDRESS_BYTES: Final = 16
@@ -57,16 +66,20 @@ class Pipeline:
         agent: Agent,
     ) -> None:
         self.fetcher = fetcher
-        self.predictor = Predictor(settings, store.slab, feed.cpu, fetcher.name_site)
+        self.parser = parser = Parser(feed.cpu)
+        self.predictor = Predictor(settings, store.slab, feed.cpu, parser, fetcher.name_site)
         self.scheduler = PrefetchScheduler(
             settings, store, fetcher, feed.cpu, clock, learned, agent.learner(REFRESH)
         )
-        self.speculation = SpeculationRules(store.slab, fetcher, self.predictor, feed.cpu, clock)
-        self.early_hints = EarlyHints(store.slab, fetcher, learned, settings.patterns.exclude or ())
+        self.speculation = SpeculationRules(
+            store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up
+        )
+        self.early_hints = EarlyHints(
+            store.slab, fetcher, parser, learned, settings.patterns.exclude or ()
+        )
         self.predictor.objects.on_read = self._record_object
         self.scheduler.on_page_prefetched = self._read_prefetched_page
         self.scheduler.relay.on_request = self._record_remote
-        self.speculation.catch_up = self._catch_up
         self._navigation = self.predictor.navigation
         self._purged = PurgedPages(self._navigation)
         self._feed = feed
@@ -92,7 +105,8 @@ class Pipeline:
             await asyncio.wait(tasks)
         if self._records is not None:
             self._feed.unsubscribe(self._records)
-        self.speculation.stop()
+        await self.speculation.stop()
+        await self.parser.stop()
         await self.scheduler.stop()
         await self.predictor.file.close()
         await self.predictor.model.stop()
@@ -109,6 +123,7 @@ class Pipeline:
         state = self.scheduler.describe()
         state["hints"] = {"early": self._learned.count_early_hints(), **self.speculation.counts}
         state["cpu"] = self._cpu.describe()
+        state["parsing"] = self.parser.describe()
         if self.predictor.is_enabled:
             outcomes = self.scheduler.outcomes
             state["next"] = {
@@ -193,12 +208,15 @@ class Pipeline:
     async def _run(self) -> None:
         await self.predictor.file.load()
         watcher = Watcher(self._feed.activity, self._tick_s)
+        is_parsing = False
         while True:
-            await watcher.wait(is_busy=self._purged.is_pending, due_in_s=self.scheduler.due_in_s)
+            is_busy = is_parsing or self._purged.is_pending
+            await watcher.wait(is_busy=is_busy, due_in_s=self.scheduler.due_in_s)
             self._feed.drain()
-            while self._predict():
-                await asyncio.sleep(0)
+            await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
+            is_parsing = not await self.parser.wait_until_idle(PARSE_WAIT_S)
+            await run_in_slices(self._finish_tick(), self._cpu)
 
     async def _save(self) -> None:
         while True:
@@ -211,44 +229,57 @@ class Pipeline:
             self.speculation.record_prefetches(block)
         return block if self.predictor.is_enabled else b""
 
-    def _catch_up(self) -> None:
+    # The generators below yield after each step, so that the work can be divided by time.
+
+    def _catch_up(self) -> Iterator[None]:
         """Learn from the latest requests, so that a page's rules can depend on its own view."""
         self._feed.drain()
         if self._records is not None and self.predictor.file.is_loaded:
-            self.predictor.read_records(self._records.poll(RECORDS_AT_ONCE))
+            yield from self._read_batch(self._records)
 
-    def _predict(self) -> bool:
-        """Pass some access records through all stages, and return whether there were any."""
+    def _read_backlog(self) -> Iterator[None]:
+        """Pass the access records that are waiting now through all stages."""
         assert self._records is not None
-        with self._cpu:
-            now_s, relay = self._now_s(), self.scheduler.relay
-            self._navigation.keeps_requests = (
-                relay.has_peers and self._cpu.get_allowance().has_spare
-            )
+        relay = self.scheduler.relay
+        for _ in range(0, max(1, self._records.count), BATCH_RECORDS):
+            has_spare = self._cpu.get_allowance().has_spare
+            self._navigation.keeps_requests = relay.has_peers and has_spare
             self._navigation.prefetch.probability_min = self.scheduler.probability_min
-            self.predictor.read_records(records := self._records.poll(RECORDS_AT_ONCE))
-            self._offer_candidates(now_s)
-            self._offer_references(now_s)
+            yield from self._read_batch(self._records)
+            yield from self._offer_candidates()
             for url, client in self._navigation.pop_requests():
                 relay.pass_request(url, client)
-            if not records:
-                self.predictor.maintain(now_s)
-                self._offer_purged_page(now_s)
-        return bool(records)
 
-    def _offer_candidates(self, now_s: float) -> None:
-        variants = self.predictor.objects.variants
+    def _read_batch(self, records: AccessSubscription) -> Iterator[None]:
+        count = min(records.count, BATCH_RECORDS)
+        for _ in range(0, count, STEP_RECORDS):
+            self.predictor.read_records(records.poll(STEP_RECORDS), is_busy=count >= BUSY_RECORDS)
+            yield
+
+    def _finish_tick(self) -> Iterator[None]:
+        yield from self._offer_candidates()  # Those from the links that were just parsed.
+        yield from self._offer_references(self._now_s())
+        yield from self.predictor.maintain(self._now_s())
+        yield from self._purged.match(self._now_s())
+        self._offer_purged_page(self._now_s())
+        self.scheduler.start_ready()
+
+    def _offer_candidates(self) -> Iterator[None]:
+        yield from self.predictor.predict_page_views()
+        variants, now_s = self.predictor.objects.variants, self._now_s()
         for each in sorted(self.predictor.pop_candidates(), key=lambda each: -each.p):
             url, source = each.url, "model" if each.is_from_model else "next"
             headers = variants.get_headers(each.variant)
             offer = Offer(url.key, each.p, url.size_bytes, each.client, source, headers)
             if until_s := self.scheduler.consider(offer):
                 self._navigation.postpone(url, each.variant, now_s, until_s)
+            yield
 
-    def _offer_references(self, now_s: float) -> None:
+    def _offer_references(self, now_s: float) -> Iterator[None]:
         """Offer the URLs that documents name, or that continue a sequence."""
         documents, objects = self.predictor.documents, self.predictor.objects
         for url, previous, client in self._navigation.pop_sequence_steps():
+            yield
             urls = (each.key.decode("latin-1") for each in (url, previous) if each)
             if not (following := documents.sequences.predict_next(*urls)):
                 continue
@@ -262,6 +293,7 @@ class Pipeline:
             known = objects.find(key)
             headers = objects.variants.get_headers(known.variant) if known else BROWSER_HEADERS
             self.scheduler.consider_subresource(key, headers)
+            yield
 
     def _offer_purged_page(self, now_s: float) -> None:
         if self.scheduler.has_short_queue and (purged := self._purged.pop_due(now_s)):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-import time
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
@@ -15,10 +15,11 @@ from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.sessions.object_reader import ObjectReader
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
-    from neuro.engine.cpu_budget import Allowance, CpuBudget
+    from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.settings import PredictionSettings
+    from neuro.parsing.parser import Parser
     from neuro.telemetry.schemas.prediction import Accuracy
 
 FAIRNESS_S: Final = 1.0
@@ -34,6 +35,7 @@ class Predictor:
         settings: PredictionSettings,
         slab: native.Slab,
         cpu: CpuBudget,
+        parser: Parser,
         name_site: Callable[[bytes], str],
     ) -> None:
         """Create the stages. `name_site` returns the name of the site for a cache key."""
@@ -44,42 +46,40 @@ class Predictor:
         )
         navigation.with_cookies, navigation.seed = settings.patterns.cookies, secrets.randbits(64)
         self.objects = ObjectReader(slab, navigation.urls, excluded, name_site)
-        self.documents = PageReader(slab, navigation.urls, self.objects, excluded)
+        self.documents = PageReader(slab, navigation.urls, self.objects, parser, excluded)
         self.model = ActiveModel(ModelStore(directory) if directory else None)
         self.file = TableFile(directory if self.is_enabled else None, navigation.urls, self.objects)
         self._cpu = cpu
         self._reviewed_s = 0.0
 
-    def read_records(self, records: bytes) -> None:
+    def read_records(self, records: bytes, *, is_busy: bool = False) -> None:
         """Update the sessions and counts, and collect the candidates of each request."""
         if self.is_enabled and records:
             general, protected = (
                 self._cpu.get_allowance(is_protected=each) for each in (False, True)
             )
+            self.navigation.is_busy = is_busy
             self.navigation.set_allowances(general, protected)
-            self.navigation.read_records(records, self.objects.read, self.documents.parse)
+            self.navigation.read_records(records, self.objects.read, self._parse_served)
             self.file.is_unsaved = True
 
-    def pop_candidates(self) -> list[native.Candidate]:
-        """Run GPT-2 on the new page views, and return all new candidates for origin prefetch."""
+    def predict_page_views(self) -> Iterator[None]:
+        """Run GPT-2 on the new page views in steps, and collect their prefetch candidates."""
         page_views = self.navigation.pop_page_views()
-        self.model.predict(page_views)
+        yield from self.model.predict_in_steps(page_views)
         self.navigation.use_predictions(page_views)
+
+    def pop_candidates(self) -> list[native.Candidate]:
+        """Return all new candidates for origin prefetch."""
         return self.navigation.prefetch.pop_all()
 
-    def admit_query(self, client: int, page: native.Url | None, allowance: Allowance) -> bool:
-        """Charge a query for rules to its client and site, and return whether to serve it."""
-        links = None if page is None else self.documents.get_links(page)
-        return self.navigation.admit_query(
-            client, page, None if links is None else len(links), allowance, time.time()
-        )
-
-    def maintain(self, now_s: float) -> None:
-        """End idle sessions, follow the selected model, and find the sites to protect."""
+    def maintain(self, now_s: float) -> Iterator[None]:
+        """End idle sessions in steps, follow the selected model, and find the sites to protect."""
         if abs(now_s - self._reviewed_s) < FAIRNESS_S:
             return
         self._reviewed_s = now_s
-        self.navigation.end_sessions(now_s)
+        while self.navigation.end_sessions(now_s):
+            yield
         if self.is_enabled:
             self.model.refresh()
         if self._cpu.get_allowance().has_spare:
@@ -103,3 +103,8 @@ class Predictor:
             "model_share": self.model.model_views / max(1, self.model.views),
             "model": self.model.describe(),
         }
+
+    def _parse_served(self, url: native.Url, handle: int, client: int) -> None:
+        predict = partial(self.navigation.use_references, client, url, url.link_count > 0)
+        self.documents.parse(url, handle, was_served=True)
+        self.documents.call_when_parsed(url, predict)

@@ -28,10 +28,10 @@ from neuro.peers.object_announcement_policy import (
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.util.tasks import Changes, Watcher, keep_running
+from neuro.util.tasks import Changes, Watcher, keep_running, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import Membership, Metadata
     from neuro.engine.storage import ObjectStore
@@ -151,7 +151,7 @@ class Announcer:
                 self._membership.register_again()
             if time.monotonic() >= sent_s + compute_batch_interval_s(len(self._metadata.nodes())):
                 sent_s = time.monotonic()
-                self._send_batch()
+                await run_in_slices(self._send_batch())
             # Batch changes: polling and waking the hash thread costs more than one change.
             if len(changes) < BUSY_COUNT:
                 pending = changes or self._gone or self._refreshed or self._unhashed
@@ -215,7 +215,7 @@ class Announcer:
             # The next scan announces the dropped object. Until then, peers query its owner.
             del self._unhashed[next(iter(self._unhashed))]
 
-    def _send_batch(self) -> None:
+    def _send_batch(self) -> Iterator[None]:
         admitted, displaced = self._popular.admit_most_hit()
         for key in displaced:
             self._unlist(key)
@@ -227,10 +227,11 @@ class Announcer:
         gone, self._gone = self._gone, set()
         for key in gone:
             self._metadata.withdraw(key)
-        refreshed, self._refreshed = self._refreshed, {}
-        for key, handle in refreshed.items():
+        while self._refreshed:
+            key, handle = self._refreshed.popitem()
             if key not in self._unhashed and key not in self._hashing:
                 self._announce_refreshed(key, handle)
+            yield
         if self._unhashed:
             self._wakes_hasher.set()
 

@@ -43,10 +43,11 @@ if TYPE_CHECKING:
 STALLED_PROBES = 10
 """Heartbeats, 5 s in total, that an engine thread may miss before the node reports it."""
 _SITES_NAMED_MAX = 20
-GC_THRESHOLDS = (50_000, 20, 20)
+GC_THRESHOLDS = (50_000, 1, 200)
 """Arguments of `gc.set_threshold`. With Python's defaults (700, 10, 10), repeatedly scanning
 in-flight requests takes a third of a busy member's time. The node creates few reference cycles, so
-collecting them later is harmless.
+collecting them later is harmless. The middle generation stays small, because a collection stops
+the event loop.
 """
 _log = logging.getLogger("neuro.server")
 

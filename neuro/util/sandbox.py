@@ -1,4 +1,4 @@
-"""Starts and confines the processes that handle untrusted input: image worker and file server.
+"""Starts and confines the processes that handle untrusted input: workers and file servers.
 
 The sandbox is a seccomp allow list with resource limits, plus Landlock for a process that reads
 files. It needs no privileges and no namespaces, so it also works in a container and in a hardened
@@ -56,6 +56,7 @@ _ALLOWED: Final = {
     "sched_getaffinity": (204, 123),
     "sched_yield": (24, 124),
     "set_robust_list": (273, 99),
+    "setitimer": (38, 103),
     "write": (1, 64),
 }
 _ALLOWED_FOR_FILES: Final = {
@@ -112,7 +113,7 @@ def spawn_worker(
     )
 
 
-def enter_sandbox() -> None:
+def enter_sandbox(memory_bytes_max: int = MEMORY_BYTES_MAX) -> None:
     """Restrict this process for good to computing, and to its three standard descriptors.
 
     Raises:
@@ -120,7 +121,7 @@ def enter_sandbox() -> None:
     """
     os.closerange(3, 1 + max(int(path.name) for path in Path("/proc/self/fd").iterdir()))
     os.nice(_NICENESS)
-    _limit_process()
+    _limit_process(memory_bytes_max)
     _install_filter(_build_filter(os.uname().machine, serves_files=False))
 
 
@@ -136,7 +137,7 @@ def enter_file_sandbox(directory: int) -> None:
         OSError: The sandbox is not available on this host.
     """
     set_capabilities(0)
-    _limit_process()
+    _limit_process(MEMORY_BYTES_MAX)
     try:
         rights = struct.pack("Q", _LANDLOCK_RIGHTS)
         ruleset = call_libc("syscall", _LANDLOCK_CREATE_RULESET, rights, len(rights), 0)
@@ -152,13 +153,13 @@ def enter_file_sandbox(directory: int) -> None:
     _install_filter(_build_filter(os.uname().machine, serves_files=True))
 
 
-def _limit_process() -> None:
+def _limit_process(memory_bytes_max: int) -> None:
     # seccomp(2) could cover existing threads, but systemd's `@system-service` allows only prctl(2).
     if len(list(Path("/proc/self/task").iterdir())) != 1:
         raise OSError("a thread was started outside the sandbox")
     with contextlib.suppress(OSError):  # Without memory, the kernel should kill this, not the node.
         Path("/proc/self/oom_score_adj").write_text("1000")
-    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    resource.setrlimit(resource.RLIMIT_DATA, (memory_bytes_max, memory_bytes_max))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     prctl(Prctl.SET_PDEATHSIG, signal.SIGKILL)
     prctl(Prctl.SET_NO_NEW_PRIVS, 1)

@@ -1,4 +1,4 @@
-"""Helpers for long-running asyncio tasks: restart after a failure, and waiting without polling.
+"""Helpers for long-running asyncio tasks: restarts, time slices, and waiting without polling.
 
 A loop that died silently would leave a node that looks healthy but has stopped part of its work.
 """
@@ -9,10 +9,11 @@ import asyncio
 import contextlib
 import logging
 import math
+from time import thread_time
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterable
 
 _log = logging.getLogger("neuro")
 _T = TypeVar("_T")
@@ -23,6 +24,10 @@ IDLE_S: Final = 5.0
 """Longest sleep of a task that waits for changes. It covers the inputs that nothing announces."""
 RESTART_DELAY_S: Final = 1.0
 """Delay before a failed loop restarts, so that a persistent error does not flood the log."""
+SLICE_S: Final = 0.005
+"""CPU time after which a batch of work yields to the event loop. Clients choose the cost of each
+item, so a limit on their number is not enough.
+"""
 
 
 def keep_running(
@@ -33,6 +38,35 @@ def keep_running(
 ) -> asyncio.Task[None]:
     """Start a task that runs `work`, logging any exception and restarting it after a delay."""
     return asyncio.get_running_loop().create_task(_repeat(work, name, restart_delay_s), name=name)
+
+
+class TimeSlice:
+    """The next `SLICE_S` of this thread's CPU time."""
+
+    def __init__(self) -> None:
+        self._until_s = thread_time() + SLICE_S
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the caller must now yield to the event loop."""
+        return thread_time() >= self._until_s
+
+
+async def run_in_slices(
+    steps: Iterable[object], context: contextlib.AbstractContextManager[object] | None = None
+) -> None:
+    """Exhaust `steps`, usually a generator, and yield to the event loop after each `SLICE_S`.
+
+    Args:
+        context: Entered for each slice, such as a CPU budget.
+    """
+    iterator = iter(steps)
+    while True:
+        with context or contextlib.nullcontext():
+            time_slice = TimeSlice()
+            if not any(time_slice.is_over for _ in iterator):
+                return
+        await asyncio.sleep(0)
 
 
 async def finish_in_thread(call: Callable[[], _T]) -> _T:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench import many_sites
+from bench import event_loop, many_sites
 from bench.eviction import run as eviction
 from bench.eviction.workloads import make_workload
 from bench.prediction import log_formats, refresh, run
@@ -27,6 +27,11 @@ def test_eviction_benchmark_finds_fewer_misses_in_larger_caches() -> None:
     workload = make_workload(log_formats.generated().requests)
     small, *_, large = eviction.simulate_cells(workload, "latency", None)
     assert small[0] > large[0] > eviction.replay_in_slab(workload, 64, None)[0]
+
+
+def test_event_loop_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
+    assert event_loop.main(["--tiny", "--only", "long pages", "metrics"]) == 0
+    assert "metrics: " in capsys.readouterr().out
 
 
 def test_many_sites_are_started_and_reloaded(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,6 +15,7 @@ from neuro.engine.access_log_feed import RECORD
 from neuro.engine.cpu_budget import CpuBudget, find_fair_share
 from neuro.engine.settings import PredictionSettings
 from neuro.learning.predictor import Predictor
+from neuro.parsing.parser import Parser
 from tests.support.manual_clock import ManualClock
 from tests.support.navigation import KeyHasher
 
@@ -32,7 +33,7 @@ class Node:
         self.cpu.cores = CORES
         slab: Any = KeyHasher()
         self.predictor = Predictor(
-            PredictionSettings(), slab, self.cpu, lambda key: key[7:8].decode()
+            PredictionSettings(), slab, self.cpu, Parser(self.cpu), lambda key: key[7:8].decode()
         )
         self.predictor.model = SimpleNamespace(refresh=lambda: None)  # type: ignore[assignment]
         self.pages = {site: [self._add(site, page) for page in range(4)] for site in "ab"}
@@ -62,7 +63,7 @@ class Node:
                 for view in views:
                     self.cpu.charge(MODEL_COST_S if view.has_inputs else RULE_COST_S)
                     counts[name]["model" if view.has_inputs else "rule"] += tick >= 60
-            self.predictor.maintain(self.clock.wall_ms() / 1_000)
+            list(self.predictor.maintain(self.clock.wall_ms() / 1_000))
         return counts
 
     def _make_record(self, name: str, number: int) -> bytes:

@@ -73,6 +73,16 @@ def target_of_key(key: bytes, authority: bytes) -> bytes:
     return url_of(key)[key.index(b"://") + 3 + len(authority) :]
 
 
+def to_reference(url: str) -> str:
+    """Return a same-host relative reference to an absolute URL.
+
+    A reference that starts with two slashes would name another host, and any client can request
+    such a path. Browsers treat a backslash as a slash. Source: RFC 3986 section 4.2.
+    """
+    target = url[url.index("/", url.index("://") + 3) :]
+    return f"/.{target}" if target.startswith(("//", "/\\")) else target
+
+
 def both_schemes(start: bytes) -> tuple[bytes, ...]:
     """Expand a cache key prefix to its HTTP and HTTPS forms, so that a purge covers both."""
     scheme, separator, rest = start.partition(b"://")

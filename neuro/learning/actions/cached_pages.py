@@ -9,7 +9,6 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.cache.http_messages import VARIANTS
 from neuro.learning.sessions.object_reader import is_html
 
 if TYPE_CHECKING:
@@ -32,14 +31,6 @@ class CachedPages:
         self._results: dict[tuple[bytes, int], tuple[int, float]] = {}
         self._headers: Headers | None = None
         self._variant = 0
-
-    def has_any_variant(self, key: bytes) -> bool:
-        """Whether a URL has a cached response that is not an error or a redirect."""
-        if (primary := self._slab.acquire(key, touch=False)) is None:
-            return False
-        is_page = bool(primary.flags & VARIANTS) or primary.status == HTTPStatus.OK
-        primary.release()
-        return is_page
 
     def find(self, key: bytes, headers: Headers, now_s: float) -> int:
         """Return the handle of the page that a navigation with these headers would get, or 0."""

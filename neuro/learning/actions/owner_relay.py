@@ -28,9 +28,10 @@ from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError
 from neuro.learning.sessions.access_patterns import Pseudonyms
 from neuro.learning.sessions.variants import BROWSER_HEADERS, HEADER_BYTES_MAX
+from neuro.util.tasks import run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.cpu_budget import CpuBudget
@@ -224,10 +225,11 @@ class OwnerRelay:
         self._balance = self._balance_bytes = 0
         return result
 
-    def flush(self) -> None:
-        """Send the pending messages. One for a peer that is slow to respond waits for its turn."""
-        while self._requested:
+    def flush(self) -> Iterator[None]:
+        """Build the pending messages in steps, and send them. One for a slow peer waits."""
+        for _ in range(len(self._requested)):
             self._pass_hits(*self._requested.popitem())
+            yield
         if self._requests and (peers := self._peers) is not None:
             for node in peers.rank(self._seed, peers.list_peers())[:LEARNING_PEERS_MAX]:
                 requests = self._outgoing[node].requests
@@ -292,20 +294,21 @@ class OwnerRelay:
             text = f"invalid prefetch message: {error}\n".encode()
             exchange.send_bytes(400, Headers(), text, outcome=Outcome.ERROR)
             return
-        with self._cpu:
-            self._apply(message)
+        await run_in_slices(self._apply(message), self._cpu)
         exchange.send_bytes(200, Headers(), b"", outcome=Outcome.BYPASS)
 
-    def _apply(self, message: Message) -> None:
+    def _apply(self, message: Message) -> Iterator[None]:
         for offer in message.offers:
             _add_offer(self._received, offer)
         for request in message.requests:
             self.on_request(request)
+            yield
         for key, requests, size_bytes in message.hits:
             self._balance += requests
             self._balance_bytes += requests * size_bytes
             if handle := self._find_original(key):
                 self._hit_counters.add(handle, requests)
+            yield
 
     def _find_original(self, key: bytes) -> int:
         """Return the handle of this node's object for the key of a peer's copy, or 0."""

@@ -237,36 +237,40 @@ class RefreshAhead:
 
     @property
     def next_due_s(self) -> float:
-        """Earliest time at which `pop_due` has work to do; infinity if nothing is tracked."""
+        """Earliest time at which `examine_next` has work to do; infinity if nothing is tracked."""
         return self._order[0][0] if self._order else inf
 
     def pop_due(self, now_s: float) -> list[DueRefresh]:
-        """Return the objects that are about to expire and are popular enough to revalidate now.
+        """Return the results of `examine_next` for all objects that are due."""
+        found = []
+        while self.next_due_s <= now_s:
+            found.append(self.examine_next(now_s))
+        return [due for due in found if due is not None]
 
-        This also stops tracking objects that are gone or no longer requested. Call it about every
-        0.5 s.
+    def examine_next(self, now_s: float) -> DueRefresh | None:
+        """Return the object at `next_due_s` if it is popular enough to revalidate now.
+
+        This also stops tracking an object that is gone or no longer requested. Call it within about
+        0.5 s of `next_due_s`.
         """
-        due: list[DueRefresh] = []
-        while self._order and self._order[0][0] <= now_s:
-            due_s, _, tracked = heapq.heappop(self._order)
-            if not self._is_current(due_s, tracked):
-                continue
-            state = self._objects.inspect(tracked.handle)
-            if state is not None and state.expires_s > tracked.state.expires_s:
-                self._begin_again(tracked, state, now_s)
-                if self.hits_min and tracked.record is None:
-                    self._drop(tracked)
-            elif state is None or (tracked.is_over and not tracked.periodic_s):
+        due_s, _, tracked = heapq.heappop(self._order)
+        if not self._is_current(due_s, tracked):
+            return None
+        state = self._objects.inspect(tracked.handle)
+        if state is not None and state.expires_s > tracked.state.expires_s:
+            self._begin_again(tracked, state, now_s)
+            if self.hits_min and tracked.record is None:
                 self._drop(tracked)
-            elif tracked.is_watched:
-                self._watch(tracked, now_s)
-            elif tracked.is_over:
-                if self._await_period(tracked, now_s):
-                    deadline_s = now_s + state.ttl_s / 2
-                    due.append(DueRefresh(state.key, tracked.handle, tracked, deadline_s))
-            elif self._end_lifetime(tracked, now_s):
-                due.append(DueRefresh(state.key, tracked.handle, tracked, state.expires_s))
-        return due
+        elif state is None or (tracked.is_over and not tracked.periodic_s):
+            self._drop(tracked)
+        elif tracked.is_watched:
+            self._watch(tracked, now_s)
+        elif tracked.is_over:
+            if self._await_period(tracked, now_s):
+                return DueRefresh(state.key, tracked.handle, tracked, now_s + state.ttl_s / 2)
+        elif self._end_lifetime(tracked, now_s):
+            return DueRefresh(state.key, tracked.handle, tracked, state.expires_s)
+        return None
 
     def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
         """Record that the origin responded to a refresh, and schedule the object's next one.

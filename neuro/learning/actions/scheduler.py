@@ -10,7 +10,6 @@ on a miss.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
@@ -23,9 +22,11 @@ from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.learning.actions.refresh_ahead import RefreshAhead
 from neuro.learning.actions.refresh_candidates import RefreshCandidates
 from neuro.learning.sessions import object_reader
+from neuro.util.tasks import run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    import asyncio
+    from collections.abc import Callable, Iterator
 
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
@@ -43,8 +44,6 @@ _log = logging.getLogger("neuro.edge")
 
 SOURCES: Final = ("next", "model", "subresources", "sequences", "purged")
 """Sources of prefetch candidates. Peers send these names."""
-ITEMS_AT_ONCE: Final = 128
-"""Objects or offers that are examined before yielding to the event loop."""
 TRACKED_OBJECT_BYTES: Final = 2_048
 """Bytes of the prediction tables for each object that refresh-ahead may track."""
 CLIENT_OBJECTS_MAX: Final = 512
@@ -176,24 +175,25 @@ class PrefetchScheduler:
 
     async def tick(self) -> None:
         """Refill the budgets, admit the offers of peers and due refreshes, and start requests."""
-        with self._cpu:
-            self.relay.flush()
-            self._refill_budget()
-            offers, handles = self.relay.pop_offers(), self._hit_counters.take_new()
-        for start in range(0, max(len(offers), len(handles)), ITEMS_AT_ONCE):
-            with self._cpu:
-                for offer in offers[start : start + ITEMS_AT_ONCE]:
-                    self._consider_own(offer)
-                now_s = self._now_s()
-                for handle in handles[start : start + ITEMS_AT_ONCE]:
-                    self._refresh_ahead.track(handle, now_s)
-            await asyncio.sleep(0)
-        with self._cpu:
-            for due in self._refresh_ahead.pop_due(self._now_s()):
+        await run_in_slices(self._tick_in_steps(), self._cpu)
+
+    def _tick_in_steps(self) -> Iterator[None]:
+        yield from self.relay.flush()
+        self._refill_budget()
+        for offer in self.relay.pop_offers():
+            self._consider_own(offer)
+            yield
+        for handle in self._hit_counters.take_new():
+            self._refresh_ahead.track(handle, self._now_s())
+            yield
+        now_s = self._now_s()
+        while self._refresh_ahead.next_due_s <= now_s:
+            due = self._refresh_ahead.examine_next(self._now_s())
+            if due is not None and due.tracked.record is not None:
                 job = RefreshJob(due, self._refresh_ahead, self._objects)
-                if due.tracked.record is not None:
-                    self._enqueue(job, due.key, due.tracked.record.p, due.deadline_s)
-            self._start_ready()
+                self._enqueue(job, due.key, due.tracked.record.p, due.deadline_s)
+            yield
+        self.start_ready()
 
     # ----------------------------------------------------------- candidates
 
@@ -274,7 +274,8 @@ class PrefetchScheduler:
         if rejected is not None:
             self._jobs.pop(rejected.key).cancel()
 
-    def _start_ready(self) -> None:
+    def start_ready(self) -> None:
+        """Start the queued requests that the limits allow now."""
         begun, dropped = self._queue.pop_ready(self._now_s())
         for request in dropped:
             self._jobs.pop(request.key).cancel()
@@ -290,7 +291,7 @@ class PrefetchScheduler:
             # Requests start in groups, because each group costs a pass over the queue.
             was_sent = result.outcome != FetchOutcome.SKIPPED
             if was_sent and not self._is_stopped and self._queue.has_room(request.origin):
-                self._start_ready()
+                self.start_ready()
 
     def _end(self, request: PrefetchRequest, result: FetchResult) -> None:
         job, now_s = self._jobs.pop(request.key), self._now_s()

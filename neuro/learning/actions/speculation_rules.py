@@ -3,6 +3,9 @@
 The rules list predicted pages to prefetch at once, and linked pages to prefetch on hover. All of
 them are public and cached, so a request for one is harmless even if it loses its tag on the way.
 
+The rules must not reveal an unlisted URL. They name only pages that the current page, the visitor's
+earlier pages or the home page link to. Counts and GPT-2 rank these pages, but cannot add any.
+
 A browser requests the rules of a page when it displays it, and not when it only prefetches it. That
 request is therefore the only sign that a prefetch was used. The prefetch is then learned as a page
 view, and its bytes return to the visitor's budget. Unused prefetches are never learned, so a
@@ -24,26 +27,29 @@ import asyncio
 import re
 import struct
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from json.encoder import encode_basestring_ascii
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote_to_bytes
 
 from neuro import native
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.cache.key import to_reference
 from neuro.learning.actions.cached_pages import CachedPages
 from neuro.learning.actions.fetcher import name_of
-from neuro.learning.candidates.html_references import to_reference
+from neuro.util.tasks import keep_running, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
-    from neuro.engine.cpu_budget import Allowance, CpuBudget
+    from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
     from neuro.engine.queries import Query
     from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.learning.candidates.page_reader import Links
     from neuro.learning.predictor import Predictor
     from neuro.native import NextPages, Slab, Url
     from neuro.telemetry.schemas.prediction import SpeculationHints
@@ -60,6 +66,8 @@ DELTA_PROBABILITIES_MIN: Final = (0.02, 0.031, 0.031, 0.031)
 """For each place in the list, the probability of being the next view that a page needs. A wrong
 guess costs less if it is sent as a delta, and if it does not delay a likelier page.
 """
+HOVER_LINKS_MAX: Final = 256
+"""The links of a page that are examined for the hover rule."""
 LINK_BYTES_MAX: Final = 2_048
 """Limit on the hover links of one page, which the browser downloads for each view."""
 BUDGET_BYTES: Final = 128 << 10
@@ -68,6 +76,8 @@ BUDGET_REFILL_US: Final = 600_000_000
 PREFETCH_TTL_US: Final = 300_000_000
 """How long Chromium keeps a prefetched page."""
 HISTORY_MAX: Final = 64
+LINKING_PAGES_MAX: Final = 8
+"""A visitor's last pages, whose links may be named."""
 PREFETCHES_MAX: Final = 16
 """Prefetches that are remembered per address."""
 VISITOR_BYTES: Final = 8_192
@@ -82,6 +92,8 @@ REUSE_S: Final = 10.0
 listed page has expired by then, its prefetch is declined.
 """
 REUSED_MAX: Final = 4_096
+WAITING_MAX: Final = 1_024
+"""Queries that wait until their page is parsed. Further ones are served without its links."""
 MODEL_POLL_S: Final = 0.02
 MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
@@ -108,9 +120,7 @@ class _Visitor:
 class _PageRules:
     """The part of a page's rules that is the same for all visitors with one variant."""
 
-    host: bytes
     headers: Headers
-    probabilities_min: tuple[float, ...]
     hover_rule: str
     until_s: float
     first_body: bytes = b""
@@ -119,14 +129,21 @@ class _PageRules:
     """The total size of the predicted pages in `first_body`."""
 
 
-class _Reply(NamedTuple):
-    """What is known about a query before the model has run."""
+@dataclass(slots=True)
+class _View:
+    """A query, and what is known about its page view so far."""
 
     query: Query
-    rules: _PageRules
+    page: Url
+    history: list[int]
+    """Key hashes of the visitor's pages up to this one."""
+    host: bytes
+    headers: Headers
+    probabilities_min: tuple[float, ...]
     left_bytes: float
-    is_first: bool
-    next_pages: NextPages | None
+    is_scarce: bool
+    rules: _PageRules | None
+    next_pages: NextPages | None = None
 
 
 class SpeculationRules:
@@ -139,9 +156,10 @@ class SpeculationRules:
         predictor: Predictor,
         cpu: CpuBudget,
         clock: Clock,
+        catch_up: Callable[[], Iterator[None]],
     ) -> None:
-        self.catch_up: Callable[[], None] = lambda: None
-        """Called before a batch unless the node is busy, to process the new access records."""
+        """Create the generator. `catch_up` processes the new access records in steps."""
+        self._catch_up = catch_up
         self._slab = slab
         self._fetcher = fetcher
         self._predictor = predictor
@@ -154,11 +172,15 @@ class SpeculationRules:
         """Access records by address and by the hash of their URL, oldest first."""
         self._reused: OrderedDict[tuple[bytes, int], _PageRules] = OrderedDict()
         """By cache key and by the identity of their `headers`, oldest first."""
-        self._queries: list[Query] = []
-        self._replies: list[_Reply] = []
-        self._timer: asyncio.TimerHandle | None = None
+        self._queries: deque[Query] = deque()
+        self._parsed: deque[_View] = deque()
+        """Views whose page has been parsed since their query arrived."""
+        self._waiting: set[Query] = set()
+        """The queries whose page is being parsed."""
+        self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._waits_until_s = 0.0
+        self._is_busy = False
         self._busy_ms = 0
         self._sites: object = None
         self.counts: SpeculationHints = {
@@ -194,7 +216,7 @@ class SpeculationRules:
             query.reply(_NO_RULES)
         else:
             self._queries.append(query)
-            self._schedule(0)
+            self._wake()
 
     def forget_client(self, client: int) -> None:
         """Erase the visitors at an address."""
@@ -206,73 +228,84 @@ class SpeculationRules:
         """Stop reusing rules, which may name a page that was purged, erased or made private."""
         self._reused.clear()
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         """Send empty rules for the queries that are waiting, and for all later ones."""
         self._is_stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
-        for query in (*self._queries, *(each.query for each in self._replies)):
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+        for query in (*self._queries, *self._waiting, *(each.query for each in self._parsed)):
             query.reply(_NO_RULES)
-        self._timer, self._queries, self._replies = None, [], []
 
-    def _schedule(self, pause_s: float) -> None:
-        if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(pause_s, self._flush)
+    def _wake(self) -> None:
+        if not self._is_stopped and (self._task is None or self._task.done()):
+            self._task = keep_running(self._run, "serve speculation rules")
 
-    def _flush(self) -> None:
-        self._timer = None
-        queries, self._queries = self._queries[:BATCH_MAX], self._queries[BATCH_MAX:]
-        replies, self._replies = self._replies, []
-        if self._queries:
-            self._schedule(0)
-        try:
-            with self._cpu:
-                if (sites := self._fetcher.get_sites()) is not self._sites:
-                    self._sites = sites
-                    self.forget_pages()
-                now_ms = self._clock.wall_ms()
-                if len(queries) >= BUSY_BATCH:
-                    self._busy_ms = now_ms
-                is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
-                if not is_busy:
-                    self.catch_up()
-                allowances = [self._cpu.get_allowance(is_protected=each) for each in (False, True)]
-                for query in queries:
-                    if reply := self._prepare(query, now_ms, allowances, is_busy=is_busy):
-                        replies.append(reply)
-                self._complete(replies, now_ms / 1_000)
-        finally:
-            waiting = {each.query for each in self._replies}
-            for query in {*queries, *(each.query for each in replies)} - waiting:
-                query.reply(_NO_RULES)  # This has no effect after another reply.
+    def _resume(self, view: _View) -> None:
+        self._waiting.remove(view.query)
+        self._parsed.append(view)
+        self._wake()
 
-    def _complete(self, replies: list[_Reply], now_s: float) -> None:
-        """Run the model and send the rules, or keep the replies while the model is being loaded."""
-        predictions = [each.next_pages for each in replies if each.next_pages is not None]
-        if self._predictor.model.is_pending(predictions):
+    async def _run(self) -> None:
+        while self._queries or self._parsed:
+            queries = [self._queries.popleft() for _ in range(min(BATCH_MAX, len(self._queries)))]
+            views = [self._parsed.popleft() for _ in range(min(BATCH_MAX, len(self._parsed)))]
+            try:
+                await run_in_slices(self._prepare(queries, views), self._cpu)
+                predictions = [each.next_pages for each in views if each.next_pages is not None]
+                await self._wait_for_model(predictions)
+                await run_in_slices(self._complete(views, predictions), self._cpu)
+            finally:
+                pending = self._waiting.union(each.query for each in self._parsed)
+                for query in {*queries, *(each.query for each in views)} - pending:
+                    query.reply(_NO_RULES)  # This has no effect after another reply.
+            await asyncio.sleep(0)
+
+    def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
+        """Add the views of the queries to `views`, and find the candidates of all, in steps."""
+        now_ms = self._clock.wall_ms()
+        if len(queries) >= BUSY_BATCH:
+            self._busy_ms = now_ms
+        self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
+        if queries and not self._is_busy:
+            yield from self._catch_up()
+        for query in queries:
+            if (view := self._admit(query, now_ms)) and not self._wait_for_links(view):
+                views.append(view)
+            yield
+        for view in views:
+            self._find_candidates(view, now_ms / 1_000)
+            yield
+
+    async def _wait_for_model(self, predictions: list[NextPages]) -> None:
+        while self._predictor.model.is_pending(predictions):
             self._waits_until_s = self._waits_until_s or time.monotonic() + MODEL_WAIT_S
-            if time.monotonic() < self._waits_until_s:
-                self._replies = replies
-                self._schedule(MODEL_POLL_S)
+            if time.monotonic() >= self._waits_until_s:
                 return
-        self._predictor.model.predict(predictions)
-        for reply in replies:
-            self._send(reply, now_s)
+            await asyncio.sleep(MODEL_POLL_S)
 
-    def _prepare(
-        self, query: Query, now_ms: int, allowances: list[Allowance], *, is_busy: bool
-    ) -> _Reply | None:
-        """Record a page view and find its candidates. Returns None if the model has nothing to add.
+    def _complete(self, views: list[_View], predictions: list[NextPages]) -> Iterator[None]:
+        """Run the model and send the rules, in steps."""
+        yield from self._predictor.model.predict_in_steps(predictions)
+        for view in views:
+            self._send(view, self._clock.wall_ms() / 1_000)
+            yield
 
-        Args:
-            allowances: Those of the other sites and of the protected ones.
+    def _admit(self, query: Query, now_ms: int) -> _View | None:
+        """Record a page view, and start parsing its page if necessary.
+
+        Returns None if the query gets empty rules, or has been served with reused ones.
         """
         predictor, request, now_s = self._predictor, query.request, now_ms / 1_000
         host, _, target = request.key.partition(RULES_PATH)
         key, (client, visitor_id) = host + _unquote(target), _QUERY.unpack(query.payload)
         page = predictor.objects.find(key)
-        allowance = allowances[page is not None and page.site.is_protected]
-        if not target.startswith(b"%2F") or not predictor.admit_query(client, page, allowance):
+        links = None if page is None else predictor.documents.get_links(page)
+        allowance = self._cpu.get_allowance(is_protected=bool(page and page.site.is_protected))
+        link_count = None if links is None else min(links.count, HOVER_LINKS_MAX)
+        if not target.startswith(b"%2F") or not predictor.navigation.admit_query(
+            client, page, link_count, allowance, time.time()
+        ):
             return None
         visitor = self._record_view(client, visitor_id, key, now_ms * 1_000)
         site, left_bytes = self._fetcher.find_public_site(key), BUDGET_BYTES - visitor.spent_bytes
@@ -282,28 +315,63 @@ class SpeculationRules:
         headers = variants.predict_navigation(name_of(site), variant, request.headers)
         if headers is None:
             return None
-        rules = self._reused.get((key, id(headers))) if is_busy else None
-        if rules is None or not 0 < rules.until_s - now_s <= REUSE_S:
-            page, links = self._find_links(key, page, headers, now_s, allowance.is_scarce)
-            takes_deltas = site.rules.config.predictive_delivery
-            minimums = DELTA_PROBABILITIES_MIN if takes_deltas else PROBABILITIES_MIN
-            hover_rule = _encode_rule(links, "moderate")
-            rules = _PageRules(host + b"/", headers, minimums, hover_rule, now_s + REUSE_S)
-            if is_busy and page is not None:
-                self._remember(key, rules, now_s)
-        if page is None or not predictor.is_enabled:
-            return _Reply(query, rules, left_bytes, False, None)
+        if links is None:
+            page = self._read_page(key, page, headers, now_s, is_scarce=allowance.is_scarce)
+        if page is None:
+            return None
         if visitor_id == client:
             visitor.history = [page.key_hash]
         elif page.key_hash not in visitor.history[-1:]:
             visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
+        rules = self._find_reusable(key, headers, now_s) if links is not None else None
         is_first = len(visitor.history) == 1
-        if is_first and rules.first_body and rules.first_bytes <= left_bytes:
+        if rules and is_first and rules.first_body and rules.first_bytes <= left_bytes:
             self.counts["rules"] += rules.first_bytes > 0
             query.reply(rules.first_body)
             return None
-        next_pages = predictor.navigation.predict_pages(visitor.history, not allowance.is_scarce)
-        return _Reply(query, rules, left_bytes, is_first, next_pages)
+        takes_deltas = site.rules.config.predictive_delivery
+        minimums = DELTA_PROBABILITIES_MIN if takes_deltas else PROBABILITIES_MIN
+        history, is_scarce = visitor.history.copy(), allowance.is_scarce
+        return _View(query, page, history, host, headers, minimums, left_bytes, is_scarce, rules)
+
+    def _read_page(
+        self, key: bytes, page: Url | None, headers: Headers, now_s: float, *, is_scarce: bool
+    ) -> Url | None:
+        """Return a page without current links, and start to read them from its cached version."""
+        if (page or not is_scarce) and (handle := self._cached.find(key, headers, now_s)):
+            page = page or self._predictor.objects.read(handle)
+            if page is None or not page.key:
+                return None
+            self._predictor.documents.parse(page, handle, was_served=False, may_queue=not is_scarce)
+        return page
+
+    def _wait_for_links(self, view: _View) -> bool:
+        """Let a view wait if its page is being parsed, and return whether it does."""
+        documents = self._predictor.documents
+        if len(self._waiting) >= WAITING_MAX or documents.get_links(view.page) is not None:
+            return False
+        if documents.call_when_parsed(view.page, partial(self._resume, view)):
+            self._waiting.add(view.query)
+        return view.query in self._waiting
+
+    def _find_candidates(self, view: _View, now_s: float) -> None:
+        predictor = self._predictor
+        if view.rules is None:
+            links = predictor.documents.get_links(view.page)
+            references = self._find_hover_links(links, view.headers, now_s) if links else []
+            hover_rule = _encode_rule(references, "moderate")
+            view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
+            if self._is_busy and links:
+                self._remember(view.page.key, view.rules, now_s)
+        if predictor.is_enabled:
+            view.next_pages = predictor.navigation.predict_pages(view.history, not view.is_scarce)
+
+    def _find_reusable(self, key: bytes, headers: Headers, now_s: float) -> _PageRules | None:
+        if (sites := self._fetcher.get_sites()) is not self._sites:
+            self._sites = sites
+            self.forget_pages()
+        rules = self._reused.get((key, id(headers))) if self._is_busy else None
+        return rules if rules and 0 < rules.until_s - now_s <= REUSE_S else None
 
     def _remember(self, key: bytes, rules: _PageRules, now_s: float) -> None:
         reused = self._reused
@@ -350,23 +418,13 @@ class SpeculationRules:
             self.counts["used"] += 1
             self.counts["used_bytes"] += size_bytes
 
-    def _find_links(
-        self, key: bytes, page: Url | None, headers: Headers, now_s: float, is_scarce: bool
-    ) -> tuple[Url | None, list[str]]:
-        """Return the page, and the references of its links to cached pages in document order.
+    def _find_hover_links(self, links: Links, headers: Headers, now_s: float) -> list[str]:
+        """Return the references of the links to cached pages, in document order.
 
         The table of counts gets to know these pages, even if only bots have requested them.
         """
-        objects, documents = self._predictor.objects, self._predictor.documents
-        links = None if page is None else documents.get_links(page)
-        if page is not None and links and not self._cached.has_any_variant(key):
-            documents.forget_links(page)  # The page may have been withdrawn.
-            return page, []
-        if links is None and not is_scarce and (handle := self._cached.find(key, headers, now_s)):
-            page = page or objects.read(handle)
-            links = documents.read_links(page, handle) if page else None
-        references, size_bytes = [], 0
-        for link in links or ():
+        objects, references, size_bytes = self._predictor.objects, [], 0
+        for link in links.list_first(HOVER_LINKS_MAX):
             if handle := self._cached.find(link, headers, now_s):
                 reference = to_reference(link.decode("latin-1"))
                 if (size_bytes := size_bytes + len(reference)) > LINK_BYTES_MAX:
@@ -374,30 +432,46 @@ class SpeculationRules:
                 references.append(reference)
                 if objects.find(link) is None:
                     objects.read(handle)
-        return page, references
+        return references
 
-    def _send(self, reply: _Reply, now_s: float) -> None:
-        """Reply with the likely next pages that are cached and together within the budget.
+    def _list_findable(self, view: _View) -> list[Links]:
+        """Return the current links of a visitor's last pages and of the home page."""
+        predictor = self._predictor
+        visited = map(predictor.navigation.urls.find, view.history[::-1][:LINKING_PAGES_MAX])
+        return [
+            links
+            for page in dict.fromkeys((*visited, predictor.objects.find(view.host + b"/")))
+            if page is not None
+            and (links := predictor.documents.get_links(page))
+            and self._fetcher.find_public_site(page.key)
+        ]
+
+    def _send(self, view: _View, now_s: float) -> None:
+        """Reply with the likely next pages that are linked, cached and together within the budget.
 
         They count with their full size, because the browser may not accept a delta.
         """
-        rules, predicted, size_bytes = reply.rules, list[str](), 0
-        minimums = rules.probabilities_min
-        for url, p in reply.next_pages.rank(minimums[0]) if reply.next_pages else ():
+        assert view.rules is not None
+        minimums, predicted, size_bytes = view.probabilities_min, list[str](), 0
+        ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
+        findable = self._list_findable(view) if ranked else []
+        for url, p in ranked:
             if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
                 break
-            is_allowed = size_bytes + url.size_bytes <= reply.left_bytes and url.key.startswith(
-                rules.host
-            )
-            if is_allowed and self._cached.find(url.key, rules.headers, now_s):
+            if (
+                size_bytes + url.size_bytes <= view.left_bytes
+                and url.key.startswith(view.host + b"/")
+                and any(url.key in links for links in findable)
+                and self._cached.find(url.key, view.headers, now_s)
+            ):
                 predicted.append(to_reference(url.key.decode("latin-1")))
                 size_bytes += max(1, url.size_bytes)
         self.counts["rules"] += bool(predicted)
-        lists = filter(None, (_encode_rule(predicted, "immediate"), rules.hover_rule))
+        lists = filter(None, (_encode_rule(predicted, "immediate"), view.rules.hover_rule))
         body = b'{"prefetch":[%b]}' % ",".join(lists).encode("ascii")
-        if reply.is_first and reply.left_bytes == BUDGET_BYTES:
-            rules.first_body, rules.first_bytes = body, size_bytes
-        reply.query.reply(body)
+        if len(view.history) == 1 and view.left_bytes == BUDGET_BYTES:
+            view.rules.first_body, view.rules.first_bytes = body, size_bytes
+        view.query.reply(body)
 
 
 def _encode_rule(urls: list[str], eagerness: str) -> str:

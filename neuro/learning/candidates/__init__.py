@@ -1,6 +1,6 @@
 """Stage 3 of prediction: the URLs that clients may request next.
 
 `neuro.native.Navigation` derives candidates from the counts and from links. `page_reader` supplies
-those links, and finds subresources with `html_references`. `sequences` predicts the next segment
+those links and the subresources, which `neuro.parsing` finds. `sequences` predicts the next segment
 or numbered page, and `purged_pages` selects the pages to fetch again after a purge.
 """

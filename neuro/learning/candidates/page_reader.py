@@ -8,63 +8,107 @@ document that names it.
 from __future__ import annotations
 
 from collections import OrderedDict
-from itertools import islice
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
-
-import msgpack
 
 from neuro.engine.cache import EntryMalformed, EntryMeta
+from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
-from neuro.learning.candidates.content_decoding import decode_start
-from neuro.learning.candidates.html_references import (
-    HTML_BYTES_MAX,
-    find_anchors,
-    find_next,
-    find_subresources,
-)
 from neuro.learning.candidates.sequences import (
     SequencePredictor,
     is_manifest,
     is_numbered,
     is_segment,
-    read_manifest,
 )
 from neuro.learning.sessions.object_reader import is_html
 from neuro.learning.sessions.variants import is_public_variant
+from neuro.parsing.references import DOCUMENT_BYTES_MAX, Document
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.learning.sessions.object_reader import ObjectReader
     from neuro.native import Object, Slab, Url, UrlTable
+    from neuro.parsing.parser import Parser
+    from neuro.parsing.references import References
 
-LINKED_BYTES_MAX: Final = 256 << 10
-"""Bytes of HTML scanned for links. Inline styles often fill the first 64 KiB of a page."""
-ANCHORS_MAX: Final = 256
-LINK_BYTES_MAX: Final = 1_024
 NEW_SUBRESOURCES_MAX: Final = 512
 KNOWN_VISITS: Final = 4
 LINK_MEMORY_SHARE: Final = 1 / 6
 """Memory for the links of recent pages as text, relative to that of the counts."""
-_PAGE_OVERHEAD_BYTES: Final = 144
+_PAGE_OVERHEAD_BYTES: Final = 400
+
+
+@dataclass(slots=True)
+class _Version:
+    """The content of a document, and the cached object in which it was seen last."""
+
+    digest: int
+    handle: int
+    was_served: bool
+
+
+@dataclass(slots=True)
+class _Job:
+    """A document that has been passed to the parser, and the functions to call afterward."""
+
+    version: _Version
+    callbacks: list[Callable[[], None]] = field(default_factory=list)
+
+
+class Links:
+    """The cache keys that one version of a page links to, in document order."""
+
+    __slots__ = ("_origin", "_targets", "version")
+
+    def __init__(self, page_key: bytes, keys: list[bytes], version: _Version) -> None:
+        self.version = version
+        self._origin = page_key[: page_key.index(b"/", len(b"https://"))]
+        self._targets = b" %b " % b" ".join(key.removeprefix(self._origin) for key in keys)
+
+    def __contains__(self, key: bytes) -> bool:
+        target = key.removeprefix(self._origin)
+        return target.startswith(b"/") and b" " not in target and b" %b " % target in self._targets
+
+    @property
+    def count(self) -> int:
+        """The number of links."""
+        return self._targets.count(b" /")
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the links take, including their entry in a table."""
+        return len(self._targets) + _PAGE_OVERHEAD_BYTES
+
+    def list_first(self, count: int) -> list[bytes]:
+        """Return the first `count` keys."""
+        return [self._origin + each for each in self._targets.split(None, count)[:count]]
 
 
 class PageReader:
-    """Parser of cached documents, which remembers the links of recent pages."""
+    """Passes cached documents to the parser, and remembers the links of recent pages."""
 
     def __init__(
-        self, slab: Slab, urls: UrlTable, objects: ObjectReader, excluded: tuple[str, ...]
+        self,
+        slab: Slab,
+        urls: UrlTable,
+        objects: ObjectReader,
+        parser: Parser,
+        excluded: tuple[str, ...],
     ) -> None:
         self.sequences = SequencePredictor()
         self._slab = slab
         self._urls = urls
         self._objects = objects
+        self._parser = parser
         self._excluded = excluded
         self._new_subresources: list[str] = []
-        self._links: OrderedDict[bytes, bytes] = OrderedDict()  # MessagePack arrays.
+        self._jobs: dict[bytes, _Job] = {}  # The newest one of each key.
+        self._links: OrderedDict[bytes, Links] = OrderedDict()
         self._link_bytes = 0
-        self._packer = msgpack.Packer(buf_size=LINK_BYTES_MAX)
 
     def classify(self, url: Url, header_lines: bytes) -> None:
         """Mark what a newly cached object of a URL needs, before the URL is updated from it."""
@@ -73,51 +117,49 @@ class PageReader:
             url.is_numbered = is_numbered(url.key.decode("latin-1"))
             url.has_successor |= is_segment(url.key)
 
-    def parse(self, url: Url, handle: int, *, was_served: bool = True) -> None:
-        """Parse a cached page or manifest, unless it would have to be read from disk.
+    def parse(self, url: Url, handle: int, *, was_served: bool, may_queue: bool = True) -> None:
+        """Start parsing a cached page or manifest, unless it would have to be read from disk.
 
         Args:
             was_served: Whether a client received the object. If not, only subresources that several
                 clients have requested are queued.
+            may_queue: If false, the known links are only confirmed if the page is unchanged.
         """
-        if (document := self._read(handle)) is None:
+        if (document := self._read(url, handle)) is None:
             return
-        (headers, text), name = document, url.key.decode("latin-1")
-        links = [value.decode("latin-1") for value in headers.get_all(b"link")]
-        url.needs_parsing, checksum = not was_served, crc32(text, hash(tuple(links)) % 2**32)
-        # The counts know the subresources of a popular page that has not changed.
-        if checksum == url.checksum and url.visits >= KNOWN_VISITS and url.key in self._links:
-            return
-        url.checksum = checksum * was_served
-        if not is_html(headers.to_bytes()):
-            self._add_chains(url, read_manifest(name, text[:HTML_BYTES_MAX]))
-            return
-        self._set_links(url, text)
-        if was_served and (following := find_next(name, links, text[:HTML_BYTES_MAX])):
-            self._add_chains(url, [[name, following]])
-        for subresource in find_subresources(name, links, text):
-            key = subresource.encode("latin-1")
-            is_known = (known := self._objects.find(key)) is not None and known.is_shared
-            is_allowed = is_known or (was_served and not find_secret(key, self._excluded))
-            if is_allowed and len(self._new_subresources) < NEW_SUBRESOURCES_MAX:
-                self._new_subresources.append(subresource)
+        url.needs_parsing &= not was_served
+        version = _Version(hash(document), handle, was_served)
+        if (links := self._links.get(url.key)) and links.version.digest == version.digest:
+            links.version.handle = handle
+            # The counts know the subresources of a popular page that has not changed.
+            if links.version.was_served and url.visits >= KNOWN_VISITS:
+                return
+        previous = self._jobs.get(url.key)
+        if previous is not None and previous.version.digest == version.digest:
+            previous.version.handle = handle
+            previous.version.was_served |= was_served
+        elif may_queue:
+            job = self._jobs[url.key] = _Job(version, previous.callbacks if previous else [])
+            finish = partial(self._finish, url, job, is_html=document.is_html)
+            self._parser.submit(self._objects.name_site(url.key), document, finish)
 
-    def get_links(self, page: Url) -> tuple[bytes, ...] | None:
-        """Return the cache keys of a page's links in document order, or None if not remembered."""
-        if (packed := self._links.get(page.key)) is None:
+    def call_when_parsed(self, url: Url, callback: Callable[[], None]) -> bool:
+        """Call a function when parsing ends or fails. Returns False if it is not in progress."""
+        if (job := self._jobs.get(url.key)) is not None:
+            job.callbacks.append(callback)
+        return job is not None
+
+    def get_links(self, page: Url) -> Links | None:
+        """Return the links of a page, or None unless they are from an object that is still cached.
+
+        A page that was edited, purged or withdrawn therefore loses its links at once.
+        """
+        if (links := self._links.get(page.key)) is None or not self._is_cached(
+            links.version.handle
+        ):
             return None
         self._links.move_to_end(page.key)
-        return tuple(msgpack.unpackb(packed))
-
-    def read_links(self, page: Url, handle: int) -> tuple[bytes, ...]:
-        """Like `get_links`, but read them from a cached version of the page."""
-        document = self._read(handle)
-        return () if document is None or not document[0] else self._set_links(page, document[1])
-
-    def forget_links(self, page: Url) -> None:
-        """Stop predicting from the links of a page."""
-        self._urls.set_links(page, [])
-        self._drop_links(page.key)
+        return links
 
     def pop_new_subresources(self) -> list[str]:
         """Return and clear the subresource URLs discovered since the last call."""
@@ -130,56 +172,83 @@ class PageReader:
         for key in [key for key in self._links if key.startswith(prefixes)]:
             self._drop_links(key)
 
-    def _read(self, handle: int) -> tuple[Headers, bytes] | None:
+    def _is_cached(self, handle: int) -> bool:
+        if (pinned := self._slab.pin(handle)) is None:
+            return False
+        # Only a lookup applies the purges of tags and prefixes.
+        current = self._slab.acquire(pinned.key, touch=False)
+        pinned.release()
+        if current is None:
+            return False
+        is_current = current.handle == handle and not current.flags & SOFT_PURGED
+        current.release()
+        return is_current
+
+    def _read(self, url: Url, handle: int) -> Document | None:
         if (pinned := self._slab.pin(handle)) is None:
             return None
         try:
-            if pinned.state != "live" or not is_resident(pinned, 0, LINKED_BYTES_MAX):
+            if pinned.state != "live" or not is_resident(pinned, 0, DOCUMENT_BYTES_MAX):
                 return None
             # What a variant for one client links to may describe that client.
             if not is_public_variant(EntryMeta.from_bytes(pinned.meta)):
-                return Headers(), b""
-            headers, start = (
-                Headers.from_bytes(pinned.headers),
-                read_start(pinned, LINKED_BYTES_MAX),
+                url.needs_parsing = False
+                return None
+            headers = Headers.from_bytes(pinned.headers)
+            return Document(
+                url.key.decode("latin-1"),
+                is_html(pinned.headers),
+                headers.get(b"content-encoding"),
+                tuple(headers.get_all(b"link")),
+                read_start(pinned, DOCUMENT_BYTES_MAX),
             )
         except EntryMalformed:
             return None
         finally:
             pinned.release()
-        coding = headers.get(b"content-encoding")
-        return headers, start and decode_start(start, coding, LINKED_BYTES_MAX)
 
-    def _add_chains(self, url: Url, chains: list[list[str]]) -> None:
-        for chain in chains:
-            self.sequences.add_chain(chain)
-            url.has_successor = True
+    def _finish(self, url: Url, job: _Job, found: References | None, *, is_html: bool) -> None:
+        if self._jobs.get(url.key) is not job:
+            return  # A newer version has taken over the callbacks.
+        del self._jobs[url.key]
+        if found is None:
+            url.needs_parsing = True
+        elif self._objects.find(url.key) is url:  # It may have been erased.
+            if is_html:
+                self._set_links(url, found.links, job.version)
+                self._add_subresources(url, found.subresources, was_served=job.version.was_served)
+            for chain in found.chains if job.version.was_served else ():
+                self.sequences.add_chain(chain)
+                url.has_successor = True
+        for callback in job.callbacks:
+            callback()
 
-    def _set_links(self, page: Url, html: bytes) -> tuple[bytes, ...]:
+    def _add_subresources(self, page: Url, subresources: list[str], *, was_served: bool) -> None:
+        for subresource in subresources[: NEW_SUBRESOURCES_MAX - len(self._new_subresources)]:
+            key = subresource.encode("latin-1")
+            is_known = (known := self._objects.find(key)) is not None and known.is_shared
+            is_allowed = is_known or (was_served and not find_secret(key, self._excluded))
+            if is_allowed and key != page.key:
+                self._new_subresources.append(subresource)
+
+    def _set_links(self, page: Url, urls: list[str], version: _Version) -> None:
         # A link is used as it is written. An ignored parameter might make it an action.
-        anchors = islice(find_anchors(page.key.decode("latin-1"), html), ANCHORS_MAX)
-        keys = (anchor.encode("latin-1") for anchor in dict.fromkeys(anchors) if anchor)
-        links = tuple(key for key in keys if key != page.key and len(key) <= LINK_BYTES_MAX)
-        self._urls.set_links(page, [self._slab.hash(key)[0] for key in links])
+        keys = [key for url in urls if (key := url.encode("latin-1")) != page.key]
+        self._urls.set_links(page, [self._slab.hash(key)[0] for key in keys])
         self._drop_links(page.key)
-        self._links[page.key] = packed = self._packer.pack(links)
-        self._link_bytes += _count_bytes(page.key, packed)
+        self._links[page.key] = links = Links(page.key, keys, version)
+        self._link_bytes += len(page.key) + links.size_bytes
         while self._link_bytes > LINK_MEMORY_SHARE * self._urls.bytes_max:
             self._drop_links(next(iter(self._links)))
-        return links
 
     def _drop_links(self, key: bytes) -> None:
-        if (packed := self._links.pop(key, None)) is not None:
-            self._link_bytes -= _count_bytes(key, packed)
+        if (links := self._links.pop(key, None)) is not None:
+            self._link_bytes -= len(key) + links.size_bytes
 
 
-def read_start(pinned: Object, bytes_max: int = HTML_BYTES_MAX) -> bytes:
+def read_start(pinned: Object, bytes_max: int) -> bytes:
     """Return the first `bytes_max` bytes of a stored body."""
     start = b""
     while piece := pinned.chunk(len(start))[: bytes_max - len(start)]:
         start += piece
     return start
-
-
-def _count_bytes(key: bytes, packed: bytes) -> int:
-    return len(key) + len(packed) + _PAGE_OVERHEAD_BYTES

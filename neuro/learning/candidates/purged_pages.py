@@ -16,6 +16,8 @@ from zlib import crc32
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.engine.cache.purge_rule import Purge, Selector
     from neuro.native import Navigation, Url
 
@@ -55,8 +57,6 @@ class PurgedPages:
         Returns:
             The page, and the probability of a request within its TTL.
         """
-        if self._selectors and abs(now_s - self._purged_s) >= DELAY_S:
-            self._match(now_s)
         while self._purged:
             page = self._purged.pop()
             if self._navigation.urls.find(page.key_hash) is page:  # It may have been erased.
@@ -64,7 +64,10 @@ class PurgedPages:
                 return page, min(-math.expm1(-rate * page.ttl_s), _PROBABILITY_MAX)
         return None
 
-    def _match(self, now_s: float) -> None:
+    def match(self, now_s: float) -> Iterator[None]:
+        """Queue the popular pages that recent purges have removed, in one step per page."""
+        if not self._selectors or abs(now_s - self._purged_s) < DELAY_S:
+            return
         selectors, self._selectors = self._selectors, []
         keys = {key for each in selectors for key in each.urls()}
         keys.update(page.key for page in self._purged)
@@ -79,4 +82,5 @@ class PurgedPages:
                 clients, rate = self._navigation.estimate_client_rate(page, now_s)
                 if clients >= CLIENTS_MIN:
                     rates[page] = rate
+            yield
         self._purged = heapq.nlargest(REFETCHED_MAX, rates, key=rates.__getitem__)[::-1]

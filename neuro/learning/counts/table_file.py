@@ -12,16 +12,18 @@ import asyncio
 import io
 import logging
 import zlib
+from collections import defaultdict
 from functools import partial
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
 from neuro.engine.storage.atomic_files import replacing_file
-from neuro.util.tasks import finish_in_thread
+from neuro.util.tasks import finish_in_thread, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
     from neuro.learning.sessions.object_reader import ObjectReader
@@ -111,7 +113,7 @@ class TableFile:
         """Write in a thread, which has the event loop encode each step. Return the size."""
         loop, urls = asyncio.get_running_loop(), self._urls.list_shared()
         if len(urls) > URLS_MAX:
-            urls = sorted(urls, key=lambda url: -url.visits)[:URLS_MAX]
+            urls = await _select_most_visited(urls)
         if not urls and not await asyncio.to_thread(file.exists):
             return 0
         steps = (
@@ -137,10 +139,7 @@ class TableFile:
                 io.BytesIO(body), max_array_len=_ITEMS_MAX, max_buffer_size=BYTES_MAX
             )
             try:
-                for count, row in enumerate(rows, 1):
-                    restore(row, by_saved_id)
-                    if count % URLS_AT_ONCE == 0:
-                        await asyncio.sleep(0)
+                await run_in_slices(restore(row, by_saved_id) for row in rows)
             except (TypeError, LookupError, OverflowError, msgpack.UnpackException) as error:
                 raise ValueError("malformed row") from error
 
@@ -160,6 +159,20 @@ class TableFile:
         *_, url_id, _, relations = row
         if url_id in by_saved_id:
             self._urls.restore_counts(by_saved_id[url_id], relations, by_saved_id)
+
+
+async def _select_most_visited(urls: list[Url]) -> list[Url]:
+    """Return `URLS_MAX` of the URLs. One sort of a large table would delay the event loop."""
+    by_visits = defaultdict[int, list["Url"]](list)
+
+    def group() -> Iterator[None]:
+        for url in urls:
+            by_visits[url.visits].append(url)
+            yield
+
+    await run_in_slices(group())
+    groups = (by_visits[visits] for visits in sorted(by_visits, reverse=True))
+    return list(islice(chain.from_iterable(groups), URLS_MAX))
 
 
 def _make_header(checksum: int) -> bytes:

@@ -13,12 +13,14 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from neuro.learning.gpt.inference import OnnxModel
+from neuro.learning.gpt.inference import BATCH_MAX, OnnxModel
 from neuro.learning.gpt.model_file import ModelInvalid, decode_model, read_pretrained
 from neuro.util.linux_process import trim_heap
 from neuro.util.ml_runtime_loader import MlUnavailable, explain_missing
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.learning.gpt.model_store import ModelStore
     from neuro.native import NextPages
     from neuro.telemetry.schemas.prediction import LoadedModel
@@ -70,6 +72,12 @@ class ActiveModel:
                 self._rejected, self._check_s, self._retry_s = str(error), 0, 0
         self.views += sum(bool(each.urls) for each in predictions)
         self.model_views += sum(each.is_from_model for each in predictions)
+
+    def predict_in_steps(self, predictions: list[NextPages]) -> Iterator[None]:
+        """Like `predict`, but yield after each run of the model."""
+        for start in range(0, len(predictions), BATCH_MAX):
+            self.predict(predictions[start : start + BATCH_MAX])
+            yield
 
     def refresh(self) -> None:
         """Start loading in the background if the selection may have changed. Call it regularly."""

@@ -20,9 +20,11 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.cluster.metadata.access_patterns import CLIENT_ID_BYTES, TICKS_PER_S, AccessPattern
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.tasks import keep_running, run_in_slices, sleep_until_tick
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.telemetry.schemas.prediction import PatternSampling
@@ -104,31 +106,39 @@ class PatternPublisher:
             "excluded": dict(self._excluded),
         }
 
-    def collect(self, now_s: float) -> list[AccessPattern]:
+    async def collect(self, now_s: float) -> list[AccessPattern]:
         """Return the patterns of the page views that are due. Each view is returned only once."""
-        self._navigation.end_sessions(now_s)
-        due = list(filter(_count_waiting, self._navigation.pop_ended_sessions()))
-        begun_s = now_s * self._time_scale - EARLY_AGE_S
-        sessions = self._navigation.list_sessions()
-        waiting = [each for each in sessions if _count_waiting(each) and each.first_s <= begun_s]
-        if sum(map(_count_waiting, waiting)) >= EARLY_VIEWS_MIN:
-            due += waiting
-        self._share = min(1.0, VIEWS_MAX / max(1, sum(map(_count_waiting, due))))
         patterns: list[AccessPattern] = []
+        await run_in_slices(self._collect_in_steps(now_s, patterns), self._cpu)
+        self._published_count += len(patterns)
+        return patterns
+
+    def _collect_in_steps(self, now_s: float, patterns: list[AccessPattern]) -> Iterator[None]:
+        while self._navigation.end_sessions(now_s):
+            yield
+        due = list(filter(_count_waiting, self._navigation.pop_ended_sessions()))
+        due_views, begun_s = sum(map(_count_waiting, due)), now_s * self._time_scale - EARLY_AGE_S
+        waiting, waiting_views = [], 0
+        for session in self._navigation.list_sessions():
+            if session.first_s <= begun_s and (count := _count_waiting(session)):
+                waiting.append(session)
+                waiting_views += count
+            yield
+        if waiting_views >= EARLY_VIEWS_MIN:
+            due, due_views = due + waiting, due_views + waiting_views
+        self._share = min(1.0, VIEWS_MAX / max(1, due_views))
         for session in due:
             if not session.is_human:
                 self._excluded["bot"] += 1
             elif session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS:
                 patterns += filter(None, [self._describe(session)])
             session.published_count = session.view_count
-        self._published_count += len(patterns)
-        return patterns
+            yield
 
     async def _run(self) -> None:
         while True:
             await sleep_until_tick(max(1.0, PUBLISH_INTERVAL_S / self._time_scale))
-            with self._cpu:
-                self._patterns.share(self.collect(self._clock.wall_ms() / 1_000))
+            self._patterns.share(await self.collect(self._clock.wall_ms() / 1_000))
 
     def _describe(self, session: native.Session) -> AccessPattern | None:
         """Convert a session's new views to a pattern, or None if too few may be published."""

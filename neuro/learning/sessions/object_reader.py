@@ -57,7 +57,7 @@ class ObjectReader:
         self._slab = slab
         self._urls = urls
         self._excluded = excluded
-        self._name_site = name_site
+        self.name_site = name_site
 
     def find(self, key: bytes) -> Url | None:
         """Return the public URL with this primary cache key, if the table has it."""
@@ -74,9 +74,9 @@ class ObjectReader:
                 return url
             self._urls.remove(url)
         if find_secret(key, self._excluded):
-            return self._urls.add(key_hash, b"", self._name_site(key))
+            return self._urls.add(key_hash, b"", self.name_site(key))
         return self._urls.add(
-            key_hash, key, self._name_site(key), is_document=is_document, is_page=is_page(key)
+            key_hash, key, self.name_site(key), is_document=is_document, is_page=is_page(key)
         )
 
     def read(self, handle: int) -> Url | None:
@@ -96,7 +96,7 @@ class ObjectReader:
         if not url.key:
             url.add_object(handle, 0, expires_s)
             return url
-        variant = self.variants.add(self._name_site(key), meta) if meta and meta.vary_names else 0
+        variant = self.variants.add(self.name_site(key), meta) if meta and meta.vary_names else 0
         url.add_object(handle, variant, expires_s)
         if born_s < url.born_s:  # An older variant.
             return url

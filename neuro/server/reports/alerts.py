@@ -104,6 +104,7 @@ def evaluate_alerts(
         ("cluster", _check_members(status)),
         ("history?kind=5xx&range=hour", _check_error_rate(minutes)),
         ("history", _check_history(status)),
+        ("", _check_parser(status)),
         ("", check_supervisor(status)),
         ("traffic", map(_make_overload_alert, overloaded)),
         *(("origins", _check_origin(origin)) for origin in status["origins"]),
@@ -137,6 +138,15 @@ def _check_failures(status: Status) -> Iterator[Row]:
 def _check_cache(status: Status) -> Iterator[Row]:
     for warning in status["slab"].get("warnings", ()):
         yield "warning", f"{warning['text']}; {warning['fix']}", "neurocache doctor"
+
+
+def _check_parser(status: Status) -> Iterator[Row]:
+    if error := status.get("parser_error"):
+        text = (
+            f"pages get no Early Hints or speculation rules, because the parser worker {error}; "
+            "it needs seccomp and permission to start a process"
+        )
+        yield "warning", text, "neurocache doctor"
 
 
 def _check_history(status: Status) -> Iterator[Row]:

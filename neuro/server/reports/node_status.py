@@ -32,7 +32,7 @@ def describe_status(services: NodeServices) -> Status:
     """Return the `/api/v1/status` document."""
     identity, cluster, monitors = services.identity, services.cluster, services.monitors
     engine, slab = services.edge.stats(), services.store.stats()
-    health = monitors.sampler.health
+    health, prediction = monitors.sampler.health, services.edge.prediction
     origins = health.mark_unreachable(services.edge.upstream_stats())
     reasons = services.readiness.get_unready_reasons()
     started = datetime.fromtimestamp(identity.started_wall_ms / 1_000, UTC)
@@ -49,6 +49,7 @@ def describe_status(services: NodeServices) -> Status:
         "failures": monitors.failures.describe(),
         "access_log_error": services.access_log.error,
         "history_error": services.request_history.error,
+        "parser_error": prediction.parser.error if prediction else None,
         "supervisor": services.describe_supervisor(),
         "edge": {"address": identity.edge_address, **copy_stats(EdgeCounters, engine)},
         "https": services.https.describe(),

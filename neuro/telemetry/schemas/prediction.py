@@ -122,6 +122,17 @@ class LearningCpu(TypedDict):
     sampled: Annotated[float, "Share of the clients of those sites that is processed, 0 to 1"]
 
 
+class Parsing(TypedDict):
+    """The sandboxed worker that parses pages and manifests."""
+
+    results: Annotated[
+        dict[str, int],
+        "Documents that were `parsed`, `dropped` for lack of queue space or CPU time, or that "
+        "`failed`",
+    ]
+    worker_starts: int
+
+
 TrainingState = Literal[
     "collecting", "training", "active", "not_better", "failed", "unavailable", "standby"
 ]
@@ -168,6 +179,7 @@ class Prediction(TypedDict):
     queue: NotRequired[FetchQueue]
     hints: NotRequired[Hints]
     cpu: NotRequired[LearningCpu]
+    parsing: NotRequired[Parsing]
     training: NotRequired[list[Training]]
 
 

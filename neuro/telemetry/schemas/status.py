@@ -202,6 +202,7 @@ class Status(TypedDict):
     failures: NotRequired[Failures | None]
     access_log_error: NotRequired[Annotated[str | None, "Why the access log is not being written"]]
     history_error: NotRequired[Annotated[str | None, "Why the request history is paused"]]
+    parser_error: NotRequired[Annotated[str | None, "Why pages cannot be parsed for prediction"]]
     supervisor: NotRequired[SupervisorState | None]
     edge: Edge
     https: NotRequired[Https | None]

@@ -359,10 +359,14 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         predictor = edge.service.prediction.predictor
         pages = predictor.documents
+        pop_new, pages.pop_new_subresources = pages.pop_new_subresources, list  # Not the pipeline.
         await edge.get(b"/a")  # A non-browser client, which does not count as a user.
         stored = edge.slab.acquire(KEY)
         pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=False)
-        assert pages.pop_new_subresources() == []
-        pages.parse(predictor.objects.read(stored.handle), stored.handle)
-        assert pages.pop_new_subresources() == ["http://site.test/b.png"]
+        assert await edge.service.prediction.parser.wait_until_idle(60)
+        assert pages.get_links(predictor.objects.find(KEY)) is not None
+        assert pop_new() == []
+        pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=True)
+        assert await edge.service.prediction.parser.wait_until_idle(60)
+        assert pop_new() == ["http://site.test/b.png"]
         stored.release()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import msgpack
@@ -51,7 +52,7 @@ def publish(site: Visitors, now_s: float = 10 * GAP_S) -> list[list[str]]:
 
 def collect(site: Visitors, now_s: float) -> list[AccessPattern]:
     unused: Any = None
-    return PatternPublisher(site.navigation, unused, unused, unused).collect(now_s)
+    return asyncio.run(PatternPublisher(site.navigation, unused, unused, unused).collect(now_s))
 
 
 def test_session_is_published_once_after_the_idle_gap() -> None:

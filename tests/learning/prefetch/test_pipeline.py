@@ -14,10 +14,12 @@ from urllib.parse import quote
 import httpx
 import pytest
 
+from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.sessions.variants import find_selecting_headers
+from neuro.purge.log import LocalPurgeLog
 from tests.support.edge import poll_until
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
@@ -136,13 +138,14 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
 ) -> None:
     """The page after /hub is determined by the one before it."""
     topics = "abcdef"
+    html = "".join(f"<a href=/out-{topic}></a>" for topic in topics).encode()
     for path in ("/hub", *(f"/{kind}-{topic}" for topic in topics for kind in ("in", "out"))):
-        origin.gives(path.encode(), b"page", *PAGE)
+        origin.gives(path.encode(), html, *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         for address, topic in enumerate(topics * 4, 1):
             await view(edge, address, f"/in-{topic}", "/hub", f"/out-{topic}")
         # Without new counts, the rules can change only with the history that they use.
-        edge.service.prediction.predictor.read_records = lambda _: None
+        edge.service.prediction.predictor.read_records = lambda *_, **__: None
         without_history = await view(edge, 99, "/hub")
         for address, topic in enumerate(topics, 100):
             async with open_browser(edge, address) as browser:
@@ -170,10 +173,12 @@ async def test_rules_never_depend_on_another_visitor_at_the_same_address(
 async def test_prediction_uses_the_visitors_own_variant(
     origin: Any, start_edge: Any, rules: str, vary: bytes, name: str, values: tuple[str, str]
 ) -> None:
+    origin.gives(b"/", b"<a href=/b>", *PAGE)
     for path in (b"/a", b"/b"):
         origin.gives(path, b"page", *PAGE, b"Vary: " + vary)
     first, second = ({name: value} for value in values)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE + rules)) as edge:
+        await view(edge, 50, "/")
         for address in range(1, 9):
             await view(edge, address, "/a", "/b", **first)
         assert await view(edge, 10, "/a", **first) == ["/b"]
@@ -189,10 +194,11 @@ async def test_hand_rule_predicts_while_cpu_time_is_scarce(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scarce = Allowance(has_spare=False, is_scarce=True)
-    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: scarce)
     for path in (b"/a", b"/b"):
-        origin.gives(path, b"page", *PAGE)
+        origin.gives(path, b"<a href=/b>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        assert await view(edge, 9, "/a") == []  # This parses the page, but has no candidate.
+        monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: scarce)
         await asyncio.gather(*(view(edge, address, "/a", "/b") for address in (1, 2, 3)))
         assert await view(edge, 4, "/a") == ["/b"]
         await edge.get(b"/a", AGENT)
@@ -267,6 +273,69 @@ async def test_links_of_a_withdrawn_page_are_not_used(origin: Any, start_edge: A
             assert "/draft" in (await browser.client.get("/.neurocache/next/%2Fa")).text
             edge.slab.delete(b"http://site.test/a")
             assert "/draft" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
+
+
+UNLISTED = ("/s/Qx7mK2pL9vRt4Zw", "/about?chosen=1")
+
+
+@pytest.mark.parametrize("unlisted", UNLISTED)
+async def test_counts_add_no_page_that_is_not_linked(
+    origin: Any, start_edge: Any, unlisted: str
+) -> None:
+    """Many readers open the page from a mail, right after a public one."""
+    for path in ("/", "/about", UNLISTED[0]):
+        origin.gives(
+            path.encode(), b"<a href=/about></a><!-- <a href=%b> -->" % unlisted.encode(), *PAGE
+        )
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 21):
+            await view(edge, address, "/", unlisted if address % 2 else "/about")
+        predictor = edge.service.prediction.predictor
+        home = predictor.objects.find(b"http://site.test/")
+        ranked = predictor.navigation.predict_pages([home.key_hash], False).rank(0.1)
+        assert b"http://site.test" + unlisted.encode() in [url.key for url, _ in ranked]
+        assert await view(edge, 99, "/") == ["/about"]
+        assert unlisted not in await view(edge, 98, "/", "/about")
+
+
+@pytest.mark.parametrize("linking", ["/", "/list", "/a"])
+@pytest.mark.parametrize("change", ["edit", "purge"])
+async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
+    origin: Any, start_edge: Any, tmp_path: Path, linking: str, change: str
+) -> None:
+    menu = b"".join(b"<a href=/menu/%d></a>" % number for number in range(500))
+    for path in ("/", "/list", "/a", "/b"):
+        html = menu + b"<a href=/b>" * (path == linking)
+        origin.gives(path.encode(), html, *PAGE, b"Surrogate-Key: " + path.encode())
+    rules, log = read_site(SITE), LocalPurgeLog(tmp_path / "purges")
+    async with start_edge(origin.url, prediction=GENEROUS, rules=rules, purge_log=log) as edge:
+        await view(edge, 50, "/")
+        for address in range(1, 9):
+            await view(edge, address, "/list", "/a", "/b")
+        assert await view(edge, 10, "/list", "/a") == ["/b"]
+        assert ("/b" in await view(edge, 11, "/a")) == (linking != "/list")
+        origin.gives(linking.encode(), menu, *PAGE)
+        if change == "purge":
+            await edge.service.purger.purge(
+                [parse_selector("tag", linking)], is_soft=False, actor=""
+            )
+        else:
+            await edge.request(b"POST", linking.encode())
+            await edge.get(linking.encode(), b"User-Agent: Googlebot")
+        assert "/b" not in await view(edge, 12, "/list", "/a")
+    log.close()
+
+
+async def test_parser_worker_starts_with_the_first_page_view(origin: Any, start_edge: Any) -> None:
+    origin.gives(b"/a.js", b"<a href=/b>", PAGE[1])
+    origin.gives(b"/a", b"<a href=/b>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        describe = edge.service.prediction.describe
+        await edge.get(b"/a.js", AGENT)
+        await poll_until(lambda: describe()["requests"]["learned"])
+        assert describe()["parsing"]["worker_starts"] == 0
+        await view(edge, 1, "/a")
+        assert describe()["parsing"]["worker_starts"] == 1
 
 
 @pytest.mark.parametrize("name", [b"x-api-key", b"x-auth-token", b"x-user", b"authorization"])

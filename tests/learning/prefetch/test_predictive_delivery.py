@@ -18,11 +18,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.engine.cpu_budget import Allowance, CpuBudget
-from neuro.learning.candidates.html_references import find_anchors, find_preloads
 from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import poll_until
 from tests.support.http2_client import get_over_http2
+from tests.support.parsing import parse_page
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import read_site
@@ -59,6 +59,7 @@ async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
 async def get_hints(edge: Any, visitor: int, *lines: bytes) -> list[bytes]:
     """Navigate to /page, and return the targets of the 103 response."""
     await poll_until(lambda: edge.begun_count == 0)  # This also delivers the previous sample.
+    assert await edge.service.prediction.parser.wait_until_idle(60)
     head = (AGENT, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip", *lines)
     hints, _ = await get_over_http2(edge, b"/page", *head, address=f"127.{visitor}.0.1")
     return [link[1 : link.index(b">")] for link in hints]
@@ -110,14 +111,14 @@ async def cache_linked_pages(origin: Any, edge: Any) -> None:
     ],
 )
 def test_preload_matches_the_request_of_its_element(element: str, expected: str | None) -> None:
-    found = list(find_preloads("https://site.test/", element.encode()))
+    found = parse_page("https://site.test/", element.encode()).preloads
     assert found == ([("https://site.test/a", f"rel=preload; as={expected}")] if expected else [])
 
 
 @given(st.text(), st.text())
 def test_markup_cannot_break_out_of_a_link_header(target: str, mode: str) -> None:
     html = f'<script src="{target}" crossorigin="{mode}">'.encode()
-    for url, parameters in find_preloads("https://site.test/", html):
+    for url, parameters in parse_page("https://site.test/", html).preloads:
         assert re.fullmatch(r"https://site\.test/[!-;=?-~]*", url)
         assert re.fullmatch(r"[a-z=; -]+", parameters)
 
@@ -244,7 +245,8 @@ async def test_no_rules_for_signed_in_visitors_or_with_save_data(origin: Any, ed
 async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> None:
     shown = b"/caf%C3%A9"
     for page in (b"/a", shown, b"/unused"):
-        origin.gives(page, b"page", HTML, CACHED)
+        html = b"<a href=%b></a><a href=/unused>" % shown if page == b"/a" else b"page"
+        origin.gives(page, html, HTML, CACHED)
         await edge.get(page, b"Accept-Encoding: gzip, deflate, br, zstd")
     for visitor in (1, 2):
         await get(edge, visitor, b"/a")
@@ -252,7 +254,12 @@ async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> 
         for page in (b"/unused", shown):
             await get(edge, visitor, page, *SPECULATIVE)
         await get_rules(edge, visitor, shown)
-    assert await wait_for_prediction(edge, b"/a") == [shown.decode()]
+    assert (await wait_for_prediction(edge, b"/a"))[0] == shown.decode()
+    predictor = edge.service.prediction.predictor
+    clicks = predictor.navigation.urls.list_next_pages(
+        predictor.objects.find(b"http://site.test/a")
+    )
+    assert [url.key for url, _, _ in clicks] == [b"http://site.test" + shown]
     counts = edge.service.prediction.describe()["hints"]
     assert (counts["used"], counts["used_bytes"], counts["prefetched_bytes"]) == (2, 8, 16)
 
@@ -260,7 +267,7 @@ async def test_only_displayed_prefetches_are_learned(origin: Any, edge: Any) -> 
 async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> None:
     for visitor, page in enumerate((b"/internal", b"/internal", b"/b", b"/b"), 1):
         for target in (b"/a", page, b"/b"):
-            origin.gives(target, b"page", HTML, CACHED)
+            origin.gives(target, b"<a href=/internal></a><a href=/b>", HTML, CACHED)
             assert (await get(edge, visitor, target)).status == 200
     assert await wait_for_prediction(edge, b"/a") == ["/b"]
     assert await get_rules(edge, 9, b"/internal") == {}
@@ -269,7 +276,8 @@ async def test_rules_do_not_reveal_restricted_pages(origin: Any, edge: Any) -> N
 async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any, edge: Any) -> None:
     origin.gives(b"/verify", b"", status=b"401 Unauthorized")
     for visitor, page in itertools.product((1, 2), (b"/a", b"/page", b"/b")):
-        origin.gives(page, b"<script src=/a.js></script>", HTML, CACHED)
+        html = b"<script src=/a.js></script><a href=/page></a><a href=/b>"
+        origin.gives(page, html, HTML, CACHED)
         await get(edge, visitor, page)
     assert "/page" in await wait_for_prediction(edge, b"/a")
     assert "/b" in await wait_for_prediction(edge, b"/page")
@@ -335,8 +343,8 @@ async def test_busy_node_reuses_the_links_of_a_page(
 
 @given(st.text(), st.binary())
 def test_anchors_stay_on_the_host_of_their_page(target: str, rest: bytes) -> None:
-    for url in find_anchors("https://site.test/", f'<a href="{target}">'.encode() + rest):
-        assert re.fullmatch(r"(https://site\.test/[!-~]*)?", url)
+    for url in parse_page("https://site.test/", f'<a href="{target}">'.encode() + rest).links:
+        assert re.fullmatch(r"https://site\.test/[!-~]*", url)
 
 
 async def test_service_worker_gets_neither_rules_nor_prefetches(origin: Any, edge: Any) -> None:

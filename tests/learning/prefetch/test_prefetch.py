@@ -14,9 +14,9 @@ import pytest
 from neuro.config.sections.prediction import PatternsConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.cache.key import to_reference
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.learning.actions import prefetch_budget
-from neuro.learning.candidates.html_references import to_reference
 from tests.support.edge import poll_until
 from tests.support.explain import explain
 from tests.support.http2_client import get_over_http2
@@ -107,7 +107,7 @@ async def test_speculation_rules_list_pages_of_several_clients(
 ) -> None:
     lines = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
     for path in (b"/a", b"/b", b"/alone", b"/own"):
-        origin.gives(path, b"page", *lines)
+        origin.gives(path, b"<a href=/b>", *lines)
     site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), speculation_rules=True)
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         for visitor in (1, 2, 3):
@@ -120,8 +120,8 @@ async def test_speculation_rules_list_pages_of_several_clients(
             while b"urls" not in (rules := await edge.get(b"/.neurocache/next/%2Fa", AGENT)).body:
                 await asyncio.sleep(0.05)
     assert rules.get(b"content-type") == b"application/speculationrules+json"
-    (rule,) = json.loads(rules.body)["prefetch"]
-    assert rule["urls"] == ["/b"], "the URL of a single client must not be hinted"
+    for rule in json.loads(rules.body)["prefetch"]:
+        assert rule["urls"] == ["/b"], "the URL of a single client must not be hinted"
 
 
 async def test_subresource_is_prefetched_under_the_shared_key(origin: Any, start_edge: Any) -> None:
@@ -241,6 +241,7 @@ async def test_poisoned_predictor_stays_within_the_budget(
     terms = PrefetchParameters(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
     async with start_edge(origin.url, prediction=PredictionSettings(terms)) as edge:
         predictor = edge.service.prediction.predictor
+        predictor.predict_page_views = tuple
         predictor.pop_candidates = partial(predict_traps, predictor, itertools.cycle(TRAPS))
         requested = own = 0
         async with asyncio.timeout(120):

@@ -12,7 +12,7 @@ import zstandard
 from neuro.cli.ctl.prediction import describe
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import KeyConfig
-from neuro.learning.candidates.content_decoding import decode_start
+from neuro.parsing.content_decoding import decode_start
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import FRESH, TEXT, site
 

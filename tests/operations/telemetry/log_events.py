@@ -44,7 +44,7 @@ COMPONENTS = {
     ),
     "Raft and the KV store": ("neuro/kvstore/",),
     "GeoDNS": ("neuro/dns/",),
-    "Prefetch and policy": ("neuro/learning/",),
+    "Prefetch and policy": ("neuro/learning/", "neuro/parsing/"),
     "Admin API and telemetry": ("neuro/admin/", "neuro/telemetry/", "neuro/server/reports/"),
 }
 

@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from prometheus_client.metrics_core import Metric
 
+from neuro.engine.cpu_budget import CpuBudget
 from neuro.engine.work_budget import WorkBudget
 from neuro.learning.actions.prefetch_budget import Outcomes
 from neuro.learning.actions.prefetch_queue import PrefetchQueue
@@ -19,6 +20,7 @@ from neuro.learning.stale.budget import Tally
 from neuro.learning.stale.change_history import DURATION
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
 from neuro.overload.metrics import OverloadCollector
+from neuro.parsing.parser import Parser
 from neuro.server.reports.member_health import ClusterView, evaluate_members
 from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
@@ -124,6 +126,7 @@ def prediction_stats() -> Any:
         "refresh": Outcomes(fetched=7, confirmed=5, used=4, wasted=1).describe(),
         "next": {**Outcomes().describe(), "clicks": 20, "recall": 0.4, "rule_recall": 0.35},
         "cpu": {"cores": 0.4, "spent_s": 1.5, "is_scarce": False, "sampled": 1.0},
+        "parsing": Parser(CpuBudget()).describe(),
         "queue": {"rejected": dict(PrefetchQueue().rejected)},
         "hints": {name: number for number, name in enumerate(Hints.__annotations__)},
     }

@@ -1094,6 +1094,13 @@ export interface PageClass {
   slots: number;
 }
 
+/** The sandboxed worker that parses pages and manifests. */
+export interface Parsing {
+  /** Documents that were `parsed`, `dropped` for lack of queue space or CPU time, or that `failed` */
+  results: Record<string, number>;
+  worker_starts: number;
+}
+
 /** An anonymized client session. */
 export interface Pattern {
   client: string;
@@ -1173,6 +1180,7 @@ export interface Prediction {
   queue?: FetchQueue;
   hints?: Hints;
   cpu?: LearningCpu;
+  parsing?: Parsing;
   training?: Training[];
 }
 
@@ -1786,6 +1794,8 @@ export interface Status {
   access_log_error?: string | null;
   /** Why the request history is paused */
   history_error?: string | null;
+  /** Why pages cannot be parsed for prediction */
+  parser_error?: string | null;
   supervisor?: SupervisorState | null;
   edge: Edge;
   https?: Https | null;

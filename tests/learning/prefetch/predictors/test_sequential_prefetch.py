@@ -8,15 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.learning.candidates.html_references import find_next
-from neuro.learning.candidates.sequences import (
-    HORIZON_S,
-    QUALITIES_MAX,
-    SEGMENTS_MAX,
-    SequencePredictor,
-    is_numbered,
-    read_manifest,
-)
+from neuro.learning.candidates.sequences import HORIZON_S, SequencePredictor, is_numbered
+from neuro.parsing.manifests import QUALITIES_MAX, read_manifest
+from neuro.parsing.references import SEGMENTS_MAX
+from tests.support.parsing import parse_page
 
 SITE = "http://a1.test:80"
 DASH = b"""<?xml version="1.0"?><!-- made by hand -->
@@ -116,6 +111,7 @@ def test_a_corrupt_manifest_names_nothing_of_other_hosts(at: int, cut: int, put:
 
 def test_a_page_names_its_next_one_but_not_in_its_text() -> None:
     url = f"{SITE}/one"
-    assert find_next(url, ['</two>; rel="next"'], b"") == f"{SITE}/two"
-    assert find_next(url, [], b'<img src="a.png"><link rel="next" href="b">') == f"{SITE}/b"
-    assert not find_next(url, [], b'<a rel="next" href="b"><!-- <link rel="next" href="c"> -->')
+    assert parse_page(url, b"", '</two>; rel="next"').chains == [["", f"{SITE}/two"]]
+    html = b'<img src="a.png"><link rel="next" href="b">'
+    assert parse_page(url, html).chains == [["", f"{SITE}/b"]]
+    assert not parse_page(url, b"<a rel=next href=b><!-- <link rel=next href=c> -->").chains

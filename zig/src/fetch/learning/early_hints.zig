@@ -21,7 +21,7 @@ const Lines = @import("../../http/response_parser.zig").Lines;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Mirrors `HTML_BYTES_MAX` in neuro/learning/candidates/html_references.py.
+/// Mirrors `SAMPLE_BYTES_MAX` in neuro/learning/actions/early_hints.py.
 const sample_bytes_max = 65536;
 /// One URL must not use all of `message_budgets.pages`.
 const url_interval_ns = 2 * std.time.ns_per_s;

@@ -1,4 +1,4 @@
-"""Decodes the start of a stored page, so that it can be searched for links."""
+"""Decodes the start of a body that has a content coding."""
 
 from __future__ import annotations
 

@@ -1,16 +1,17 @@
-"""Extracting subresources from HTML pages and Link headers."""
+"""Extracting links and subresources from HTML pages and Link headers."""
 
 from __future__ import annotations
 
 import pytest
 
-from neuro.learning.candidates.html_references import (
-    HTML_BYTES_MAX,
-    SUBRESOURCES_MAX,
-    find_subresources,
-)
+from neuro.parsing.references import DOCUMENT_BYTES_MAX, LINKS_MAX, SUBRESOURCES_MAX
+from tests.support.parsing import parse_page
 
 PAGE = "http://example.org/shop/index.html"
+
+
+def find_subresources(url: str, link_headers: list[str], html: bytes) -> list[str]:
+    return parse_page(url, html, *link_headers).subresources
 
 
 @pytest.mark.parametrize(
@@ -19,10 +20,10 @@ PAGE = "http://example.org/shop/index.html"
         ('<link rel="stylesheet" href="/a.css">', "/a.css"),
         ("<LINK HREF=a.css REL='alternate stylesheet'>", "/shop/a.css"),
         ('<script defer src="../app.js?v=1&amp;w=2"></script>', "/app.js?v=1&w=2"),
-        ('<img alt="a>b" src="//example.org/i.png">', ""),
+        ('<img alt="a>b" src="//example.org/i.png">', "/i.png"),
         ('<img src="//example.org/i j.png" alt="">', "/i%20j.png"),
         ("<img src=\"/a[1]|2.png?s[]=1|2&n='x'&t={}\">", "/a[1]|2.png?s[]=1|2&n=%27x%27&t={}"),
-        ('<img loading="lazy" src="/late.png">', ""),
+        ('<img loading="Lazy" src="/late.png">', ""),
         ('<script src="https://cdn.example.net/x.js"></script>', ""),
         ('<link rel="canonical" href="/other">', ""),
         ('<img src="data:image/png;base64,AAAA">', ""),
@@ -52,15 +53,16 @@ def test_same_host_subresources_are_found(html: str, part: str) -> None:
         '<p title = "%s">',
     ],
 )
-def test_raw_text_elements_have_no_subresources(text: str) -> None:
+def test_raw_text_elements_name_no_urls(text: str) -> None:
     """For example, a user's comment that the page shows verbatim."""
-    html = text % "<img src=/intern/report.txt>" + "<img src=/a.png>"
-    assert find_subresources(PAGE, [], html.encode()) == ["http://example.org/a.png"]
+    html = text % "<img src=/intern/report.txt><a href=/draft>" + "<img src=/a.png>"
+    found = parse_page(PAGE, html.encode())
+    assert (found.subresources, found.links) == (["http://example.org/a.png"], [])
 
 
 @pytest.mark.parametrize("start", ["<!-- ", "<textarea>", "<p title='", '<p title="'])
 def test_a_text_may_continue_where_the_page_was_cut_off(start: str) -> None:
-    html = start + "<img src=/a.png>" + " " * HTML_BYTES_MAX
+    html = start + "<img src=/a.png>" + " " * DOCUMENT_BYTES_MAX
     assert find_subresources(PAGE, [], html.encode()) == []
 
 
@@ -88,32 +90,11 @@ def test_link_headers_come_first() -> None:
 def test_a_page_of_many_tags_is_read_only_so_far() -> None:
     html = b"<img src=/1.png " * 100_000 + b"<img src='/2.png'>" * 100_000
     assert len(find_subresources(PAGE, ["<" * 50_000], html)) <= SUBRESOURCES_MAX
-    late = b" " * HTML_BYTES_MAX + b"<img src='/2.png'>"
+    late = b" " * DOCUMENT_BYTES_MAX + b"<img src='/2.png'>"
     assert find_subresources(PAGE, [], late) == []
 
 
-def test_a_tag_without_its_end_hides_no_other() -> None:
-    html = b"<img loading=lazy <script src=/a.js></script>"
-    assert find_subresources(PAGE, [], html) == ["http://example.org/a.js"]
-
-
-@pytest.mark.parametrize(
-    "piece",
-    [
-        *(b"<img " + b"a" * 2_040 + b">", b"<img ", b"<img a ", b"a='"),
-        *(
-            b"<!--",
-            b"<script ",
-            b"<script>",
-            b"<p a='",
-            b"<p a=",
-            b"<p a=' b=\"",
-            b"<p a='<' ",
-            b"<",
-        ),
-        *(b"<script></scrip", b"<textarea>-", b"<title><!-", b'<p a="" b="', b"<p a='' b='<"),
-    ],
-)
-def test_pathological_pages_parse_quickly(piece: bytes) -> None:
-    """Each case used to block all clients for seconds. Check with `--durations`."""
-    assert find_subresources(PAGE, [], piece * (HTML_BYTES_MAX // len(piece))) == []
+def test_links_are_distinct_and_limited() -> None:
+    html = "".join(f"<a href=/{n}#top></a><a href='../{n}'></a>" for n in range(2 * LINKS_MAX))
+    links = parse_page(PAGE, html.encode()).links
+    assert links == [f"http://example.org/{n}" for n in range(LINKS_MAX)]

@@ -1,0 +1,47 @@
+"""The input and the result of parsing a document, which the node and the worker share."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+DOCUMENT_BYTES_MAX: Final = 256 << 10
+"""Bytes of a document that are parsed. Inline styles often fill the first 64 KiB of a page."""
+URL_LENGTH_MAX: Final = 1_024
+LINKS_MAX: Final = 1_024
+"""Links per page. A large menu has hundreds, which precede those of the content."""
+SUBRESOURCES_MAX: Final = 24
+SEGMENTS_MAX: Final = 1_024
+"""Segments read from one manifest. Later ones are predicted by numbering."""
+CPU_S_MAX: Final = 0.5
+"""CPU time after which a document ends the worker. A long page takes about 10 ms."""
+MEDIA_URL: Final = re.compile(
+    r"[^?]*\.(?:ts|m4[sav]|mp[34]|cmf[vat]|aac|[ae]c3|webm|(?:web)?vtt|jpe?g|png|gif|webp|avif)"
+    r"(?=\?|\Z)",
+    re.IGNORECASE,
+)
+"""Matches the start of a URL whose path has the extension of a segment or an image."""
+
+
+class Document(NamedTuple):
+    """An HTML page, or an HLS or DASH manifest."""
+
+    url: str
+    is_html: bool
+    coding: bytes | None
+    """The value of Content-Encoding."""
+    link_headers: tuple[bytes, ...]
+    body: bytes
+    """The start of the body in that coding, at most `DOCUMENT_BYTES_MAX`."""
+
+
+class References(NamedTuple):
+    """The absolute URLs on its own host that a document names, in document order."""
+
+    links: list[str]
+    """The distinct targets of `a` elements."""
+    subresources: list[str]
+    preloads: list[tuple[str, str]]
+    """The scripts, styles and fonts that block rendering, with their `Link` parameters."""
+    chains: list[list[str]]
+    """URLs that are requested in this order: segments, or a page and its `rel=next`."""

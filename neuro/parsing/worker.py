@@ -1,0 +1,79 @@
+"""The parser worker: a sandboxed process that finds the references of one document at a time.
+
+A job has a document's other fields as its header, and the body. The result is the CPU time in
+seconds and the `References`, in MessagePack. The URL in a job has no query, which affects no
+reference, so that copies of a page share a result. In a chain, "" stands for the document itself.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import signal
+import sys
+import time
+import unicodedata  # noqa: F401  (urllib imports it on demand, which the sandbox would prevent)
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Final
+
+import msgpack
+
+from neuro.parsing.content_decoding import decode_start
+from neuro.parsing.html_references import Markup, find_references, parse_markup
+from neuro.parsing.manifests import read_manifest
+from neuro.parsing.references import CPU_S_MAX, DOCUMENT_BYTES_MAX, References
+from neuro.util.worker_jobs import serve_jobs
+
+MEMORY_BYTES_MAX: Final = 256 << 20
+RECENT_MAX: Final = 64
+"""Bodies and results that are remembered. Those of a typical page take 20 KiB."""
+
+
+@dataclass(unsafe_hash=True)
+class _Body:
+    """A decoded body, identified by its digest. As a cache key, it does not keep the text."""
+
+    digest: bytes
+    text: bytes = field(compare=False)
+
+
+@lru_cache(RECENT_MAX)
+def _parse_markup(body: _Body) -> Markup:
+    return parse_markup(body.text)
+
+
+@lru_cache(RECENT_MAX)
+def _read_page(url: str, link_headers: tuple[bytes, ...], body: _Body) -> References:
+    values = [value.decode("latin-1") for value in link_headers]
+    return find_references(url, values, _parse_markup(body))
+
+
+@lru_cache(RECENT_MAX)
+def _read_manifest(url: str, body: _Body) -> References:
+    chains = [["" if each == url else each for each in c] for c in read_manifest(url, body.text)]
+    return References([], [], [], chains)
+
+
+def run_job(header: bytes, data: bytes) -> bytes:
+    """Parse one document. The kernel ends the process if that exceeds `CPU_S_MAX`."""
+    started_s = time.process_time()
+    signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
+    url, is_html, coding, link_headers = msgpack.unpackb(header, use_list=False)
+    text = decode_start(data, coding, DOCUMENT_BYTES_MAX)
+    body = _Body(hashlib.blake2b(text).digest(), text)
+    try:
+        found = _read_page(url, link_headers, body) if is_html else _read_manifest(url, body)
+    finally:
+        body.text = b""
+        signal.setitimer(signal.ITIMER_PROF, 0)
+    result: bytes = msgpack.packb((time.process_time() - started_s, *found))
+    return result
+
+
+def main() -> int:
+    """Parse documents until standard input ends, and return the exit code."""
+    return serve_jobs(lambda: run_job, MEMORY_BYTES_MAX)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
