@@ -33,9 +33,13 @@ class LazyApp:
     def __init__(self) -> None:
         self._app = None if is_unpacked() else _make_app()
         self._loading = asyncio.Lock()
+        self._turn = asyncio.Lock()
         self.state = State() if self._app is None else self._app.state
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"] not in PROBES:
+            async with self._turn:  # One request starts per loop iteration, however many arrive.
+                await asyncio.sleep(0)
         respond = self._monitor(Request({**scope, "app": self})) or self._app or await self._load()
         await respond(scope, receive, send)
 

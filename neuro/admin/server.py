@@ -11,10 +11,12 @@ import logging
 import os
 import socket
 import time
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import h11
 import uvicorn
+from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from neuro.admin.lazy_app import LazyApp
@@ -23,6 +25,7 @@ from neuro.engine.http.bearer_auth import Tokens
 from neuro.util.fd_limits import cap_connections
 from neuro.util.listener import bind_listener
 from neuro.util.local_node_discovery import discovery_address
+from neuro.util.tasks import TimeSlice
 from neuro.util.units import Address, unmap_ipv4
 
 if TYPE_CHECKING:
@@ -40,6 +43,9 @@ HEADER_TIMEOUT_S = 20
 """Timeout for reading request headers. uvicorn has none, and file descriptors are limited."""
 BODY_TIMEOUT_S = 20
 """Timeout between two reads of a request body."""
+HEAD_BYTES_MAX = 32 << 10
+_PIECE_BYTES = 1_024
+"""Input that is parsed at once. With chunks of one byte, that takes about 2 ms."""
 _BACKLOG = 32
 """Kept small: pending connections are accepted in a burst, and each uses a file descriptor before
 the excess can be closed.
@@ -51,8 +57,46 @@ count as local. Set explicitly so that no environment variable overrides it.
 """
 
 
+class _InputQueue:
+    """Parses the input of all connections round-robin, for one time slice per loop iteration."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[_Protocol, None] = {}
+        self._is_scheduled = False
+
+    def add(self, protocol: _Protocol) -> None:
+        self._waiting[protocol] = None
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._run)
+
+    def _run(self) -> None:
+        time_slice = TimeSlice()
+        try:
+            while self._waiting and not time_slice.is_over:
+                del self._waiting[protocol := next(iter(self._waiting))]
+                protocol.parse_piece()
+        finally:
+            self._is_scheduled = bool(self._waiting)
+            if self._is_scheduled:
+                asyncio.get_running_loop().call_soon(self._run)
+
+
+class _FlowControl(FlowControl):
+    """Leaves it to the protocol to resume reading, because it may have unparsed input."""
+
+    def __init__(self, transport: asyncio.Transport, on_resume: Callable[[], None]) -> None:
+        super().__init__(transport)
+        self._on_resume = on_resume
+
+    def resume_reading(self) -> None:
+        if self.read_paused:
+            self.read_paused = False
+            self._on_resume()
+
+
 class _Protocol(H11Protocol):
-    """uvicorn's HTTP/1.1 protocol with request timeouts and a connection limit.
+    """uvicorn's HTTP/1.1 protocol with request timeouts, a connection limit and fair parsing.
 
     At the limit, the connection that has been idle longest is closed.
     """
@@ -61,8 +105,14 @@ class _Protocol(H11Protocol):
     # Not the loop's clock: uvloop counts milliseconds, so a new connection could tie with old ones.
     _last_active_s = 0.0
 
+    def __init__(self, queue: _InputQueue, **options: Any) -> None:
+        super().__init__(**options)
+        self._queue = queue
+        self._unparsed = bytearray()
+
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self.flow = _FlowControl(transport, partial(self._queue.add, self))
         if self.client is not None:  # `_TRUSTED_PROXIES` must also match on a dual-stack socket.
             self.client = (unmap_ipv4(self.client[0]), self.client[1])
         self._last_active_s = time.monotonic()
@@ -82,7 +132,27 @@ class _Protocol(H11Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._last_active_s = time.monotonic()
-        super().data_received(data)
+        self._unparsed += data
+        self.transport.pause_reading()
+        self._queue.add(self)
+
+    def parse_piece(self) -> None:
+        """Parse the next piece of input, and resume reading after the last."""
+        if self._unparsed and self._is_reading:
+            piece, self._unparsed[:_PIECE_BYTES] = bytes(self._unparsed[:_PIECE_BYTES]), b""
+            super().data_received(piece)
+            self._update_deadline()
+        if self._is_reading and self._unparsed:
+            self.transport.pause_reading()  # uvicorn resumes it after a body that it has discarded.
+            self._queue.add(self)
+        elif self._is_reading:
+            self.transport.resume_reading()
+
+    @property
+    def _is_reading(self) -> bool:
+        return not (self.flow.read_paused or self.transport.is_closing())
+
+    def _update_deadline(self) -> None:
         if self.conn.their_state is not h11.IDLE:
             self._cancel_deadline()
             if self.conn.their_state is h11.SEND_BODY:
@@ -185,7 +255,8 @@ class AdminServer:
                 self.app, get_allowed_hosts, is_loopback=Address(host, 0).is_loopback
             ),
             loop="none",
-            http=_Protocol,
+            http=partial(_Protocol, _InputQueue()),  # type: ignore[arg-type]
+            h11_max_incomplete_event_size=HEAD_BYTES_MAX,
             ws="none",
             lifespan="off",
             log_config=None,
