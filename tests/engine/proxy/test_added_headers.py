@@ -41,6 +41,8 @@ async def learn_links(edge: Edge, target: bytes) -> None:
             hints, _ = await get_over_http2(edge, target, *NAVIGATION)
             await edge.request(b"POST", target)  # This invalidates the page.
             await poll_until(lambda: edge.begun_count == 0)
+            assert edge.service.prediction is not None
+            await edge.service.prediction.parser.wait_until_idle(DEADLINE_S)
 
 
 def measure_head(reply: Reply) -> int:
