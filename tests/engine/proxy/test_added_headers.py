@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -35,14 +34,11 @@ async def edge(origin: Any, start_edge: Any) -> AsyncIterator[Edge]:
 
 async def learn_links(edge: Edge, target: bytes) -> None:
     """Return when the next request for a page is a miss whose links are known."""
-    hints: list[bytes] = []
-    async with asyncio.timeout(DEADLINE_S):
-        while not hints:
-            hints, _ = await get_over_http2(edge, target, *NAVIGATION)
-            await edge.request(b"POST", target)  # This invalidates the page.
-            await poll_until(lambda: edge.begun_count == 0)
-            assert edge.service.prediction is not None
-            await edge.service.prediction.parser.wait_until_idle(DEADLINE_S)
+    await edge.get(target, *NAVIGATION)
+    await edge.request(b"POST", target)  # This invalidates the page.
+    await poll_until(lambda: edge.begun_count == 0)  # This also delivers the sample.
+    assert edge.service.prediction is not None
+    assert await edge.service.prediction.parser.wait_until_idle(DEADLINE_S)
 
 
 def measure_head(reply: Reply) -> int:
@@ -91,6 +87,7 @@ async def test_added_headers_leave_the_head_within_the_buffer_of_nginx(
         (b"/small", 10),
         (b"/medium", 3_000),
         (b"/large", 3_740),
+        (b"/larger", 3_850),
         (b"/ruled", 0),
         (b"/long/" + b"a/" * 240, 3_000),
     ):
@@ -119,6 +116,7 @@ async def test_large_head_keeps_the_headers_of_the_origin(origin: Any, edge: Edg
     for _ in ("miss", "hit"):
         reply = await edge.get(b"/page", *NAVIGATION)
         assert {name: reply.get(name) for name in own} == own
+        assert reply.cache_status
 
 
 async def test_challenge_of_a_long_url_fits_into_the_buffer_of_nginx(edge: Edge) -> None:

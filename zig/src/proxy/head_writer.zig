@@ -11,9 +11,8 @@ const PagePolicies = @import("../rules/peer_redirect_safety.zig").PagePolicies;
 
 /// Upper bound on the lines that the engine adds to stored headers, or to those of a rule.
 pub const overhead_bytes_max = 512;
-/// nginx responds with 502 to a head of more than 4 KiB, its default `proxy_buffer_size`. This
-/// leaves room for Alt-Svc, Connection and the empty line.
-const proxy_head_bytes_max = 4096 - 80;
+/// nginx responds with 502 to a head of more than 4 KiB, its default `proxy_buffer_size`.
+const proxy_head_bytes_max = 4096;
 /// This cache's name in Cache-Status (RFC 9211).
 pub const cache_name = "NeuroCache";
 /// Header lines for the node's own responses. The Cache API of service workers ignores `no-store`,
@@ -195,12 +194,6 @@ pub const Writer = struct {
         }
         if (exchange.page_policy) |entry| PagePolicies.observe(entry, self.buffer[0..self.length]);
         const peer = exchange.peer;
-        if (self.length > proxy_head_bytes_max and !peer.is_node and !exchange.isKnownDirect()) {
-            self.length = response_headers.removeOptional(self.buffer, self.length, .{
-                .bytes_max = proxy_head_bytes_max,
-                .has_own_dictionary = exchange.dictionary.is_announced,
-            });
-        }
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it. The clients of a proxy would use
         // this port on the proxy's host, which either fails or bypasses the proxy.
@@ -208,15 +201,28 @@ pub const Writer = struct {
             self.text(loop.alt_svc);
         }
         if (peer.is_node) peer_requests.writeResult(loop, exchange, self);
+        const bytes_max = proxy_head_bytes_max - endOfHead(exchange.disposition).len;
+        if (self.length > bytes_max and !peer.is_node and !exchange.isKnownDirect()) {
+            self.length = response_headers.removeOptional(self.buffer, self.length, .{
+                .bytes_max = bytes_max,
+                .has_own_dictionary = exchange.dictionary.is_announced,
+            });
+        }
         self.endHead(exchange.disposition);
     }
 
     /// Write Connection if needed, and end the head.
     pub fn endHead(self: *Writer, disposition: Disposition) void {
         switch (disposition) {
-            .next_request => self.text("\r\n"),
-            .keep_alive => self.text("Connection: keep-alive\r\n\r\n"),
-            .linger, .close => self.text("Connection: close\r\n\r\n"),
+            inline else => |known| self.text(comptime endOfHead(known)),
         }
     }
 };
+
+fn endOfHead(disposition: Disposition) []const u8 {
+    return switch (disposition) {
+        .next_request => "\r\n",
+        .keep_alive => "Connection: keep-alive\r\n\r\n",
+        .linger, .close => "Connection: close\r\n\r\n",
+    };
+}

@@ -148,17 +148,18 @@ pub const PagePolicies = struct {
 // ---------------------------------------------------------------- the response
 
 const response_headers = http_headers.staticNames(&.{
-    "accept-ranges",    "age",                       "cache-control",
-    "cache-status",     "cache-tag",                 "cdn-cache-control",
-    "content-digest",   "content-disposition",       "content-encoding",
-    "content-language", "content-length",            "content-md5",
-    "content-range",    "date",                      "digest",
-    "etag",             "expires",                   "last-modified",
-    "pragma",           "referrer-policy",           "repr-digest",
-    "server",           "strict-transport-security", "surrogate-control",
-    "surrogate-key",    "timing-allow-origin",       "via",
-    "x-cache",          "x-content-type-options",    "x-powered-by",
-    "x-request-id",     "x-robots-tag",              "x-xss-protection",
+    "accept-ranges",      "age",                 "cache-control",
+    "cache-status",       "cache-tag",           "cdn-cache-control",
+    "content-digest",     "content-disposition", "content-encoding",
+    "content-language",   "content-length",      "content-md5",
+    "content-range",      "date",                "digest",
+    "etag",               "expires",             "last-modified",
+    "neurocache-version", "pragma",              "referrer-policy",
+    "repr-digest",        "server",              "strict-transport-security",
+    "surrogate-control",  "surrogate-key",       "timing-allow-origin",
+    "via",                "x-cache",             "x-content-type-options",
+    "x-powered-by",       "x-request-id",        "x-robots-tag",
+    "x-xss-protection",
 });
 /// CORS, and the metadata of object stores.
 const response_prefixes = [_][]const u8{ "access-control-", "x-amz-", "x-goog-", "x-ms-" };

@@ -20,6 +20,11 @@ pub const added_bytes_max = 32768 + 1024 + redirect_query.added_bytes_max;
 /// Clients ignore unknown parameters (RFC 8288 section 3.4.2).
 pub const own_link_suffix = "; neurocache";
 
+/// The starts of the header lines that only describe the node.
+const own_diagnostics = [_][]const u8{
+    "Alt-Svc: h3=", "Via: 1.0 neurocache\r", "Via: 1.1 neurocache\r", "Cache-Status: NeuroCache",
+};
+
 const cors_names = [_]wildcard.Pattern{
     .{ .parts = &.{"access-control-allow-origin"} },
     .{ .parts = &.{"access-control-allow-credentials"} },
@@ -89,8 +94,9 @@ pub fn restoreQuery(decision: *const Decision, buffer: []u8, length: usize) usiz
     return head.length;
 }
 
-/// Like `apply`, but remove headers that the node has added only to speed up a page, until the head
-/// has at most `bytes_max`. The least useful ones go first.
+/// Like `apply`, but remove headers that the node has added and no client needs, until the head has
+/// at most `bytes_max`. Those that speed up a page go first, and the diagnostic ones only if that
+/// is enough.
 pub fn removeOptional(
     buffer: []u8,
     length: usize,
@@ -102,6 +108,15 @@ pub fn removeOptional(
             (if (options.has_own_dictionary) head.find("use-as-dictionary") else null) orelse
             head.findOwnRules() orelse break;
         head.replace(line.start, line.end, "");
+    }
+    var diagnostic_bytes: usize = 0;
+    for (own_diagnostics) |start| {
+        if (head.findLineWith(start)) |line| diagnostic_bytes += line.end - line.start;
+    }
+    if (head.length - diagnostic_bytes > options.bytes_max) return head.length;
+    for (own_diagnostics) |start| {
+        if (head.length <= options.bytes_max) break;
+        if (head.findLineWith(start)) |line| head.replace(line.start, line.end, "");
     }
     return head.length;
 }
@@ -184,6 +199,14 @@ const Head = struct {
         const line = self.find("speculation-rules") orelse return null;
         const prefix = "\"" ++ PrefetchEdits.speculation_rules_path;
         return if (std.mem.startsWith(u8, line.value, prefix)) line else null;
+    }
+
+    fn findLineWith(self: *const Head, start: []const u8) ?Line {
+        var next = self.firstHeader();
+        while (next) |line| : (next = self.lineAt(line.end)) {
+            if (std.mem.startsWith(u8, self.buffer[line.start..line.end], start)) return line;
+        }
+        return null;
     }
 
     fn findLastOwnLink(self: *const Head) ?Line {
