@@ -16,8 +16,7 @@ import single_binary
 
 from tests.support.repository import ROOT
 
-pytestmark = pytest.mark.slow
-
+LOCK, MANIFEST = ".neurocache-lock", ".neurocache-manifest"
 SCRIPT = """#!/bin/sh
 echo "$$ $NEUROCACHE_PROGRAM $*"
 [ "$1" = wait ] && exec sleep 60
@@ -33,7 +32,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (made / "neurocache").chmod(0o755)
     (made / "_internal" / ("deep" * 20)).mkdir(parents=True)
     # Most of the archive is incompressible, so any corruption there changes the content.
-    content = os.urandom(200_000) + os.urandom(1_000) * 24_000
+    content = os.urandom(200_000) + os.urandom(1_000) * 12_000
     (made / "_internal" / ("deep" * 20) / ("long" * 15)).write_bytes(content)
     (made / "_internal" / "empty").touch()
     (made / "link").symlink_to("_internal/empty")
@@ -68,6 +67,17 @@ def builds(cache: Path) -> list[Path]:
     return [path for path in cache.iterdir() if len(path.name) == 32]
 
 
+def read_tree(directory: Path) -> dict[Path, object]:
+    """Return the content of each entry, except for the launcher's own files."""
+    return {
+        path.relative_to(directory): (
+            path.readlink() if path.is_symlink() else path.is_dir() or path.read_bytes()
+        )
+        for path in directory.rglob("*")
+        if not path.name.startswith(".neurocache-")
+    }
+
+
 def test_binary_unpacks_all_files_and_executes_the_program(
     program: Path, folder: Path, tmp_path: Path
 ) -> None:
@@ -76,8 +86,7 @@ def test_binary_unpacks_all_files_and_executes_the_program(
     assert (process.returncode, error) == (7, "")
     assert out == f"{process.pid} {program} one two words\n", "one process id, the same arguments"
     (build,) = builds(tmp_path / "new" / "cache")
-    compared = subprocess.run(["diff", "-r", "--no-dereference", folder, build], check=False)
-    assert compared.returncode == 0
+    assert read_tree(build) == read_tree(folder)
     assert (tmp_path / "new" / "cache").stat().st_mode & 0o077 == 0
 
 
@@ -112,23 +121,100 @@ def test_twenty_first_starts_at_once_unpack_once(program: Path, tmp_path: Path) 
     done = [process.communicate(timeout=240) for process in processes]
     assert [process.returncode for process in processes] == [7] * 20, done
     (build,) = builds(tmp_path)
-    assert {path.name for path in tmp_path.iterdir()} == {"lock", build.name}
+    assert {path.name for path in tmp_path.iterdir()} == {LOCK, build.name}
 
 
-def test_killed_start_is_repaired_by_the_next(program: Path, tmp_path: Path) -> None:
+def test_killed_start_is_repaired_by_the_next(program: Path, folder: Path, tmp_path: Path) -> None:
     for attempt in range(50):
         cache = tmp_path / str(attempt)
         process = start(program, cache)
-        while not (cache / "new" / "_internal").exists() and process.poll() is None:
+        while not any(cache.glob("*/_internal")) and process.poll() is None:
             pass
         process.kill()
         process.communicate()
-        if (cache / "new").exists():
+        if not any(cache.glob(f"*/{MANIFEST}")):
             break
     else:
         pytest.fail("no start was killed in the middle")
     assert run(program, cache)[0] == 7
-    assert not (cache / "new").exists()
+    assert [read_tree(build) for build in builds(cache)] == [read_tree(folder)]
+
+
+@pytest.mark.parametrize("damage", ["file", "truncated", "link", "directory", "program", "all"])
+def test_missing_files_are_unpacked_again_while_the_program_runs(
+    program: Path, folder: Path, tmp_path: Path, damage: str
+) -> None:
+    with start(program, tmp_path, "wait") as running:
+        try:
+            assert running.stdout is not None
+            running.stdout.readline()
+            (build,) = builds(tmp_path)
+            inode, (large,) = build.stat().st_ino, build.glob("_internal/deep*/long*")
+            if damage == "truncated":
+                os.truncate(large, 1_000)
+            elif damage == "directory":
+                shutil.rmtree(build / "_internal")
+            elif damage == "all":
+                for file in [path for path in build.rglob("*") if not path.is_dir()]:
+                    file.unlink()
+            else:
+                {"file": large, "link": build / "link", "program": build / "neurocache"}[
+                    damage
+                ].unlink()
+            processes = [start(program, tmp_path) for _ in range(3)]
+            assert [each.communicate(timeout=120)[1] for each in processes] == [""] * 3
+            assert [each.returncode for each in processes] == [7] * 3
+            assert read_tree(build) == read_tree(folder)
+            assert build.stat().st_ino == inode, "the running program's lock still protects it"
+        finally:
+            running.kill()
+
+
+def test_intact_files_are_not_written_again(program: Path, tmp_path: Path) -> None:
+    assert run(program, tmp_path)[0] == 7
+    (build,) = builds(tmp_path)
+    (tmp_path / "second name").hardlink_to(build / "neurocache")
+    (build / "_internal/empty").unlink()
+    assert run(program, tmp_path)[0] == 7
+    assert (build / "neurocache").samefile(tmp_path / "second name")
+
+
+def test_other_contents_of_the_cache_directory_are_kept(program: Path, tmp_path: Path) -> None:
+    assert run(program, tmp_path / "other")[0] == 7
+    (build,) = builds(tmp_path / "other")
+    cache = tmp_path / "cache"
+    shutil.copytree(build, cache / ("c" * 32), symlinks=True)
+    (cache / ("d" * 32)).symlink_to(build)
+    (cache / "lock").symlink_to(tmp_path / "missing")
+    for name in ("new", "0" * 32, f"training/{'0' * 32}", "inference/new"):
+        (cache / name).mkdir(parents=True)
+        (cache / name / "file").write_text(name)
+    before = read_tree(tmp_path)
+    assert [run(program, cache, word)[0] for word in ("version", "remove-unused")] == [7, 0]
+    shutil.rmtree(cache / build.name)
+    assert read_tree(tmp_path) == before
+
+
+def test_own_links_and_relative_paths_lead_to_the_cache_directory(
+    program: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "a/b").mkdir(parents=True)
+    (tmp_path / "relative").symlink_to("a/b")
+    (tmp_path / "absolute").symlink_to(tmp_path / "relative")
+    (tmp_path / "loop").symlink_to("loop")
+    monkeypatch.chdir(tmp_path)
+    assert run(program, Path("absolute/../cache"))[0] == 7
+    assert len(builds(tmp_path / "a/cache")) == 1
+    assert "symbolic links" in run(program, tmp_path / "loop")[2]
+
+
+def test_link_that_other_users_can_replace_is_not_followed(program: Path, tmp_path: Path) -> None:
+    (target := tmp_path / "target").mkdir()
+    (shared := tmp_path / "shared").mkdir()
+    shared.chmod(0o777)
+    (shared / "link").symlink_to(target)
+    assert "is not this user's alone" in run(program, shared / "link")[2]
+    assert list(target.iterdir()) == []
 
 
 def test_builds_live_side_by_side_and_old_ones_go(
@@ -160,7 +246,13 @@ def test_builds_live_side_by_side_and_old_ones_go(
         running.communicate()
 
 
-@pytest.mark.parametrize("where", ["file", "full", "noexec"])
+NEEDS_MOUNT = pytest.mark.root, pytest.mark.needs("mount")
+
+
+@pytest.mark.parametrize(
+    "where",
+    ["file", pytest.param("full", marks=NEEDS_MOUNT), pytest.param("noexec", marks=NEEDS_MOUNT)],
+)
 def test_unusable_cache_directory_is_rejected_with_a_fix(
     program: Path, tmp_path: Path, where: str
 ) -> None:
@@ -187,7 +279,7 @@ def test_unusable_cache_directory_is_rejected_with_a_fix(
     assert reasons[where] in error
     assert "NEUROCACHE_CACHE_DIR=" in error
     if where == "full":
-        assert left == ["lock"], "what was unpacked in part is gone"
+        assert left == [LOCK], "what was unpacked in part is gone"
 
 
 def test_the_directory_is_systemd_s_or_the_user_s_unless_named(
@@ -272,6 +364,19 @@ def test_other_users_cannot_plant_a_program(program: Path, trap: Path, place: st
 
 
 @pytest.mark.root
+@pytest.mark.parametrize("name", ["neurocache-0", "link", "link/below"])
+def test_link_of_another_user_is_not_followed(program: Path, tmp_path: Path, name: str) -> None:
+    (target := tmp_path / "target").mkdir()
+    (shared := tmp_path / "shared").mkdir()
+    shared.chmod(0o1777)
+    (link := shared / Path(name).parts[0]).symlink_to(target)
+    os.lchown(link, OTHER_UID, OTHER_UID)
+    status, _, error = run(program, shared if name == "neurocache-0" else shared / name)
+    assert (status, "is not this user's alone" in error) == (1, True)
+    assert list(target.iterdir()) == []
+
+
+@pytest.mark.root
 def test_sticky_directory_gets_a_private_subdirectory(program: Path, trap: Path) -> None:
     """As in /tmp or in a container's tmpfs."""
     trap.chmod(0o1777)
@@ -325,21 +430,21 @@ def test_training_packages_are_unpacked_on_demand(
     single_binary.pack(folder, full, launcher, packages)
     cache = tmp_path / "cache"
     assert run(full, cache)[0] == 7
-    assert not (cache / "inference").exists()
+    assert len(builds(cache)) == 1
     out = run(full, cache, "unpack-inference")[1]
     assert [file.name for file in Path(out).rglob("*.py")] == ["onnxruntime.py"]
     assert not list(cache.rglob("torch.py"))
     assert [file.name for file in cache.glob("*/learning/*")] == ["THIRD_PARTY_NOTICES.txt"]
-    (cache / "training/new/packages").mkdir(parents=True)
-    (cache / "training/new/packages/torch.py").write_text("left by a killed launcher")
     for _ in range(2):
         status, out, _ = run(full, cache, "unpack-training")
         assert status == 0
         assert (Path(out) / "packages" / "torch.py").read_text() == "result = 42"
-    (older := cache / "training" / ("0" * 32)).mkdir()
+        (Path(out) / "packages" / "torch.py").unlink()
     assert run(full, cache, "remove-unused")[0] == 0
-    assert (older.exists(), Path(out).exists()) == (False, True)
+    assert len(builds(cache)) == 3
     assert run(program, cache, "unpack-training")[:2] == (3, ""), "this one has no such part"
+    assert run(program, cache, "remove-unused")[0] == 0
+    assert builds(cache) == []
 
 
 @pytest.mark.root

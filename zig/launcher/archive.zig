@@ -3,6 +3,7 @@
 const std = @import("std");
 const c = @import("c");
 const libc = @import("libc.zig");
+const manifest = @import("manifest.zig");
 
 pub const Error = error{
     /// The archive is corrupt or truncated.
@@ -12,21 +13,32 @@ pub const Error = error{
 };
 
 const block_bytes = 512;
+/// An entry has this name until it is complete, because a running program may use the directory.
+const partial_name = ".neurocache-entry.part";
 
-/// Extract the archive at `[offset, offset + size)` of `fd` into `directory`.
-pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!void {
+/// One archive of the single binary, at `[offset, offset + size)` of the file `fd`.
+pub const Part = struct { fd: c_int, offset: u64, size: u64, id: [32]u8 };
+
+/// Extract an archive into `directory`, and write its manifest.
+///
+/// With `keeps_files`, entries that exist with the right size stay as they are.
+pub fn unpack(part: Part, directory: c_int, keeps_files: bool) Error!void {
     const context = c.ZSTD_createDCtx() orelse return Error.Damaged;
     const buffer = struct {
         var packed_bytes: [256 << 10]u8 = undefined;
         /// Larger writes create larger folios, of which the kernel may map more than is used.
         var plain: [64 << 10]u8 = undefined;
     };
-    var reader: Reader = .{ .directory = directory };
+    var reader: Reader = .{
+        .directory = directory,
+        .keeps_files = keeps_files,
+        .manifest = manifest.Writer.begin(directory) orelse return Error.Unwritable,
+    };
     var taken: u64 = 0;
     var hint: usize = 1; // 0 once a frame and its checksum are complete.
-    while (taken < size) {
-        const wanted = @min(buffer.packed_bytes.len, size - taken);
-        const count = c.pread(fd, &buffer.packed_bytes, wanted, @intCast(offset + taken));
+    while (taken < part.size) {
+        const wanted = @min(buffer.packed_bytes.len, part.size - taken);
+        const count = c.pread(part.fd, &buffer.packed_bytes, wanted, @intCast(part.offset + taken));
         if (count <= 0) return Error.Damaged;
         taken += @intCast(count);
         var in: c.ZSTD_inBuffer = .{
@@ -47,15 +59,20 @@ pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!
         }
     }
     if (hint != 0 or !reader.has_ended) return Error.Damaged;
+    if (!reader.manifest.commit()) return Error.Unwritable;
 }
 
 const Reader = struct {
-    directory: [:0]const u8,
+    directory: c_int,
+    keeps_files: bool,
+    manifest: manifest.Writer,
     header: [block_bytes]u8 = undefined,
     header_bytes: usize = 0,
+    path: libc.Path = undefined,
     file: c_int = -1,
     file_bytes: u64 = 0,
-    padding_bytes: u64 = 0,
+    /// Padding, and the content of a file that is kept.
+    skipped_bytes: u64 = 0,
     has_ended: bool = false,
 
     fn feed(self: *Reader, bytes: []const u8) Error!void {
@@ -67,9 +84,9 @@ const Reader = struct {
                 self.file_bytes -= count;
                 rest = rest[count..];
                 if (self.file_bytes == 0) try self.endFile();
-            } else if (self.padding_bytes > 0) {
-                const count: usize = @intCast(@min(rest.len, self.padding_bytes));
-                self.padding_bytes -= count;
+            } else if (self.skipped_bytes > 0) {
+                const count: usize = @intCast(@min(rest.len, self.skipped_bytes));
+                self.skipped_bytes -= count;
                 rest = rest[count..];
             } else {
                 const count = @min(rest.len, block_bytes - self.header_bytes);
@@ -92,40 +109,55 @@ const Reader = struct {
         const name = text(self.header[0..100]);
         const prefix = text(self.header[345..500]);
         if (!isInside(name) or !isInside(prefix)) return Error.Damaged;
-        var buffer: libc.Path = undefined;
         const between = if (prefix.len > 0) "/" else "";
-        const path = libc.join(&buffer, "{s}/{s}{s}{s}", .{
-            self.directory,
-            prefix,
-            between,
-            name,
-        });
-        const mode = try octal(self.header[100..108]);
-        const size = try octal(self.header[124..136]);
-        const is_done = switch (self.header[156]) {
-            '5' => c.mkdir(path, 0o755) == 0 or libc.errno() == c.EEXIST,
-            '2' => blk: {
-                var target: [101:0]u8 = @splat(0);
-                const value = text(self.header[157..257]);
-                @memcpy(target[0..value.len], value);
-                break :blk c.symlink(&target, path) == 0;
-            },
-            '0' => blk: {
-                const flags = c.O_WRONLY | c.O_CREAT | c.O_EXCL | c.O_CLOEXEC;
-                self.file = c.open(path, flags, @as(c_uint, @intCast(mode & 0o755)));
-                self.file_bytes = size;
-                self.padding_bytes = (block_bytes - size % block_bytes) % block_bytes;
-                if (self.file >= 0 and size == 0) try self.endFile();
-                break :blk self.file >= 0 or size == 0;
-            },
-            else => return Error.Damaged,
+        const relative = std.mem.trimEnd(u8, name, "/");
+        const entry: manifest.Entry = .{
+            .kind = std.enums.fromInt(@FieldType(manifest.Entry, "kind"), self.header[156]) orelse
+                return Error.Damaged,
+            .size = try octal(self.header[124..136]),
+            .path = libc.join(&self.path, "{s}{s}{s}", .{ prefix, between, relative }),
         };
-        if (!is_done) return Error.Unwritable;
+        if (!self.manifest.add(entry)) return Error.Unwritable;
+        self.skipped_bytes = (block_bytes - entry.size % block_bytes) % block_bytes;
+        if ((self.keeps_files or entry.kind == .directory) and entry.isIntact(self.directory)) {
+            self.skipped_bytes += entry.size;
+        } else {
+            try self.create(entry);
+        }
+    }
+
+    fn create(self: *Reader, entry: manifest.Entry) Error!void {
+        switch (entry.kind) {
+            .directory => {
+                _ = c.unlinkat(self.directory, entry.path, 0);
+                if (c.mkdirat(self.directory, entry.path, 0o755) != 0) return Error.Unwritable;
+            },
+            .link => {
+                var buffer: libc.Path = undefined;
+                const target = libc.join(&buffer, "{s}", .{text(self.header[157..257])});
+                _ = c.unlinkat(self.directory, partial_name, 0);
+                if (c.symlinkat(target, self.directory, partial_name) != 0) return Error.Unwritable;
+                try self.rename();
+            },
+            .file => {
+                const mode: c_uint = @intCast(try octal(self.header[100..108]) & 0o755);
+                self.file = libc.createFile(self.directory, partial_name, mode) orelse
+                    return Error.Unwritable;
+                self.file_bytes = entry.size;
+                if (entry.size == 0) try self.endFile();
+            },
+        }
     }
 
     fn endFile(self: *Reader) Error!void {
         const status = c.close(self.file); // Some file systems report a full disk here.
         self.file = -1;
+        if (status != 0) return Error.Unwritable;
+        try self.rename();
+    }
+
+    fn rename(self: *Reader) Error!void {
+        const status = c.renameat(self.directory, partial_name, self.directory, &self.path);
         if (status != 0) return Error.Unwritable;
     }
 };

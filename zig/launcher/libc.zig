@@ -5,6 +5,7 @@
 
 const std = @import("std");
 const c = @import("c");
+const linux = std.os.linux;
 
 pub const Path = [std.c.PATH_MAX]u8;
 
@@ -42,6 +43,33 @@ pub fn writeAll(fd: c_int, bytes: []const u8) bool {
         rest = rest[@intCast(count)..];
     }
     return true;
+}
+
+/// Return the status of a path below `directory`, or of `directory` itself if `path` is empty. A
+/// final link is not followed. Returns null and sets `errno` on failure.
+pub fn stat(directory: c_int, path: [:0]const u8) ?linux.Statx {
+    var info: linux.Statx = undefined;
+    const flags = linux.AT.SYMLINK_NOFOLLOW | linux.AT.EMPTY_PATH;
+    const status = linux.statx(directory, path, flags, .BASIC_STATS, &info);
+    if (status == 0) return info;
+    setErrno(@intCast(@backingInt(linux.errno(status))));
+    return null;
+}
+
+/// Read the start of a file that is not a link into `buffer`, or return null.
+pub fn readFile(directory: c_int, path: [:0]const u8, buffer: []u8) ?[]u8 {
+    const fd = c.openat(directory, path, c.O_RDONLY | c.O_NOFOLLOW | c.O_NONBLOCK | c.O_CLOEXEC);
+    if (fd < 0) return null;
+    defer _ = c.close(fd);
+    const count = c.read(fd, buffer.ptr, buffer.len);
+    return if (count < 0) null else buffer[0..@intCast(count)];
+}
+
+/// Create or replace a file, and open it for writing. Returns null and sets `errno` on failure.
+pub fn createFile(directory: c_int, path: [:0]const u8, mode: c_uint) ?c_int {
+    _ = c.unlinkat(directory, path, 0);
+    const fd = c.openat(directory, path, c.O_WRONLY | c.O_CREAT | c.O_EXCL | c.O_CLOEXEC, mode);
+    return if (fd < 0) null else fd;
 }
 
 pub fn print(comptime format: []const u8, arguments: anytype) void {

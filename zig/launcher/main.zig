@@ -6,6 +6,7 @@
 
 const std = @import("std");
 const c = @import("c");
+const archive = @import("archive.zig");
 const libc = @import("libc.zig");
 const unpack_dir = @import("unpack_dir.zig");
 
@@ -27,54 +28,49 @@ const Trailer = extern struct {
     magic: [16]u8,
 };
 
-const Part = struct { offset: u64, size: u64, id: [32]u8 };
-
 pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.c) c_int {
     if (std.mem.eql(u8, std.mem.span(arguments[1] orelse ""), "serve")) blockControlSignals();
     const self_fd = c.open("/proc/self/exe", c.O_RDONLY | c.O_CLOEXEC);
     if (self_fd < 0) libc.fail("cannot read this file: {s}", .{libc.reason(libc.errno())}, "");
-    const end: u64 = @intCast(c.lseek(self_fd, 0, c.SEEK_END));
-    const part = findPart(self_fd, end, program_magic) orelse
-        libc.fail("this file is truncated", .{}, "Download it again");
+    var part_buffer: [1 + optional_parts.len]archive.Part = undefined;
+    const parts = findParts(self_fd, &part_buffer);
 
     exportProgramPath();
-    var buffer: [2]libc.Path = undefined;
+    var buffer: [3]libc.Path = undefined;
     const root = unpack_dir.chooseRoot(&buffer[0]);
     const word = std.mem.span(arguments[1] orelse "");
-    inline for (optional_parts, 0..) |optional, index| {
-        if (std.mem.eql(u8, word, "unpack-" ++ optional.name))
-            return unpackOptional(root, self_fd, part, index);
+    inline for (optional_parts, 1..) |optional, index| {
+        if (std.mem.eql(u8, word, "unpack-" ++ optional.name)) {
+            if (index >= parts.len) return has_none_status;
+            return if (libc.writeAll(1, prepare(&buffer[1], root, parts, index))) 0 else 1;
+        }
     }
     if (std.mem.eql(u8, word, "remove-unused")) {
-        removeUnused(root, self_fd, part);
+        unpack_dir.removeUnused(root, parts);
         return 0;
     }
-    var path_buffer: libc.Path = undefined;
-    const path = libc.join(&path_buffer, "{s}/{s}", .{ root, part.id });
-    const program = libc.join(&buffer[1], "{s}/neurocache", .{path});
-    if (unpack_dir.hold(path) == null) {
-        removeUnused(root, self_fd, part);
-        _ = unpack_dir.make(root, &part.id, self_fd, part.offset, part.size);
-    }
-    unpack_dir.check(path);
+    const path = prepare(&buffer[1], root, parts, 0);
+    const program = libc.join(&buffer[2], "{s}/neurocache", .{path});
     _ = c.execv(program, @ptrCast(arguments));
     const cause = switch (libc.errno()) {
-        c.ENOENT => libc.fail("{s} has no program", .{path}, "Remove that folder, and start again"),
         c.EACCES => "programs may not run there (noexec?)",
         else => |code| libc.reason(code),
     };
     libc.fail("cannot start {s}: {s}", .{ program, cause }, unpack_dir.directory_hint);
 }
 
-/// Remove the unpacked parts of other builds, unless a process uses them.
-fn removeUnused(root: [:0]const u8, self_fd: c_int, program: Part) void {
-    unpack_dir.removeUnused(root, &program.id);
-    var part = program;
-    var buffer: libc.Path = undefined;
-    for (optional_parts) |optional| {
-        part = findPart(self_fd, part.offset, optional.magic) orelse return;
-        unpack_dir.removeUnused(libc.join(&buffer, "{s}/{s}", .{ root, optional.name }), &part.id);
+/// Unpack `parts[index]` if files are missing, and return its directory, which stays locked.
+fn prepare(
+    buffer: *libc.Path,
+    root: [:0]const u8,
+    parts: []const archive.Part,
+    index: usize,
+) [:0]const u8 {
+    if (unpack_dir.holdComplete(root, parts[index]) == null) {
+        unpack_dir.removeUnused(root, parts);
+        _ = unpack_dir.unpack(root, parts[index]);
     }
+    return unpack_dir.locate(buffer, root, &parts[index].id);
 }
 
 /// Keep the signals that control a node pending until its supervisor handles them, because their
@@ -86,8 +82,20 @@ fn blockControlSignals() void {
     _ = c.sigprocmask(c.SIG_BLOCK, &signals, null);
 }
 
+/// Return the program's part, followed by those of `optional_parts` that the file has.
+fn findParts(self_fd: c_int, parts: *[1 + optional_parts.len]archive.Part) []archive.Part {
+    const end: u64 = @intCast(c.lseek(self_fd, 0, c.SEEK_END));
+    parts[0] = findPart(self_fd, end, program_magic) orelse
+        libc.fail("this file is truncated", .{}, "Download it again");
+    for (optional_parts, 1..) |optional, index| {
+        parts[index] = findPart(self_fd, parts[index - 1].offset, optional.magic) orelse
+            return parts[0..index];
+    }
+    return parts;
+}
+
 /// Return the part whose trailer ends at offset `end`, or null if its magic differs.
-fn findPart(self_fd: c_int, end: u64, magic: []const u8) ?Part {
+fn findPart(self_fd: c_int, end: u64, magic: []const u8) ?archive.Part {
     if (end < @sizeOf(Trailer)) return null;
     var trailer: Trailer = undefined;
     const at = end - @sizeOf(Trailer);
@@ -96,28 +104,11 @@ fn findPart(self_fd: c_int, end: u64, magic: []const u8) ?Part {
         trailer.archive_bytes < at;
     if (!is_intact) return null;
     return .{
+        .fd = self_fd,
         .offset = at - trailer.archive_bytes,
         .size = trailer.archive_bytes,
         .id = trailer.id,
     };
-}
-
-/// Unpack one of `optional_parts` if needed, and print its directory.
-fn unpackOptional(above: [:0]const u8, self_fd: c_int, program: Part, index: usize) c_int {
-    var part = program;
-    for (optional_parts[0 .. index + 1]) |optional| {
-        part = findPart(self_fd, part.offset, optional.magic) orelse return has_none_status;
-    }
-    var buffer: [2]libc.Path = undefined;
-    const root = libc.join(&buffer[0], "{s}/{s}", .{ above, optional_parts[index].name });
-    _ = c.mkdir(root, 0o700);
-    const path = libc.join(&buffer[1], "{s}/{s}", .{ root, part.id });
-    if (unpack_dir.hold(path) == null) {
-        removeUnused(above, self_fd, program);
-        _ = unpack_dir.make(root, &part.id, self_fd, part.offset, part.size);
-    }
-    unpack_dir.check(path);
-    return if (libc.writeAll(1, path)) 0 else 1;
 }
 
 /// Export this file's path as NEUROCACHE_PROGRAM, which is used to start further nodes.

@@ -1,6 +1,9 @@
-//! The launcher's cache directory, with one content-addressed subdirectory per build.
+//! The launcher's cache directory, with one content-addressed subdirectory per archive.
 //!
-//! A running program holds a shared lock on its build's directory through an inherited descriptor.
+//! The cache directory may have other contents. The launcher writes only to the subdirectories that
+//! are named after its archives' hashes, and removes only those that have its marker file.
+//!
+//! A running program holds a shared lock on its subdirectory through an inherited descriptor.
 //! Cleanup removes only directories that it can lock exclusively.
 
 const std = @import("std");
@@ -8,6 +11,7 @@ const c = @import("c");
 const libc = @import("libc.zig");
 const archive = @import("archive.zig");
 const dir_ownership = @import("dir_ownership.zig");
+const manifest = @import("manifest.zig");
 
 pub const directory_hint =
     "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
@@ -15,6 +19,11 @@ pub const directory_hint =
 /// Free space that unpacking requires, as a multiple of the archive's size. The files are 2.3 to 4
 /// times as large as their archive.
 const expansion_max = 5;
+
+/// The file that marks a subdirectory as the launcher's. It contains the subdirectory's name, so
+/// that it does not mark a copy.
+const marker_name = ".neurocache-unpacked";
+const lock_name = ".neurocache-lock";
 
 /// Return the cache directory: the configured one, or else the first private one under
 /// $XDG_CACHE_HOME or $HOME, the user's own home, and /var/tmp. Root may be running with another
@@ -75,69 +84,89 @@ fn failRoot(root: [:0]const u8, problem: dir_ownership.Error) noreturn {
     }
 }
 
-/// Open a build's directory with a shared lock, or return null if it does not exist.
-pub fn hold(path: [:0]const u8) ?c_int {
-    const fd = c.open(path, c.O_RDONLY | c.O_DIRECTORY);
-    if (fd < 0) {
-        const code = libc.errno();
-        if (code == c.ENOENT) return null;
-        libc.fail("cannot open {s}: {s}", .{ path, libc.reason(code) }, directory_hint);
-    }
+/// Return a descriptor with a shared lock on the directory of `part`, or null if files are missing.
+pub fn holdComplete(root: [:0]const u8, part: archive.Part) ?c_int {
+    var buffer: libc.Path = undefined;
+    const fd = hold(locate(&buffer, root, &part.id)) orelse return null;
+    if (manifest.check(fd) == .complete) return fd;
+    _ = c.close(fd);
+    return null;
+}
+
+/// Return the path of the subdirectory `name`.
+pub fn locate(buffer: *libc.Path, root: [:0]const u8, name: []const u8) [:0]const u8 {
+    return libc.join(buffer, "{s}/{s}", .{ root, name });
+}
+
+/// Open a directory with a shared lock, or return null if it does not exist. Exit if it is not
+/// private: another user may have planted it before the cache directory was secured.
+fn hold(path: [:0]const u8) ?c_int {
+    const found = libc.stat(c.AT_FDCWD, path) orelse return requireMissing(path);
+    dir_ownership.check(found, .ours) catch |problem| failRoot(path, problem);
+    const fd = c.open(path, c.O_RDONLY | c.O_DIRECTORY | c.O_NOFOLLOW);
+    if (fd < 0) return requireMissing(path);
     _ = c.flock(fd, c.LOCK_SH);
-    const inode = findInode(c.AT_FDCWD, path);
-    if (inode != 0 and inode == findInode(fd, ".")) return fd;
+    if (libc.stat(c.AT_FDCWD, path)) |named| {
+        if (libc.stat(fd, "")) |held| if (held.ino == named.ino) return fd;
+    }
     _ = c.close(fd); // A cleanup had the lock first.
     return null;
 }
 
-fn findInode(directory: c_int, path: [:0]const u8) u64 {
-    var info: std.os.linux.Statx = undefined;
-    const status = std.os.linux.statx(directory, path, 0, .{ .INO = true }, &info);
-    return if (status == 0) info.ino else 0;
+fn requireMissing(path: [:0]const u8) ?c_int {
+    const code = libc.errno();
+    if (code == c.ENOENT) return null;
+    libc.fail("cannot open {s}: {s}", .{ path, libc.reason(code) }, directory_hint);
 }
 
 /// Take the exclusive lock for changes of `root`, or return null and set `errno`.
 fn lockRoot(root: [:0]const u8) ?c_int {
     var buffer: libc.Path = undefined;
-    const flags = c.O_RDWR | c.O_CREAT | c.O_CLOEXEC;
-    const lock = c.open(libc.join(&buffer, "{s}/lock", .{root}), flags, @as(c_uint, 0o600));
+    const flags = c.O_RDWR | c.O_CREAT | c.O_NOFOLLOW | c.O_CLOEXEC;
+    const lock = c.open(locate(&buffer, root, lock_name), flags, @as(c_uint, 0o600));
     if (lock < 0) return null;
     while (c.flock(lock, c.LOCK_EX) != 0 and libc.errno() == c.EINTR) {}
     return lock;
 }
 
-/// Unpack a build and `hold` it. Concurrent launchers wait and reuse the result.
-pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: u64) c_int {
-    var buffer: [2]libc.Path = undefined;
+/// Unpack the missing files of `part`, and hold its directory like `holdComplete`. Concurrent
+/// launchers wait and reuse the result. Programs that run from the directory are not disturbed.
+pub fn unpack(root: [:0]const u8, part: archive.Part) c_int {
     const lock = lockRoot(root) orelse failUnpack(root, libc.errno());
     defer _ = c.close(lock);
-    const path = libc.join(&buffer[0], "{s}/{s}", .{ root, id });
-    if (hold(path)) |held| return held;
-    const staging = libc.join(&buffer[1], "{s}/new", .{root});
-    removeTree(staging);
-    checkFreeSpace(root, size * expansion_max);
     // The user of `node.user` must be able to read the files. The parent directory is private.
     const umask = c.umask(0o022);
     defer _ = c.umask(umask);
-    if (c.mkdir(staging, 0o755) != 0) failUnpack(root, libc.errno());
-    if (c.isatty(2) != 0) libc.print("first start of this build, unpacking into {s}", .{path});
-    archive.unpack(file, offset, size, staging) catch |problem| {
+    var buffer: libc.Path = undefined;
+    const path = locate(&buffer, root, &part.id);
+    const existing = hold(path);
+    const state = if (existing) |fd| manifest.check(fd) else .unknown;
+    checkFreeSpace(root, switch (state) {
+        .complete => return existing.?,
+        .missing_bytes => |bytes| bytes,
+        .unknown => part.size * expansion_max,
+    });
+    if (existing == null and c.mkdir(path, 0o755) != 0) failUnpack(root, libc.errno());
+    const fd = existing orelse hold(path) orelse failUnpack(root, libc.errno());
+    if (c.isatty(2) != 0) {
+        const cause = if (existing == null) "first start of this build" else "files are missing";
+        libc.print("{s}, unpacking into {s}", .{ cause, path });
+    }
+    fill(fd, part, state != .unknown) catch |problem| {
         const code = libc.errno();
-        removeTree(staging);
+        removeIfUnused(fd, path);
         switch (problem) {
             error.Damaged => libc.fail("this file is damaged", .{}, "Download it again"),
             error.Unwritable => failUnpack(root, code),
         }
     };
-    // Sync before the rename, so that a named directory is complete even after a power failure.
-    const fd = c.open(staging, c.O_RDONLY | c.O_DIRECTORY | c.O_CLOEXEC);
-    if (fd < 0 or c.syncfs(fd) != 0 or c.rename(staging, path) != 0) {
-        const code = libc.errno();
-        removeTree(staging);
-        failUnpack(root, code);
-    }
-    _ = c.close(fd);
-    return hold(path) orelse failUnpack(root, libc.errno());
+    return fd;
+}
+
+fn fill(directory: c_int, part: archive.Part, keeps_files: bool) archive.Error!void {
+    const marker = libc.createFile(directory, marker_name, 0o644) orelse return error.Unwritable;
+    if (!libc.writeAll(marker, &part.id) or c.close(marker) != 0) return error.Unwritable;
+    try archive.unpack(part, directory, keeps_files);
 }
 
 /// Exit instead of filling a file system, on which a running node may have its Raft log.
@@ -157,44 +186,51 @@ fn failUnpack(root: [:0]const u8, code: c_int) noreturn {
     libc.fail("cannot unpack into {s}: {s}", .{ root, libc.reason(code) }, directory_hint);
 }
 
-/// Exit if a build's directory is not private. Another user may have planted it before the cache
-/// directory was secured.
-pub fn check(path: [:0]const u8) void {
-    dir_ownership.check(path, .ours) catch |problem| failRoot(path, problem);
-}
-
-/// Remove the builds other than `id` that no process holds. Their binaries can unpack them again.
-pub fn removeUnused(root: [:0]const u8, id: []const u8) void {
-    var buffer: [2]libc.Path = undefined;
+/// Remove the unpacked archives that are not in `kept` and that no process holds. Their binaries
+/// can unpack them again.
+pub fn removeUnused(root: [:0]const u8, kept: []const archive.Part) void {
     const lock = lockRoot(root) orelse return;
     defer _ = c.close(lock);
-    const staging = libc.join(&buffer[0], "{s}/new", .{root});
-    removeTree(staging);
     const directory = c.opendir(root) orelse return;
     defer _ = c.closedir(directory);
-    while (c.readdir(directory)) |entry| {
+    entries: while (c.readdir(directory)) |entry| {
         const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.*.d_name)), 0);
-        const is_build = name.len == 32 and std.mem.trim(u8, name, "0123456789abcdef").len == 0;
-        if (!is_build or std.mem.eql(u8, name, id)) continue;
-        const path = libc.join(&buffer[1], "{s}/{s}", .{ root, name });
-        const fd = c.open(path, c.O_RDONLY | c.O_DIRECTORY | c.O_CLOEXEC);
+        if (name.len != @sizeOf(@FieldType(archive.Part, "id"))) continue;
+        for (kept) |part| if (std.mem.eql(u8, name, &part.id)) continue :entries;
+        var buffer: libc.Path = undefined;
+        const path = locate(&buffer, root, name);
+        const fd = c.open(path, c.O_RDONLY | c.O_DIRECTORY | c.O_NOFOLLOW | c.O_CLOEXEC);
         if (fd < 0) continue;
         defer _ = c.close(fd);
-        if (c.flock(fd, c.LOCK_EX | c.LOCK_NB) != 0) continue;
-        // Rename first, so that a partly deleted program cannot be started.
-        if (c.rename(path, staging) == 0) removeTree(staging);
+        if (isOwn(fd, name)) removeIfUnused(fd, path);
     }
 }
 
-fn removeTree(path: [:0]const u8) void {
-    _ = c.nftw(path, removeOne, 16, c.FTW_DEPTH | c.FTW_PHYS);
+/// Whether a launcher of this user has created the directory `name`.
+fn isOwn(directory: c_int, name: []const u8) bool {
+    const info = libc.stat(directory, "") orelse return false;
+    dir_ownership.check(info, .ours) catch return false;
+    var buffer: [64]u8 = undefined;
+    const marker = libc.readFile(directory, marker_name, &buffer) orelse return false;
+    return info.uid == c.geteuid() and std.mem.eql(u8, marker, name);
 }
 
-fn removeOne(
+/// The marker goes last, so that the next cleanup continues an interrupted one.
+fn removeIfUnused(directory: c_int, path: [:0]const u8) void {
+    if (c.flock(directory, c.LOCK_EX | c.LOCK_NB) != 0) return;
+    manifest.remove(directory);
+    if (c.nftw(path, removeContent, 16, c.FTW_DEPTH | c.FTW_PHYS) != 0) return;
+    _ = c.unlinkat(directory, marker_name, 0);
+    _ = c.rmdir(path);
+}
+
+fn removeContent(
     path: [*c]const u8,
     _: ?*const c.struct_stat,
     _: c_int,
-    _: ?*c.struct_FTW,
+    position: ?*c.struct_FTW,
 ) callconv(.c) c_int {
+    const name = std.mem.span(path + @as(usize, @intCast(position.?.base)));
+    if (position.?.level == 0 or std.mem.eql(u8, name, marker_name)) return 0;
     return c.remove(path);
 }
