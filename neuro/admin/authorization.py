@@ -44,6 +44,13 @@ def require_token(
     session = find_session(request)
     if session is not None and (session.may_operate if is_operator else session.may_purge):
         return None
+    return require_bearer_token(request, tokens, subject, is_operator=is_operator)
+
+
+def require_bearer_token(
+    request: Request, tokens: Tokens, subject: str, *, is_operator: bool = False
+) -> Response | None:
+    """Like `require_token`, but a dashboard session is not enough."""
     given = request.headers.get("authorization", "").encode("latin-1")
     if tokens.authorizes(given, is_operator=is_operator):
         return None

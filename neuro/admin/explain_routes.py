@@ -4,7 +4,7 @@ from typing import Annotated
 
 from pydantic import Field, Strict
 
-from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
+from neuro.admin.routing import Access, ApiError, IsOperator, Json, RequestModel, Router, Services
 from neuro.explain.query_parser import (
     HEADERS_MAX,
     ExplainInvalid,
@@ -50,8 +50,14 @@ async def list_reasons() -> Json[Reasons]:
 
 
 @router.route("POST", "/api/v1/explain", Access.READ)
-async def explain(body: ExplainRequest, services: Services) -> Json[ExplainResponse]:
-    """Explain the cache state of a URL and how a request for it would be handled."""
-    explainer = services.edge.explainer
-    report = await explainer.explain_with_locations(body.to_query(), services.reloader.loaded)
+async def explain(
+    body: ExplainRequest, services: Services, is_operator: IsOperator
+) -> Json[ExplainResponse]:
+    """Explain the cache state of a URL and how a request for it would be handled.
+
+    Without the node's token, values of settings that are not public are replaced by `(hidden)`.
+    """
+    report = await services.edge.explainer.explain_with_locations(
+        body.to_query(), services.reloader.loaded, is_operator=is_operator
+    )
     return Json({"node": str(services.identity.id), **report})

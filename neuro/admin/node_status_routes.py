@@ -6,7 +6,7 @@ from fastapi import Query
 from fastapi.responses import PlainTextResponse
 
 from neuro.admin import monitoring
-from neuro.admin.routing import Access, Actor, ApiError, Json, Router, Services
+from neuro.admin.routing import Access, Actor, ApiError, IsOperator, Json, Router, Services
 from neuro.errors import RestartFailed
 from neuro.telemetry.schemas.overload import Overload
 from neuro.telemetry.schemas.stats import Readiness, Reload, Restart
@@ -57,9 +57,9 @@ async def get_overload(services: Services) -> Json[Overload]:
 async def get_config(services: Services) -> Json[dict[str, str]]:
     """Get the active configuration as a map from key to value.
 
-    Values of `request_headers` are omitted because they may be secret.
+    Values that are not public are replaced by `(hidden)`.
     """
-    return Json(services.reloader.describe())
+    return Json(services.reloader.loaded.describe())
 
 
 @router.route(
@@ -68,11 +68,15 @@ async def get_config(services: Services) -> Json[dict[str, str]]:
 async def reload(
     services: Services,
     by: Actor,
+    is_operator: IsOperator,
     dry_run: Annotated[bool, Query(description="Report the changes without applying them")] = False,
 ) -> Json[Reload]:
-    """Reload the configuration file."""
+    """Reload the configuration file.
+
+    Without the node's token, the report lacks values that are not public and the text of errors.
+    """
     report = await services.reloader.run(by=by, is_dry_run=dry_run)
-    return Json(report.to_document(), 422 if report.errors else 200)
+    return Json(report.to_document(is_operator=is_operator), 422 if report.errors else 200)
 
 
 @router.route(

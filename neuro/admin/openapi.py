@@ -23,6 +23,7 @@ _SECURITY: Final = {
     Access.PUBLIC: [{}],
     Access.READ: [{"local": []}, {"token": []}],
     Access.PURGE: [{"token": []}],
+    Access.TOKEN: [{"token": []}],
     Access.OPERATE: [{"token": []}],
     Access.LOCAL: [{"local": []}],
 }

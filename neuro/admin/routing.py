@@ -33,6 +33,7 @@ from neuro.admin.authorization import (
     PROBES,
     error_response,
     is_login_required,
+    require_bearer_token,
     require_local,
     require_read_access,
     require_token,
@@ -64,6 +65,7 @@ class Access(Enum):
     PUBLIC = "public"
     READ = "read"
     PURGE = "purge"
+    TOKEN = "token"  # noqa: S105 (a display name)
     OPERATE = "operator"
     LOCAL = "local"
 
@@ -97,9 +99,15 @@ async def _get_actor(request: Request) -> str:
     return f"admin {request.client.host if request.client is not None else ''}"
 
 
+async def _is_operator(request: Request) -> bool:
+    return require_token(request, request.app.state.tokens, "", is_operator=True) is None
+
+
 Services = Annotated[NodeServices, Depends(_get_services)]
 Actor = Annotated[str, Depends(_get_actor)]
 """The caller's name in the audit log."""
+IsOperator = Annotated[bool, Depends(_is_operator)]
+"""Whether the caller has the node's token, or a session with its rights."""
 RawBody = Annotated[bytes, Body(media_type=_RAW_TYPE)]
 
 
@@ -158,6 +166,8 @@ class AdminRoute(APIRoute):
             return require_read_access(request, tokens)
         if self.access is Access.LOCAL:
             return require_local(request, subject)
+        if self.access is Access.TOKEN:
+            return require_bearer_token(request, tokens, subject)
         return require_token(request, tokens, subject, is_operator=self.access is not Access.PURGE)
 
     def _check_query(self, request: Request) -> None:

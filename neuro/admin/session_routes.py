@@ -15,8 +15,8 @@ from neuro.admin.authorization import (
     is_local_request,
     is_login_required,
     is_loopback_peer,
+    require_bearer_token,
     require_read_access,
-    require_token,
 )
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router
 from neuro.admin.session_store import CODE_TTL_S, SESSION_TTL_S
@@ -45,11 +45,15 @@ class CodeUse(RequestModel):
     code: str
 
 
-@router.route("POST", "/api/v1/session/code", Access.PURGE, body_bytes_max=BODY_BYTES_MAX)
+@router.route("POST", "/api/v1/session/code", Access.TOKEN, body_bytes_max=BODY_BYTES_MAX)
 async def create_code(body: CodeRequest, request: Request) -> Json[Code]:
-    """Create a single-use login code for the dashboard, like `neurocache ctl dashboard`."""
-    now_s = asyncio.get_running_loop().time()
-    is_operator = require_token(request, request.app.state.tokens, "", is_operator=True) is None
+    """Create a single-use login code for the dashboard, like `neurocache ctl dashboard`.
+
+    The session gets the rights of the token. A session cannot create a code, because it could then
+    renew itself forever.
+    """
+    now_s, tokens = asyncio.get_running_loop().time(), request.app.state.tokens
+    is_operator = require_bearer_token(request, tokens, "", is_operator=True) is None
     code = request.app.state.sessions.create_code(
         now_s, may_purge=not body.read_only, may_operate=is_operator and not body.read_only
     )

@@ -7,7 +7,7 @@ from typing import Final
 from pydantic import Field
 
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
-from neuro.config.directories import collect_directories, find_directory_errors
+from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.json_schema import describe_table
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN
@@ -48,10 +48,11 @@ async def check_origin(body: OriginTestRequest, services: Services) -> Json[Orig
     config = services.reloader.loaded.config
     sites = (*config.sites, SiteConfig(hosts=(host,), origins=(entry,)))
     directories = await asyncio.to_thread(collect_directories, replace(config, sites=sites))
-    directory = directories.get((entry.url, ""))
-    if directory and (errors := await asyncio.to_thread(find_directory_errors, [directory])):
-        raise ApiError(400, errors[0].removeprefix("origins: "))
-    with services.edge.open_pool(OriginSettings(entry.url, directory=directory)) as pool:
+    directory, socket = directories.get((entry.url, "")), restrict_socket(config, entry.url)
+    if (local := directory or socket) and (reason := await asyncio.to_thread(local.find_error)):
+        raise ApiError(400, reason)
+    settings = OriginSettings(entry.url, directory=directory, socket=socket)
+    with services.edge.open_pool(settings) as pool:
         try:
             async with asyncio.timeout(TEST_TIMEOUT_S):
                 if not (failure := await pool.probe()):

@@ -10,7 +10,7 @@ import contextlib
 import json
 import math
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
@@ -57,6 +57,13 @@ class AdminClient:
     token: str | None = field(default=None, repr=False)
     """A token that was looked up in advance, for a command that calls `request` many times."""
 
+    def with_own_token(self) -> AdminClient:
+        """Return a client that also sends a token that is optional, if the user can read it."""
+        if self.token is None and self.token_file is None:
+            with contextlib.suppress(AdminRejected):
+                return replace(self, token=read_own_token(self.address))
+        return self
+
     def get(self, endpoint: Endpoint[_Response]) -> _Response:
         """Send a GET request and return the JSON response."""
         return self.request(endpoint, None)
@@ -75,7 +82,7 @@ class AdminClient:
 
     def fetch(self, path: str, method: str = "GET") -> tuple[int, bytes]:
         """Return the status and body of a response, whatever the status is."""
-        token = read_token(self.token_file)
+        token = self.token or read_token(self.token_file)
         return fetch(self.address, path, timeout_ms=self.timeout_ms, method=method, token=token)
 
     def fetch_json(

@@ -1,4 +1,4 @@
-"""The directory origins of a configuration, and the node's files that they must not publish."""
+"""The directory and socket origins of a configuration, and the files that they must not publish."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from neuro.config.option_declaration import find_files
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
 from neuro.config.schema import OPTIONS
 from neuro.config.sites.schema import SITE_FILE_KEYS
-from neuro.config.value_types import ORIGIN_OR_DIRECTORY, directory_of
+from neuro.config.value_types import ORIGIN_OR_DIRECTORY, directory_of, socket_of
 from neuro.errors import UnitError
-from neuro.util.served_directory import DIRECTORIES_MAX, ServedDirectory
+from neuro.util.served_directory import DIRECTORIES_MAX, ServedDirectory, ServedSocket
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from neuro.config.schema import Config
 
@@ -43,25 +43,46 @@ def collect_directories(config: Config) -> Directories:
     return {key: ServedDirectory(path, key[1], permitted, protected) for key, path in paths.items()}
 
 
-def find_directory_errors(directories: Collection[ServedDirectory]) -> list[str]:
-    """Return a message for each directory that the node must not serve."""
+def restrict_socket(config: Config, url: str) -> ServedSocket | None:
+    """Return the socket of a `unix:` origin with the node's restrictions; None for other URLs."""
+    path = socket_of(url)
+    return ServedSocket(path, tuple(map(str, config.node.directories))) if path else None
+
+
+def collect_sockets(config: Config) -> tuple[ServedSocket, ...]:
+    """Return the sockets of all origins and shields, without reading the file system."""
+    urls = dict.fromkeys(
+        entry.url
+        for site in config.sites
+        for entries in (site.shield, site.origins, *(route.origins for route in site.route))
+        for entry in entries
+    )
+    return tuple(socket for url in urls if (socket := restrict_socket(config, url)))
+
+
+def find_local_origin_errors(
+    directories: Collection[ServedDirectory], sockets: Iterable[ServedSocket]
+) -> list[str]:
+    """Return a message for each directory and socket that must not be an origin."""
     if len(directories) > DIRECTORIES_MAX:
         fix = "use their parent directory in routes with a `base_path`"
         return [f"origins: the directories exceed the limit of {DIRECTORIES_MAX}; {fix}"]
-    return [f"origins: {error}" for each in directories if (error := each.find_error())]
+    errors = [each.find_error() for each in directories] + [each.find_error() for each in sockets]
+    return [f"origins: {error}" for error in errors if error]
 
 
-def list_argument_directories(
+def list_argument_paths(
     flags: Mapping[str, str], environ: Mapping[str, str]
 ) -> Iterator[tuple[Path, str]]:
-    """Yield each directory origin of the command line or the environment, with its source."""
+    """Yield each directory or socket origin of the flags or the environment, with its source."""
     sites = flags.get(SITE_FLAG, "").splitlines()
     origins = [(site.partition("=")[2], SITE_FLAG) for site in sites]
     layers = resolve_arguments(flags, environ)
     origins += [each["origin.url"] for each in layers if "origin.url" in each][-1:]
     for text, source in origins:
         with contextlib.suppress(UnitError):  # The loader reports it.
-            if path := directory_of(ORIGIN_OR_DIRECTORY.parse(text)):
+            url = ORIGIN_OR_DIRECTORY.parse(text)
+            if path := directory_of(url) or socket_of(url):
                 yield Path(path), source
 
 

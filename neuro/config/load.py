@@ -24,8 +24,9 @@ from neuro.config.demo_mode import find_demo_errors
 from neuro.config.directories import (
     PERMIT_KEY,
     collect_directories,
-    find_directory_errors,
-    list_argument_directories,
+    collect_sockets,
+    find_local_origin_errors,
+    list_argument_paths,
 )
 from neuro.config.file_import import (
     FileState,
@@ -71,7 +72,7 @@ from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from neuro.config.option_declaration import Option
+    from neuro.config.option_declaration import FormattedValue, Option
     from neuro.config.sites.schema import SiteConfig
     from neuro.config.toml_table import KeyLocator, PathResolver
 
@@ -115,6 +116,11 @@ class EffectiveValue:
     option: Option
     value: Any
     source: str
+
+    @property
+    def public_text(self) -> str:
+        """The value in configuration syntax, or `(hidden)` if it is not public."""
+        return self.option.describe(self.value).public_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,22 +177,26 @@ class LoadedConfig:
         """
         return _finish(self.local, self.file, shared, file_state)
 
-    def describe(self) -> dict[str, str]:
-        """Return `{path: formatted value}` for all node options and all non-default site keys."""
-        options = {item.option.path: item.option.format(item.value) for item in self.values}
+    def format_values(self) -> dict[str, FormattedValue]:
+        """Return `{path: value}` for all node options and all non-default site keys."""
+        options = {item.option.path: item.option.describe(item.value) for item in self.values}
         return {**options, **describe_sites(self.config.sites)}
 
+    def describe(self) -> dict[str, str]:
+        """Return the public text of each of `format_values`."""
+        return {path: value.public_text for path, value in self.format_values().items()}
+
     def describe_settings(self) -> list[dict[str, str]]:
-        """Return one row per setting, with its `path`, `value`, `source` and help `text`."""
+        """Return one row per setting, with its `path`, public `value`, `source` and help `text`."""
         rows = [
-            (item.option.path, item.option.format(item.value), item.source, item.option.help)
+            (item.option.path, item.public_text, item.source, item.option.help)
             for item in self.values
         ]
         rows += [(*row, "") for row in self.describe_site_settings()]
         return [dict(zip(("path", "value", "source", "text"), row, strict=True)) for row in rows]
 
     def describe_site_settings(self) -> Iterator[tuple[str, str, str]]:
-        """Yield the path, value and source of each site key that differs from its default."""
+        """Yield the path, public value and source of each non-default site key."""
         locator = self.make_rule_locator()
         name = self.shared.name if self.shared and not self.file_state.runs_file else str(self.file)
         written = self.sites_text.site_count if self.sites_text else 0
@@ -195,7 +205,7 @@ class LoadedConfig:
             source = name if position < written else origin if site.name else SITE_FLAG
             for path, value in describe_sites((site,)).items():
                 key = path.removeprefix(f"{SITES_KEY}.{site.title}.")
-                yield path, value, locator.find_recipe_source(site, key) or source
+                yield path, value.public_text, locator.find_recipe_source(site, key) or source
 
 
 @dataclass(slots=True)
@@ -397,8 +407,12 @@ def _finish(
     config = replace(_build_config(state.values, sites), private_files=private_files)
     # A link that has changed must not prevent the recovery from a crash. The file server checks it.
     is_new_file = runs_file and not config_files.is_replaying
-    if is_new_file and (errors := find_directory_errors(collect_directories(config).values())):
-        raise ConfigError("a directory cannot be served", faults=tuple(errors))
+    if is_new_file and (
+        errors := find_local_origin_errors(
+            collect_directories(config).values(), collect_sockets(config)
+        )
+    ):
+        raise ConfigError("a directory or socket cannot be an origin", faults=tuple(errors))
     return LoadedConfig(
         config, effective, file, local, shared, state.sites_text, file_state, overridden
     )
@@ -526,8 +540,8 @@ def _read_arguments(
                 _read_text(state, _OPTIONS[path], text, source, base)
     if SITE_FLAG in flags:
         _add_sites(state, flags, base)
-    for directory, source in list_argument_directories(flags, environ):
-        state.set(_OPTIONS[PERMIT_KEY], (*state.values.get(PERMIT_KEY, ()), directory), source)
+    for local, source in list_argument_paths(flags, environ):
+        state.set(_OPTIONS[PERMIT_KEY], (*state.values.get(PERMIT_KEY, ()), local), source)
 
 
 def find_key_error(path: str) -> str | None:

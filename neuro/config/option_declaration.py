@@ -4,9 +4,9 @@ A section or table is a frozen dataclass whose fields are declared with `option`
 command-line flags, the environment variables and the reference page are all derived from these
 declarations. Options of site tables can be set only in a file.
 
-Each member of a site declares its `CacheEffect`, and each option that names a file of the cluster
-configuration declares its `FileUse`. Neither has a default: a missing declaration raises
-`TypeError` when the server is imported.
+Each option declares whether its value is public, each member of a site declares its `CacheEffect`,
+and each option that names a file of the cluster configuration declares its `FileUse`. None of them
+has a default: a missing declaration raises `TypeError` when the server is imported.
 """
 
 from __future__ import annotations
@@ -46,6 +46,8 @@ COMMON: Final = {
 }
 """The options that have their own flag, by topic. All others are set with `--set`."""
 COMMON_PATHS: Final = tuple(path for paths in COMMON.values() for path in paths)
+HIDDEN: Final = "(hidden)"
+"""The replacement of a value that is not public."""
 
 
 class CacheEffect(Enum):
@@ -71,6 +73,18 @@ class FileUse(NamedTuple):
     another way, and `watcher` if the node applies new content without a reload.
     """
     is_secret: bool
+
+
+class FormattedValue(NamedTuple):
+    """The value of a setting in configuration syntax, and whether anyone may see it."""
+
+    text: str
+    is_public: bool
+
+    @property
+    def public_text(self) -> str:
+        """The text if it is public, and otherwise `HIDDEN`."""
+        return self.text if self.is_public else HIDDEN
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,6 +116,10 @@ class Option:
     variable: str
     """Name of the environment variable, if it differs from the derived one."""
     file: FileUse | None
+    is_public: bool
+    """Whether callers without the node's token may see the value. False if it can contain a
+    credential or personal data, as a header value, a query or a URL path can.
+    """
 
     @property
     def path(self) -> str:
@@ -117,6 +135,10 @@ class Option:
     def format(self, value: Any) -> str:
         """Return `value` in configuration syntax, or `none` if it is None."""
         return "none" if value is None else self.kind.format(value)
+
+    def describe(self, value: Any) -> FormattedValue:
+        """Format `value` for a report. The default is always public, because it is documented."""
+        return FormattedValue(self.format(value), self.is_public or value == self.default)
 
     def check_range(self, value: Any) -> str | None:
         """Return an error message if `value` is outside the allowed range, otherwise None."""
@@ -136,6 +158,7 @@ def option(
     kind: ValueType,
     text: str,
     *,
+    is_public: bool,
     reason: str = "",
     default: Any = None,
     default_text: str = "",
@@ -168,6 +191,7 @@ def option(
         flag=flag,
         variable=variable,
         file=file,
+        is_public=is_public,
     )
     metadata = {"option": declared, "effect": effect}
     if derive is not None and default is None:

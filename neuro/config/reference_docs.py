@@ -12,7 +12,13 @@ from typing import TYPE_CHECKING
 from neuro.config.option_declaration import COMMON
 from neuro.config.schema import OPTIONS, SECTIONS
 from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_loader import SITES_KEY, describe_values, list_tables, render_tables
+from neuro.config.sites.site_loader import (
+    SITES_KEY,
+    describe_values,
+    list_tables,
+    render_help,
+    render_tables,
+)
 
 if TYPE_CHECKING:
     from neuro.config.option_declaration import Option
@@ -197,7 +203,7 @@ def _render_option(option: Option) -> str:
     reason = f" ({option.reason})" if option.reason else ""
     names = "<br>".join(f"`{name}`" for name in (option.flag, option.environment_name) if name)
     takes = describe_values(option.kind, option.minimum, option.maximum)
-    return f"| `{option.key}` | {option.help} | {takes} | {default}{reason} | {names} |"
+    return f"| `{option.key}` | {render_help(option)} | {takes} | {default}{reason} | {names} |"
 
 
 if __name__ == "__main__":

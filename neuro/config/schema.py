@@ -72,6 +72,7 @@ class EdgeConfig:
         default_text="127.0.0.1:(8079 + id)",
         flag="--edge",
         derive=lambda values: Address("127.0.0.1", _EDGE_PORT_OF_NODE_1 + values["node.id"] - 1),
+        is_public=True,
     )
     extra_binds: tuple[Address, ...] = option(
         ADDRESSES,
@@ -80,6 +81,7 @@ class EdgeConfig:
         default=(),
         default_text="port 80 of the same host if `edge.bind` has port 443, otherwise none",
         derive=_default_extra_binds,
+        is_public=True,
     )
     trusted_proxies: tuple[Network, ...] = option(
         NETWORKS,
@@ -89,6 +91,7 @@ class EdgeConfig:
         reason="any client can forge these headers",
         default=(),
         flag="--trusted-proxies",
+        is_public=True,
     )
     trust_forwarded_host: bool = option(
         BOOLEAN,
@@ -97,6 +100,7 @@ class EdgeConfig:
         "proxy overwrites or removes these headers in every request",
         reason="most proxies forward a client's own values, which would then select the site",
         default=False,
+        is_public=True,
     )
     proxy_protocol: bool = option(
         BOOLEAN,
@@ -104,6 +108,7 @@ class EdgeConfig:
         "`edge.trusted_proxies`",
         reason="load balancers send it only if configured to",
         default=False,
+        is_public=True,
     )
     http3: bool = option(
         BOOLEAN,
@@ -111,6 +116,7 @@ class EdgeConfig:
         "If disabled, the port stays closed and clients use HTTP/2 or HTTP/1.1",
         reason="clients fall back to TCP if the UDP port is unreachable",
         default=True,
+        is_public=True,
     )
     alt_svc_port: int = option(
         INTEGER,
@@ -120,6 +126,7 @@ class EdgeConfig:
         default=0,
         minimum=0,
         maximum=65_535,
+        is_public=True,
     )
     threads: int = option(
         INTEGER,
@@ -130,6 +137,7 @@ class EdgeConfig:
         minimum=1,
         maximum=64,
         derive=lambda _: max(1, min(_THREADS_DEFAULT_MAX, len(os.sched_getaffinity(0)) - 1)),
+        is_public=True,
     )
     connections_max: int = option(
         INTEGER,
@@ -140,6 +148,7 @@ class EdgeConfig:
         default=16_384,
         minimum=1,
         maximum=1_000_000,
+        is_public=True,
     )
     buffer_bytes_max: int | None = option(
         SIZE,
@@ -151,6 +160,7 @@ class EdgeConfig:
         default_text="half of the memory that the cache, the processes and their tables leave",
         minimum=4 << 20,
         maximum=1 << 40,
+        is_public=True,
     )
     spill_bytes_max: int | None = option(
         SIZE,
@@ -161,6 +171,7 @@ class EdgeConfig:
         default_text="1 GiB, or 0 if `node.data_dir` is on tmpfs",
         minimum=0,
         maximum=1 << 40,
+        is_public=True,
     )
     spill_body_bytes_max: int = option(
         SIZE,
@@ -170,6 +181,7 @@ class EdgeConfig:
         default=256 * _MIB,
         minimum=1 << 20,
         maximum=1 << 40,
+        is_public=True,
     )
     requests_in_flight_max: int = option(
         INTEGER,
@@ -180,6 +192,7 @@ class EdgeConfig:
         default=8_192,
         minimum=1,
         maximum=16_384,
+        is_public=True,
     )
     header_bytes_max: int = option(
         SIZE,
@@ -189,6 +202,7 @@ class EdgeConfig:
         default=32_768,
         minimum=1_024,
         maximum=1_048_576,
+        is_public=True,
     )
     header_timeout_ms: int = option(
         DURATION,
@@ -198,6 +212,7 @@ class EdgeConfig:
         default=10_000,
         minimum=100,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     idle_timeout_ms: int = option(
         DURATION,
@@ -206,6 +221,7 @@ class EdgeConfig:
         default=60_000,
         minimum=100,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     body_timeout_ms: int = option(
         DURATION,
@@ -214,6 +230,7 @@ class EdgeConfig:
         default=30_000,
         minimum=100,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     send_timeout_ms: int = option(
         DURATION,
@@ -222,6 +239,7 @@ class EdgeConfig:
         default=30_000,
         minimum=100,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     tunnels_max: int = option(
         INTEGER,
@@ -231,6 +249,7 @@ class EdgeConfig:
         default=4_096,
         minimum=0,
         maximum=1_000_000,
+        is_public=True,
     )
     tunnel_idle_timeout_ms: int = option(
         DURATION,
@@ -240,6 +259,7 @@ class EdgeConfig:
         default=600_000,
         minimum=100,
         maximum=24 * _HOUR_MS,
+        is_public=True,
     )
 
 
@@ -252,22 +272,26 @@ class OriginConfig:
         "Origin server for every host that does not match a `[[site]]`. Without an origin and "
         "without sites, the node serves only the object API under `/cache/`",
         flag="--origin",
+        is_public=True,
     )
     host: str | None = option(
         HOST_HEADER,
         "`Host` header sent to the origin. If unset, the client's `Host` is forwarded, unless "
         "`origin.url` has a public host name such as `example.org`, which is then used",
+        is_public=True,
     )
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificates for verifying an HTTPS origin, or the origin's own certificate. If unset, "
         "the system trust store is used",
         file=FileUse("reload", is_secret=False),
+        is_public=True,
     )
     tls_server_name: str | None = option(
         SERVER_NAME,
         "Server name (SNI) sent to an HTTPS origin and verified against its certificate. If "
         "unset, the host of `origin.url` is used, or `origin.host` if that host is an IP address",
+        is_public=True,
     )
     connections_max: int = option(
         INTEGER,
@@ -278,6 +302,7 @@ class OriginConfig:
         default=8_192,
         minimum=1,
         maximum=16_384,
+        is_public=True,
     )
 
 
@@ -295,6 +320,7 @@ class ObjectsConfig:
         "reads it from there",
         default_text="`token` in `node.data_dir`",
         flag="--token-file",
+        is_public=True,
     )
     local_writes: bool = option(
         BOOLEAN,
@@ -303,6 +329,7 @@ class ObjectsConfig:
         reason="behind a plain `proxy_pass`, remote clients look like local ones",
         default=False,
         flag="--local-writes",
+        is_public=True,
     )
     hosts: tuple[str, ...] = option(
         HOST_PATTERNS,
@@ -311,6 +338,7 @@ class ObjectsConfig:
         reason="a site may have its own URLs under `/cache/`",
         default_text="none; `localhost,127.0.0.1,[::1]` with `objects.local_writes`",
         derive=lambda values: _LOOPBACK_HOSTS if values["objects.local_writes"] else (),
+        is_public=True,
     )
     copies: int = option(
         INTEGER,
@@ -320,6 +348,7 @@ class ObjectsConfig:
         default=2,
         minimum=1,
         maximum=5,
+        is_public=True,
     )
 
 
@@ -334,6 +363,7 @@ class AdminConfig:
         default_text="127.0.0.1:(9000 + id)",
         flag="--admin",
         derive=lambda values: Address("127.0.0.1", _ADMIN_PORT_BASE + values["node.id"]),
+        is_public=True,
     )
     names: tuple[str, ...] = option(
         EXACT_HOST_NAMES,
@@ -343,6 +373,7 @@ class AdminConfig:
         "rebinding attacks",
         reason="the built-in names cover most setups",
         default=(),
+        is_public=True,
     )
     require_login: bool = option(
         BOOLEAN,
@@ -350,6 +381,7 @@ class AdminConfig:
         "checks, and accept logins through a container port that is published on loopback",
         reason="Prometheus reads `/metrics` without a token",
         default=False,
+        is_public=True,
     )
     token_file: Path | None = option(
         PATH,
@@ -357,6 +389,7 @@ class AdminConfig:
         "the admin port, and for `PURGE` requests on the client port",
         reason="a purge can send all traffic to the origin",
         key="purge_token_file",
+        is_public=True,
     )
     purge_from: tuple[Network, ...] = option(
         NETWORKS,
@@ -365,6 +398,7 @@ class AdminConfig:
         "`X-Forwarded-For`; otherwise all its clients appear to have its address",
         reason="behind a local proxy, even 127.0.0.1 can be any client",
         default=(),
+        is_public=True,
     )
 
 

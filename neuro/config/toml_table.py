@@ -6,6 +6,7 @@ It collects all errors, each with its file and line, instead of stopping at the 
 from __future__ import annotations
 
 import difflib
+import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol
@@ -17,6 +18,7 @@ from neuro.errors import UnitError
 TABLES_MAX = 1_000
 PathResolver = Callable[[Path], Path]
 """Function that resolves a path, as written in the configuration, to a local file."""
+_ERROR_LOCATION = re.compile(r"[^`'\"\n]*?:\d+(?=: )")
 
 
 class KeyLocator(Protocol):
@@ -112,6 +114,13 @@ class TableReader:
         if key.kind.is_path:
             value = self._locate(value)
         values[key.attribute] = value
+
+
+def hide_error_details(error: str) -> str:
+    """Return only the `FILE:LINE` of a configuration error, whose text may quote any value."""
+    location = _ERROR_LOCATION.match(error)
+    text = "invalid configuration; `neurocache config validate` shows the details"
+    return f"{location[0]}: {text}" if location else text
 
 
 def _find_errors(instance: Any) -> Iterator[tuple[str, str]]:

@@ -177,6 +177,11 @@ def directory_of(url: str) -> str | None:
     return unquote(url.removeprefix("file://")) if url.startswith("file://") else None
 
 
+def socket_of(url: str) -> str | None:
+    """Return the path of a parsed `unix:` origin, or None for any other origin."""
+    return url.removeprefix("unix:") if url.startswith("unix:") else None
+
+
 def _parse_origin_or_directory(text: str) -> str:
     if not text.startswith(("file:", "/", "./")):
         return _parse_origin_url(text)

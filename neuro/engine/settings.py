@@ -32,7 +32,7 @@ from neuro.util.units import Address
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.util.served_directory import ServedDirectory
+    from neuro.util.served_directory import ServedDirectory, ServedSocket
 
 MIB = 1 << 20
 CONNECT_MS = 5_000
@@ -78,6 +78,7 @@ class OriginSettings:
     tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
     bucket: BucketConfig = NO_BUCKET
     directory: ServedDirectory | None = None  # Set for a `file://` URL.
+    socket: ServedSocket | None = None  # Set for a `unix:` URL.
 
     def __post_init__(self) -> None:
         check(self.connections_max > 0, "connections_max must be positive")
@@ -99,11 +100,6 @@ class OriginSettings:
     def uses_tcp(self) -> bool:
         """Whether the origin has a network address, unlike a Unix socket or a directory."""
         return not self.url.startswith(("unix:", "file:"))
-
-    @property
-    def socket_path(self) -> str | None:
-        """Path of the origin's Unix socket, or None for other origins."""
-        return self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
 
     @property
     def server_name(self) -> str:
@@ -343,6 +339,7 @@ class EdgeSettings:
     prediction: PredictionSettings | None = None  # None disables prefetch and refresh-ahead.
     excluded_urls: tuple[str, ...] = ()  # `patterns.exclude`, also if prediction is disabled.
     directories: tuple[ServedDirectory, ...] = ()  # The `file://` origins of all sites.
+    sockets: tuple[ServedSocket, ...] = ()  # The `unix:` origins of all sites.
     geo_file: Path | None = None
     asn_file: Path | None = None
     access_text_every: int = 0  # The access log records 1 in N requests; 0 disables it.

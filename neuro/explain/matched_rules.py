@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
+from neuro.config.option_declaration import HIDDEN, keys_of, subtables_of
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS, find_geo_conditions
+from neuro.config.sites.recipe_merge import is_recipe_rule
 from neuro.engine.http.caching.cache_control import RULE_FIELD
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.images.image_queries import RESULT_HEADER, parse_variant
@@ -20,11 +22,22 @@ if TYPE_CHECKING:
     from neuro.sites.rule_table import Decision, SyntheticResponse
     from neuro.telemetry.schemas.explain import ExplainedRule, RulePosition
 
+_TARGET_KEYS: Final = {"rewrite": "to", "route": "base_path"}
+"""The keys whose values become part of the target of an origin request, by table."""
+
 
 def describe_rules(
-    site: SiteConfig, info: RequestInfo, decision: Decision, stored: StoredResponse | None
+    site: SiteConfig,
+    info: RequestInfo,
+    decision: Decision,
+    stored: StoredResponse | None,
+    *,
+    is_operator: bool,
 ) -> list[ExplainedRule]:
-    """Return an `ExplainedRule` for each matching rule, without its location."""
+    """Return an `ExplainedRule` for each matching rule, without its location.
+
+    Only an operator gets the values of settings that are not public.
+    """
     rules: dict[tuple[str, int], list[Row]] = {}
     for row in decision.find():
         rules.setdefault((row.table, row.index), []).append(row)
@@ -37,7 +50,7 @@ def describe_rules(
     return [
         {
             **_locate(locator, site, table, index),
-            "summary": _summarize(rows[0]),
+            "summary": _summarize(site, rows[0], is_operator=is_operator),
             "responds": any(row is responder for row in rows),
             "note": _describe_effect(site, info, decision, rows, stored)
             or _describe_location(info, rows[0]),
@@ -47,7 +60,7 @@ def describe_rules(
 
 
 def describe_image_rule(
-    site: SiteConfig, request: CacheRequest, stored: StoredResponse | None
+    site: SiteConfig, request: CacheRequest, stored: StoredResponse | None, *, is_operator: bool
 ) -> ExplainedRule:
     """Return the `ExplainedRule` of `[site.images]` for an image request, without its location."""
     name, width = parse_variant(request.fields.get(b"accept") or b"")
@@ -56,7 +69,9 @@ def describe_image_rule(
     if stored is not None and (result := stored.fields.get(RESULT_HEADER.lower())):
         note += f"; stored result: {result.decode('latin-1')}"
     rule = _locate(RuleLocator(), site, "images", 0)
-    return {**rule, "summary": " ".join(site.images.path), "responds": False, "note": note}
+    is_shown = is_operator or _is_public(site.images, "path")
+    summary = " ".join(site.images.path) if is_shown else HIDDEN
+    return {**rule, "summary": summary, "responds": False, "note": note}
 
 
 def add_locations(rules: list[ExplainedRule], site: SiteConfig, locator: RuleLocator) -> None:
@@ -66,15 +81,36 @@ def add_locations(rules: list[ExplainedRule], site: SiteConfig, locator: RuleLoc
         rule["name"], rule["location"] = source.name, source.location
 
 
+def is_origin_target_public(site: SiteConfig, decision: Decision) -> bool:
+    """Whether the rules that change a request's target for the origin add only public values."""
+    return all(
+        _is_from_recipe(site, row) or _is_public(getattr(site, row.table)[row.index], key)
+        for row in decision.find()
+        if (key := _TARGET_KEYS.get(row.table))
+    )
+
+
+def _is_public(table: Any, key: str) -> bool:
+    option = keys_of(type(table))[key]
+    return option.describe(getattr(table, option.attribute)).is_public
+
+
+def _is_from_recipe(site: SiteConfig, row: Row) -> bool:
+    _, is_array = subtables_of(type(site)).get(row.table, (None, False))
+    return is_array and is_recipe_rule(site, row.table, row.index)
+
+
 def _locate(locator: RuleLocator, site: SiteConfig, table: str, index: int) -> RulePosition:
     source = locator.locate(site, table, index)
     return {"table": table, "index": index, "name": source.name, "location": source.location}
 
 
-def _summarize(row: Row) -> str:
+def _summarize(site: SiteConfig, row: Row, *, is_operator: bool) -> str:
     rule = row.conditions
     path = cast("str | tuple[str, ...]", rule.path)  # Redirects and rewrites have one pattern.
     paths = (path,) if isinstance(path, str) else path
+    if not (is_operator or _is_public(rule, "path") or _is_from_recipe(site, row)):
+        paths = (HIDDEN,)
     kind = getattr(rule, "mode", "") or getattr(rule, "action", "")
     return " ".join(filter(None, (kind, *(() if paths == ALL_PATHS else paths))))
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.option_declaration import HIDDEN
 from neuro.engine.cache import CacheRequest
 from neuro.engine.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
 from neuro.engine.cache.key import (
@@ -29,7 +30,12 @@ from neuro.explain.config_suggestions import (
     suggest_for_uncacheable,
 )
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
-from neuro.explain.matched_rules import add_locations, describe_image_rule, describe_rules
+from neuro.explain.matched_rules import (
+    add_locations,
+    describe_image_rule,
+    describe_rules,
+    is_origin_target_public,
+)
 from neuro.explain.query_parser import ExplainQuery
 from neuro.explain.reason_codes import get_rule
 from neuro.native import call_caching_rule
@@ -109,11 +115,14 @@ class Explainer:
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
 
     async def explain_with_locations(
-        self, query: ExplainQuery, loaded: LoadedConfig
+        self, query: ExplainQuery, loaded: LoadedConfig, *, is_operator: bool
     ) -> Explanation:
-        """Like `explain`, and add the file and line that each matching rule has in `loaded`."""
+        """Like `explain`, and add the file and line that each matching rule has in `loaded`.
+
+        Only an operator gets the values of settings that are not public.
+        """
         result, site = self._run(query)
-        document = self._describe(query, result, site)
+        document = self._describe(query, result, site, is_operator=is_operator)
         if site is not None and document["site"] and (rules := document["site"]["rules"]):
             locator = loaded.make_rule_locator()
             await asyncio.to_thread(add_locations, rules, site.rules.config, locator)
@@ -122,9 +131,9 @@ class Explainer:
     def explain(self, query: ExplainQuery) -> Explanation:
         """Simulate a request and return a JSON report of its key, cached object and decision.
 
-        Bytes from the wire are decoded as Latin-1.
+        Bytes from the wire are decoded as Latin-1. The report includes values that are not public.
         """
-        return self._describe(query, *self._run(query))
+        return self._describe(query, *self._run(query), is_operator=True)
 
     def _run(self, query: ExplainQuery) -> tuple[DryRun, Site | None]:
         info = RequestInfo(
@@ -141,7 +150,9 @@ class Explainer:
             result = dry_run(self._engine, info, query.headers)
         return result, site
 
-    def _describe(self, query: ExplainQuery, result: DryRun, site: Site | None) -> Explanation:
+    def _describe(
+        self, query: ExplainQuery, result: DryRun, site: Site | None, *, is_operator: bool
+    ) -> Explanation:
         info, lookup, now_s = result.request, result.lookup, self._clock.wall_s()
         if info.is_object_api:
             return self._explain_object(info, now_s)
@@ -182,7 +193,7 @@ class Explainer:
         return {
             "schema_version": SCHEMA_VERSION,
             "now": now_s,
-            "site": _describe_site(site, info, request, access, found),
+            "site": _describe_site(site, info, request, access, found, is_operator=is_operator),
             "key": _describe_key(site, info, request, found),
             "stored": _describe_stored(found, now_s),
             "variants": self._list_variants(request, found, now_s),
@@ -388,19 +399,23 @@ def _describe_site(
     request: CacheRequest,
     decision: RuleDecision,
     found: LookupResult | None,
+    *,
+    is_operator: bool,
 ) -> ExplainedSite:
     rules = site.rules
     stored = None if found is None or found.stored.meta.is_marker else found.stored
-    matched = describe_rules(rules.config, info, decision, stored)
+    matched = describe_rules(rules.config, info, decision, stored, is_operator=is_operator)
     if request.is_image and decision.response is None:
-        matched.append(describe_image_rule(rules.config, request, stored))
+        matched.append(describe_image_rule(rules.config, request, stored, is_operator=is_operator))
     target = rules.origin_target(info, is_cached=True)
+    bucket = _describe_bucket(rules.config.origin_sets[rules.find_route(info)].bucket, target)
+    is_shown = is_operator or is_origin_target_public(rules.config, rules.decide(info))
     return {
         "title": rules.title,
         "hosts": list(rules.hosts),
         "origins": sorted(site.origins.choose(info).urls),
-        "origin_target": _text(target),
-        "bucket": _describe_bucket(rules.config.origin_sets[rules.find_route(info)].bucket, target),
+        "origin_target": _text(target) if is_shown else HIDDEN,
+        "bucket": bucket if is_shown or bucket is None else HIDDEN,
         "rules": matched,
     }
 
@@ -454,7 +469,7 @@ def _describe_variant(request: CacheRequest, variant: StoredResponse, now_s: int
     for name, value, own in zip(
         names, values, selecting_values(names, request.fields), strict=True
     ):
-        shown = value if name in _PUBLIC_HEADERS or value in (None, own) else b"(hidden)"
+        shown = value if name in _PUBLIC_HEADERS or value in (None, own) else HIDDEN.encode()
         headers.append((_text(name), "(absent)" if shown is None else _text(shown)))
     return {
         "headers": headers,

@@ -252,8 +252,11 @@ class OriginPool:
         self._upstreams.engine.command(fetch, FetchCommand.CONNECT_FAILED, is_timeout)
 
     def _pack_fixed_address(self) -> bytes:
-        path = self.settings.socket_path
-        return pack_socket_path(path) if path else look_up(self.settings.host, self.settings.port)
+        if (socket := self.settings.socket) is None:
+            return look_up(self.settings.host, self.settings.port)
+        if error := socket.find_error():
+            raise OSError(error)
+        return pack_socket_path(socket.path)
 
     def _load_tls(self) -> None:
         if self._is_secured:

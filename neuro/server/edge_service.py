@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.advice.collector import AdviceCollector
-from neuro.config.directories import find_directory_errors
+from neuro.config.directories import find_local_origin_errors
 from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
 from neuro.endpoints.object_api import ObjectApi
 from neuro.endpoints.object_cluster import ObjectCluster
@@ -335,10 +335,11 @@ class EdgeService:
     async def check(self, settings: EdgeSettings) -> None:
         """Validate settings without applying them, raising the same errors as `reload`.
 
-        The compiled rules are cached, which speeds up the following reload. A directory that is not
-        permitted is an error only here; after a reload, its origin would be down.
+        The compiled rules are cached, which speeds up the following reload. A directory or socket
+        that is not permitted is an error only here; after a reload, its origin would be down.
         """
-        if errors := await asyncio.to_thread(find_directory_errors, settings.directories):
+        local = (settings.directories, settings.sockets)
+        if errors := await asyncio.to_thread(find_local_origin_errors, *local):
             raise ConfigError("; ".join(errors), faults=tuple(errors))
         table = await asyncio.to_thread(self._make_table, settings)
         await self._geo.require(table.geo_conditions)

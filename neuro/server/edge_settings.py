@@ -16,7 +16,12 @@ from neuro.config.cache_sizing import (
     is_memory_backed,
     read_memory_limit_bytes,
 )
-from neuro.config.directories import Directories, collect_directories
+from neuro.config.directories import (
+    Directories,
+    collect_directories,
+    collect_sockets,
+    restrict_socket,
+)
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.config.sites.bucket import NO_BUCKET
 from neuro.config.sites.rules import RespondRule
@@ -95,7 +100,8 @@ class EdgeSettingsBuilder:
         https = (config.https.hsts_ms, should_redirect_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
-        common = (config.origin, config.cache, policy, https, cas, collect_directories(config))
+        local = (config.node.directories, collect_directories(config))
+        common = (config.origin, config.cache, policy, https, cas, local)
         known = [settings for inputs, settings in self._cached if inputs == common]
         sites = (site for settings in known for site in settings.sites)
         settings = make_edge_settings(config, self._name, tokens, sites, cas)
@@ -124,6 +130,7 @@ def make_edge_settings(
         listen=_make_listen_settings(config),
         sites=_make_sites(config, known, cas or {}, directories),
         directories=tuple(directories.values()),
+        sockets=collect_sockets(config),
         object_api=ObjectApiSettings(
             config.objects,
             token=tokens.write,
@@ -277,6 +284,7 @@ def _make_origin(
     return OriginSettings(
         url=url,
         directory=directory,
+        socket=restrict_socket(config, url),
         host_header=None if is_shield else own.origin_host,
         tls_ca_file=str(own.tls_ca_file) if own.tls_ca_file else None,
         tls_ca_digest=cas.get(own.tls_ca_file, b"") if url.lower().startswith("https:") else b"",

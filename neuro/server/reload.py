@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.config.file_import import FileState, describe_file_error, read_import_record
 from neuro.config.file_snapshot import config_files
+from neuro.config.option_declaration import FormattedValue
 from neuro.config.shared_sections import digest_settings
-from neuro.config.sites.site_loader import hide_credentials
+from neuro.config.toml_table import hide_error_details
 from neuro.errors import ConfigError
 from neuro.server.config_file_digests import digest_named_files, find_replaced_files
 
@@ -34,28 +35,38 @@ _LIVE_PREFIXES: Final = (
     *("admin.purge_from", "zone.", "edge.trust_forwarded_host", "node.directories"),
 )
 _FIXED_OPTION: Final = "cache.object_bytes_max"  # Fixed when the slab is opened.
+_UNSET: Final = FormattedValue("", is_public=True)
+
+Change = tuple[str, FormattedValue, FormattedValue]
 
 
 @dataclass(frozen=True, slots=True)
 class ReloadReport:
     """Result of a configuration reload or its dry run.
 
-    Each of `changes` is (option path, old value, new value), where an empty string means unset.
+    Each of `changes` is (option path, old value, new value), where an empty text means unset.
     """
 
     is_applied: bool
-    changes: tuple[tuple[str, str, str], ...] = ()
+    changes: tuple[Change, ...] = ()
     needs_restart: tuple[str, ...] = ()
     errors: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
 
-    def to_document(self) -> Reload:
-        """Return the report as a JSON document for the admin API."""
+    def to_document(self, *, is_operator: bool) -> Reload:
+        """Return the report for the admin API. Only an operator gets values that are not public."""
+
+        def show(value: FormattedValue) -> str:
+            return value.text if is_operator else value.public_text
+
         return {
             "applied": self.is_applied,
-            "changes": [{"path": path, "old": old, "new": new} for path, old, new in self.changes],
+            "changes": [
+                {"path": path, "old": show(old), "new": show(new)}
+                for path, old, new in self.changes
+            ],
             "needs_restart": list(self.needs_restart),
-            "errors": list(self.errors),
+            "errors": list(self.errors if is_operator else map(hide_error_details, self.errors)),
             "warnings": list(self.warnings),
         }
 
@@ -131,11 +142,6 @@ class Reloader:
         named = [file for file, _ in self._files.values()]
         config_files.keep("settings", filter(None, (self._loaded.file, *named)))
 
-    def describe(self) -> dict[str, str]:
-        """Return the active option values by path, with origin credentials redacted."""
-        found = self._loaded.describe()
-        return {path: hide_credentials(path, value) for path, value in found.items()}
-
     def describe_settings(self) -> list[Setting]:
         """Return each option's value and source, and whether it can change without a restart."""
         return [
@@ -143,7 +149,7 @@ class Reloader:
                 "path": row["path"],
                 "source": row["source"],
                 "text": row["text"],
-                "value": hide_credentials(row["path"], row["value"]),
+                "value": row["value"],
                 "is_live": _is_live(row["path"]),
             }
             for row in self._loaded.describe_settings()
@@ -217,7 +223,10 @@ class Reloader:
         if (new.shared, new.file_state) != (shared, state):
             new = new.with_shared(shared, state)
         changes = _compare(_describe_changed(old, new), _describe_changed(new, old))
-        changes += find_replaced_files(self._files, digest_named_files(new))
+        changes += [
+            (path, FormattedValue(before, is_public=True), FormattedValue(after, is_public=True))
+            for path, before, after in find_replaced_files(self._files, digest_named_files(new))
+        ]
         fixed = tuple(path for path, _, _ in changes if not _is_live(path))
         report = ReloadReport(False, tuple(changes), fixed)
         if shared and (error := describe_file_error(state, new.file, shared.number)):
@@ -279,17 +288,17 @@ def _merge(old: Config, new: Config) -> Config:
     )
 
 
-def _describe_changed(loaded: LoadedConfig, other: LoadedConfig) -> dict[str, str]:
+def _describe_changed(loaded: LoadedConfig, other: LoadedConfig) -> dict[str, FormattedValue]:
     """Describe `loaded` without the sites that it shares with `other`, which may be thousands."""
     same = set(map(id, other.config.sites))
     sites = tuple(site for site in loaded.config.sites if id(site) not in same)
-    return replace(loaded, config=replace(loaded.config, sites=sites)).describe()
+    return replace(loaded, config=replace(loaded.config, sites=sites)).format_values()
 
 
-def _compare(old: dict[str, str], new: dict[str, str]) -> list[tuple[str, str, str]]:
+def _compare(old: dict[str, FormattedValue], new: dict[str, FormattedValue]) -> list[Change]:
     paths = [*old, *(path for path in new if path not in old)]
     return [
-        (path, old.get(path, ""), new.get(path, ""))
+        (path, old.get(path, _UNSET), new.get(path, _UNSET))
         for path in paths
         if old.get(path) != new.get(path)
     ]

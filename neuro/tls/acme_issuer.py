@@ -25,6 +25,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from neuro.config.option_declaration import HIDDEN
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import NeuroCacheError
 from neuro.tls.acme_challenges import DNS_01, METHODS, AcmeFailed
@@ -206,7 +207,7 @@ class AcmeIssuer:
             if pem is None or pem == state.pem:
                 continue
             try:
-                served = _load(pem, name, self._config.acme_directory)
+                served = _load(pem, name, urlsplit(self._config.acme_directory).hostname or "")
             except ValueError as error:  # Corrupt or edited: a new one will be ordered.
                 reason = str(error).partition("\n")[0]
                 _log.warning("stored certificate corrupt", extra={"host": name, "reason": reason})
@@ -354,7 +355,9 @@ class AcmeIssuer:
         is_limited = isinstance(error, AcmeFailed) and error.is_limited
         wait = choose_backoff(state.failure_count, self._random, is_limited=is_limited)
         state.not_before = datetime.now(UTC) + wait
-        state.reason = str(error)
+        # The status is public, and some CAs put an account's key into the URL of their directory.
+        path = urlsplit(self._config.acme_directory).path.rstrip("/")
+        state.reason = str(error).replace(path, f"/{HIDDEN}") if path else str(error)
         is_expected = isinstance(error, NeuroCacheError | OSError)
         _log.warning(
             "certificate issuance failed",
@@ -428,11 +431,11 @@ def _name_file(name: str) -> str:
     return name.replace("*", "_")
 
 
-def _load(pem: bytes, name: str, directory: str) -> ServerCertificate:
+def _load(pem: bytes, name: str, server: str) -> ServerCertificate:
     key = serialization.load_pem_private_key(pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     chain = x509.load_pem_x509_certificates(pem)
-    return make_server_certificate(chain, key, f"{directory} for {name}")
+    return make_server_certificate(chain, key, f"{server} for {name}")
 
 
 def _format(time: datetime) -> str | None:

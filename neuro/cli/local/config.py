@@ -23,7 +23,6 @@ from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_byt
 from neuro.config.option_declaration import COMMON_PATHS
 from neuro.config.overrides import render_sites
 from neuro.config.sites.recipes import RECIPES, render_recipe_use
-from neuro.config.sites.site_loader import hide_credentials
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
 
@@ -192,17 +191,17 @@ def show(
 ) -> None:
     """Show the settings that `neurocache serve` would use, and the source of each.
 
-    Accepts every option of `neurocache serve`, such as `--config FILE` or `--id N`.
+    Values that are not public are shown as `(hidden)`. Accepts every option of `neurocache serve`,
+    such as `--config FILE` or `--id N`.
     """
     loaded = _load(ctx.args)
     rows = [
-        (each.option.path, each.option.format(each.value), each.source)
+        (each.option.path, each.public_text, each.source)
         for each in loaded.values
         if effective or each.source != "default"
     ]
     if loaded.sites_text is not None:
-        sites = loaded.describe_site_settings()
-        rows += [(path, hide_credentials(path, value), source) for path, value, source in sites]
+        rows += loaded.describe_site_settings()
     if as_json:
         print(
             json.dumps({path: {"value": text, "source": by} for path, text, by in rows}, indent=2)

@@ -18,6 +18,7 @@ from neuro.cli.error_output import print_warnings
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
 from neuro.config.file_import import describe_file_error
+from neuro.config.option_declaration import HIDDEN
 from neuro.config.overrides import SITE_FLAG
 from neuro.errors import AdminError, ConfigError
 from neuro.util.local_node_discovery import find_local_node
@@ -83,14 +84,15 @@ def load_running(args: Sequence[str]) -> RunningConfig:
         found, flags = loaded, _derive_site_flags(running) if loaded.sites_text is None else {}
         for _ in range(3):  # Defaults depend on other options, up to three levels deep.
             own = found.describe()
-            differing = [one for one in OPTIONS if running[one.path] != own[one.path]]
+            differing = [one for one in OPTIONS if running[one.path] not in (own[one.path], HIDDEN)]
             flags |= {option.flag or option.path: str(running[option.path]) for option in differing}
             found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
     except ConfigError:
         return RunningConfig(loaded, _INCOMPLETE, given, is_complete=False)
     except (AdminError, ValueError, KeyError, TypeError):
         return RunningConfig(loaded, "no file, all defaults", given)
-    if running.keys() - found.describe().keys():
+    own = found.describe()
+    if any(path not in own or text == HIDDEN != own[path] for path, text in running.items()):
         return RunningConfig(found, _INCOMPLETE, flags | given, is_complete=False)
     return RunningConfig(found, "no file, using the settings of the running node", flags | given)
 

@@ -27,7 +27,8 @@ from neuro.cli.local.doctor_checks import CACHING, CheckResult, read_last_backtr
 from neuro.cli.local.doctor_locations import list_locations
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS
-from neuro.config.sites.site_loader import SITES_KEY, hide_credentials
+from neuro.config.sites.site_loader import SITES_KEY
+from neuro.config.toml_table import hide_error_details
 from neuro.errors import AdminError, ConfigError
 
 if TYPE_CHECKING:
@@ -197,6 +198,8 @@ def _gather(
     yield "system.txt", system
     # The caching advice names the site's paths and cookies.
     checks = [result._asdict() for result in results if result.subject != CACHING]
+    if loaded is None:
+        checks = [check | {"text": hide_error_details(check["text"])} for check in checks]
     yield "doctor.json", json.dumps(checks, indent=2)
     if loaded is None:
         return
@@ -219,4 +222,4 @@ def _describe(loaded: LoadedConfig) -> Iterator[str]:
         if path.startswith(f"{SITES_KEY}."):
             title = max(filter(path.startswith, titles), key=len)
             shown = f"{SITES_KEY}.{titles.index(title) + 1}.{path.removeprefix(title)}"
-        yield f"{shown} = {hide_credentials(path, value)}\n"
+        yield f"{shown} = {value}\n"

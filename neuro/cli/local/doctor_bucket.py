@@ -69,13 +69,13 @@ def send_request(origin: OriginSettings, request: bytes) -> tuple[int, str, byte
     """Send a request, and return the status, the `Date` header and the start of the body."""
     timeout_s = TIMEOUT_MS / 1_000
     with contextlib.ExitStack() as stack:
-        if origin.socket_path is None:
+        if origin.socket is None:
             address = (origin.host, origin.port)
             stream = stack.enter_context(socket.create_connection(address, timeout_s))
         else:
             stream = stack.enter_context(socket.socket(socket.AF_UNIX))
             stream.settimeout(timeout_s)
-            stream.connect(origin.socket_path)
+            stream.connect(origin.socket.path)
         if origin.is_tls:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

@@ -24,7 +24,7 @@ from neuro.cli.admin_client import AdminClient, fetch_document
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
-from neuro.config.directories import collect_directories
+from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
 from neuro.dns.peer_probes import is_local_address
@@ -46,6 +46,7 @@ CACHING: Final = "caching"
 SYNC_COUNT: Final = 5
 SYNC_MS_MAX: Final = 50
 """Raft heartbeats wait for the disk, so a slower disk causes elections under load."""
+_PERMIT_FIX: Final = "edit the node's file, or pass it with `--config`"
 _MS_PER_S: Final = 1_000
 _OPERATIONS_GUIDE: Final = "docs/guides/cluster/cluster-operations.md"
 _FIXES: Final = {
@@ -337,10 +338,14 @@ def check_origins(config: Config) -> Iterator[CheckResult]:
         )
     yield from _check_directories(config)
     for url in (each for each in urls if directory_of(each) is None):
-        path = url.removeprefix("unix:")
+        served = restrict_socket(config, url)
+        if served and (reason := served.find_error()):
+            yield CheckResult("fail", "origin", f"{url}: {reason}", _PERMIT_FIX)
+            continue
+        path = served and served.path
         fix = f"start the origin or check the firewall, then test with: curl -I {url}"
         try:
-            if path == url:
+            if path is None:
                 parts = urlsplit(url)
                 port = parts.port or (443 if parts.scheme == "https" else 80)
                 socket.create_connection((parts.hostname, port), TIMEOUT_MS / _MS_PER_S).close()
@@ -362,8 +367,7 @@ def _check_directories(config: Config) -> Iterator[CheckResult]:
 
     for (url, fallback), directory in collect_directories(config).items():
         if reason := directory.find_error():
-            fix = "edit the node's file, or pass it with `--config`"
-            yield CheckResult("fail", "origin", f"{url}: {reason}", fix)
+            yield CheckResult("fail", "origin", f"{url}: {reason}", _PERMIT_FIX)
             continue
         try:
             asyncio.run(probe_directory(directory))

@@ -61,14 +61,16 @@ class AcmeDnsConfig:
         PROVIDER,
         "Name of the DNS provider in the Lexicon library, such as `cloudflare`, `hetzner`, or "
         "`ddns` for RFC 2136",
+        is_public=True,
     )
     credentials_file: Path | None = option(
-        PATH, "TOML file with the options of the DNS provider, such as `auth_token`"
+        PATH, "TOML file with the options of the DNS provider, such as `auth_token`", is_public=True
     )
     hook: Path | None = option(
         PATH,
         "Program that changes the TXT record, instead of a provider. Its arguments are `present` "
         "or `cleanup`, the record's name and its value",
+        is_public=True,
     )
     name_servers: tuple[Address, ...] = option(
         ADDRESSES,
@@ -78,6 +80,7 @@ class AcmeDnsConfig:
         reason="the CA queries the same servers",
         default=(),
         default_text="the zone's NS records",
+        is_public=True,
     )
     propagation_timeout_ms: int = option(
         DURATION,
@@ -86,6 +89,7 @@ class AcmeDnsConfig:
         default=120_000,
         minimum=1_000,
         maximum=300_000,
+        is_public=True,
     )
 
     @property

@@ -28,6 +28,7 @@ class CacheConfig:
         minimum=1,
         maximum=OBJECT_BYTES_MAX,
         derive=lambda values: min(int(values["node.cache_size"]) // 4, OBJECT_BYTES_MAX),
+        is_public=True,
     )
     profile: str = option(
         choice("strict", "permissive"),
@@ -37,6 +38,7 @@ class CacheConfig:
         reason="the responses that `strict` excludes have caused data leaks and cache poisoning "
         "in other caches",
         default="strict",
+        is_public=True,
     )
     default_ttl_ms: int = option(
         DURATION,
@@ -47,6 +49,7 @@ class CacheConfig:
         default=0,
         minimum=0,
         maximum=_YEAR_MS,
+        is_public=True,
     )
     negative_ttl_ms: int = option(
         DURATION,
@@ -56,6 +59,7 @@ class CacheConfig:
         default=0,
         minimum=0,
         maximum=24 * _HOUR_MS,
+        is_public=True,
     )
     heuristic_percent: int = option(
         INTEGER,
@@ -66,6 +70,7 @@ class CacheConfig:
         default=10,
         minimum=0,
         maximum=100,
+        is_public=True,
     )
     stale_when_disconnected_ms: int = option(
         DURATION,
@@ -77,6 +82,7 @@ class CacheConfig:
         default=24 * _HOUR_MS,
         minimum=0,
         maximum=_YEAR_MS,
+        is_public=True,
     )
     check_content_type: bool = option(
         BOOLEAN,
@@ -84,6 +90,7 @@ class CacheConfig:
         "not match the file extension of its path, such as HTML at `/account/x.css`",
         reason="origins that send incorrect content types would not be cached",
         default=False,
+        is_public=True,
     )
     request_directives: bool = option(
         BOOLEAN,
@@ -91,4 +98,5 @@ class CacheConfig:
         "TTL",
         reason="any client could bypass the cache and load the origin",
         default=False,
+        is_public=True,
     )

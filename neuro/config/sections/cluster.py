@@ -50,12 +50,14 @@ class ClusterConfig:
         default=True,
         flag="--no-cluster",
         variable="NEUROCACHE_CLUSTER",
+        is_public=True,
     )
     name: str = option(
         NAME,
         "Cluster name. Nodes with a different cluster name are rejected",
         reason="keeps two clusters separate even if they know each other's addresses",
         default="neurocache",
+        is_public=True,
     )
     control_plane: tuple[Address, ...] = option(
         CONTROL_PLANE,
@@ -63,6 +65,7 @@ class ClusterConfig:
         "built-in Raft or an existing etcd cluster",
         reason="there is nothing else to install, run or monitor",
         default=(),
+        is_public=True,
     )
     peers: tuple[Peer, ...] | None = option(
         PEERS,
@@ -70,6 +73,7 @@ class ClusterConfig:
         "With `--join`, the members of the existing cluster",
         default_text="none (single node)",
         flag="--peers",
+        is_public=True,
     )
     join: bool = option(
         BOOLEAN,
@@ -78,6 +82,7 @@ class ClusterConfig:
         reason="bootstrapping a second cluster by mistake would split the data",
         default=False,
         flag="--join",
+        is_public=True,
     )
     leave_on_shutdown: bool = option(
         BOOLEAN,
@@ -86,6 +91,7 @@ class ClusterConfig:
         "scaled in and out. Requires etcd or `cluster.join`; a Raft voter always counts",
         reason="a stopped node is usually a fault that someone should see",
         default=False,
+        is_public=True,
     )
     purge_lag_max_ms: int = option(
         DURATION,
@@ -95,6 +101,7 @@ class ClusterConfig:
         reason="longer than a leader election, so that a failover causes no origin requests",
         default=15_000,
         minimum=0,
+        is_public=True,
     )
     raft_bind: Address = option(
         ADDRESS,
@@ -103,6 +110,7 @@ class ClusterConfig:
         default_text="this node's address in `cluster.peers`, else 127.0.0.1:(7000 + id)",
         flag="--raft-bind",
         derive=lambda values: _default_member_address(values, _RAFT_PORT_BASE, is_raft=True),
+        is_public=True,
     )
     client_bind: Address = option(
         ADDRESS,
@@ -111,12 +119,14 @@ class ClusterConfig:
         default_text="this node's client address in `cluster.peers`, else 127.0.0.1:(3000 + id)",
         flag="--client-bind",
         derive=lambda values: _default_member_address(values, CLIENT_PORT_BASE, is_raft=False),
+        is_public=True,
     )
     transport: str = option(
         choice("tcp", "quic"),
         "Transport protocol for Raft traffic. `quic` requires the cluster TLS files",
         reason="TCP uses less CPU",
         default="tcp",
+        is_public=True,
     )
     lease_reads: bool = option(
         BOOLEAN,
@@ -125,23 +135,27 @@ class ClusterConfig:
         "20%, and virtual machines must not be paused",
         reason="a paused clock could cause undetected stale reads",
         default=False,
+        is_public=True,
     )
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificate for mutual TLS between nodes and with KV store clients. Create it with "
         "`neurocache ctl ca`",
         variable="NEUROCACHE_CLUSTER_TLS_CA",
+        is_public=True,
     )
     tls_certificate_file: Path | None = option(
         PATH,
         "This node's certificate for mutual TLS within the cluster. It is not served to HTTPS "
         "clients",
         variable="NEUROCACHE_CLUSTER_TLS_CERT",
+        is_public=True,
     )
     tls_key_file: Path | None = option(
         PATH,
         "Private key for `cluster.tls_certificate_file`. The file must not be world-readable",
         variable="NEUROCACHE_CLUSTER_TLS_KEY",
+        is_public=True,
     )
     managed_ca: bool = option(
         BOOLEAN,
@@ -151,6 +165,7 @@ class ClusterConfig:
         "directory of `cluster.tls_ca_file`. `neurocache up` and `neurocache join` set this option",
         reason="if enabled, every member except a witness holds the CA's private key",
         default=False,
+        is_public=True,
     )
     witness: bool = option(
         BOOLEAN,
@@ -158,6 +173,7 @@ class ClusterConfig:
         "sharing or purges. Requires `cluster.join`",
         reason="members normally serve traffic",
         default=False,
+        is_public=True,
     )
 
 
@@ -182,6 +198,7 @@ class SharingConfig:
         default_text="the address of `cluster.raft_bind`, with the port plus 500",
         flag="--content-bind",
         derive=_default_content_bind,
+        is_public=True,
     )
     public_url: str | None = option(
         PUBLIC_URL,
@@ -190,6 +207,7 @@ class SharingConfig:
         "object API, and those of sites with `redirect_downloads`",
         reason="a node cannot know which of its addresses clients can reach",
         default_text="none (other nodes proxy the objects)",
+        is_public=True,
     )
     warm_up_ms: int = option(
         DURATION,
@@ -201,6 +219,7 @@ class SharingConfig:
         derive=lambda values: 30_000 * (values["cluster.managed_ca"] or values["cluster.join"]),
         minimum=0,
         maximum=3_600_000,
+        is_public=True,
     )
 
 
@@ -214,24 +233,29 @@ class EtcdConfig:
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificate for verifying etcd. Setting it enables TLS",
+        is_public=True,
     )
     tls_certificate_file: Path | None = option(
         PATH,
         "Client certificate for etcd, if etcd requires mutual TLS",
+        is_public=True,
     )
     tls_key_file: Path | None = option(
         PATH,
         "Private key for `etcd.tls_certificate_file`. The file must not be world-readable",
+        is_public=True,
     )
     user: str | None = option(
         TEXT,
         "etcd user name. The user needs `readwrite` permission on the prefix `/neurocache/NAME/`, "
         "where NAME is `cluster.name`",
+        is_public=False,
     )
     password_file: Path | None = option(
         PATH,
         "File with the password of `etcd.user`",
         reason="other processes can read flags and environment variables",
+        is_public=True,
     )
     history_ms: int = option(
         DURATION,
@@ -241,4 +265,5 @@ class EtcdConfig:
         default=300_000,
         minimum=0,
         maximum=86_400_000,
+        is_public=True,
     )

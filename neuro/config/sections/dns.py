@@ -78,6 +78,7 @@ class ZoneConfig:
         ZONE,
         "DNS zone that is delegated to the nodes. If unset, the nodes do not run a name server",
         flag="--zone",
+        is_public=True,
     )
     ttl_ms: int = option(
         DURATION,
@@ -87,6 +88,7 @@ class ZoneConfig:
         default=30_000,
         minimum=1_000,
         maximum=60_000,
+        is_public=True,
     )
     addresses: int = option(
         INTEGER,
@@ -96,6 +98,7 @@ class ZoneConfig:
         default=2,
         minimum=1,
         maximum=8,
+        is_public=True,
     )
     networks: tuple[tuple[Network, str], ...] = option(
         _regions_by("NETWORK", NETWORK.parse),
@@ -104,6 +107,7 @@ class ZoneConfig:
         reason="networks are specific to your deployment",
         default=(),
         default_text="none",
+        is_public=True,
     )
     countries: tuple[tuple[str, str], ...] = option(
         BY_CODE,
@@ -112,6 +116,7 @@ class ZoneConfig:
         reason="region names are specific to your deployment",
         default=(),
         default_text="none",
+        is_public=True,
     )
     continents: tuple[tuple[str, str], ...] = option(
         BY_CODE,
@@ -121,6 +126,7 @@ class ZoneConfig:
         reason="most resolvers query the fastest name server",
         default=(),
         default_text="none",
+        is_public=True,
     )
 
 
@@ -134,6 +140,7 @@ class DnsConfig:
         reason="most hosted servers have one address",
         default=(),
         default_text="the address that other nodes use; for a single node, that of `edge.bind`",
+        is_public=True,
     )
     bind: tuple[Address, ...] = option(
         ADDRESSES,
@@ -142,6 +149,7 @@ class DnsConfig:
         default=(),
         default_text="port 53 of `dns.addresses`; behind NAT, of the local address that routes to "
         "them",
+        is_public=True,
     )
     responses_per_s: int = option(
         INTEGER,
@@ -152,6 +160,7 @@ class DnsConfig:
         default=200,
         minimum=0,
         maximum=1_000_000,
+        is_public=True,
     )
 
 

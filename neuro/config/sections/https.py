@@ -136,6 +136,7 @@ class HttpsConfig:
         flag="--tls",
         variable="NEUROCACHE_HTTPS",
         file=FileUse("reload", is_secret=True),
+        is_public=True,
     )
     names: tuple[str, ...] = option(
         HOST_NAMES,
@@ -143,10 +144,12 @@ class HttpsConfig:
         reason="the sites already list their hosts",
         default=(),
         default_text="the hosts of all sites; `auto` adds this host's names and addresses",
+        is_public=True,
     )
     email: str | None = option(
         EMAIL,
         "Contact address for the ACME account. The CA may use it to report problems",
+        is_public=False,
     )
     acme_directory: str = option(
         DIRECTORY_URL,
@@ -154,18 +157,21 @@ class HttpsConfig:
         "service. For testing, use `https://acme-staging-v02.api.letsencrypt.org/directory`",
         reason="Let's Encrypt is free and trusted by all common clients",
         default=LETS_ENCRYPT,
+        is_public=False,
     )
     acme_ca_file: Path | None = option(
         PATH,
         "CA certificates for verifying a private ACME server. If unset, the system trust store is "
         "used",
         file=FileUse("reload", is_secret=False),
+        is_public=True,
     )
     acme_eab_file: Path | None = option(
         PATH,
         "File with the key ID and HMAC key for ACME external account binding (EAB). Let's Encrypt "
         "does not require it",
         file=FileUse("reload", is_secret=True),
+        is_public=True,
     )
     client_certificates: str = option(
         choice(OFF, OPTIONAL, REQUIRED),
@@ -174,11 +180,13 @@ class HttpsConfig:
         "certificate",
         reason="public sites do not authenticate clients",
         default=OFF,
+        is_public=True,
     )
     client_ca_file: Path | None = option(
         PATH,
         "CA certificates (PEM) for verifying client certificates",
         file=FileUse("reload", is_secret=False),
+        is_public=True,
     )
     redirect: bool = option(
         BOOLEAN,
@@ -188,6 +196,7 @@ class HttpsConfig:
         default_text="true with `acme`, otherwise false",
         derive=lambda values: values["https.certificates"] == ACME,
         flag="--https-redirect",
+        is_public=True,
     )
     hsts_ms: int = option(
         DURATION,
@@ -197,6 +206,7 @@ class HttpsConfig:
         default=0,
         minimum=0,
         maximum=2 * _YEAR_MS,
+        is_public=True,
     )
 
 

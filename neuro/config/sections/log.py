@@ -20,12 +20,14 @@ class LogConfig:
         reason="logs each state change, but no individual requests",
         default="info",
         flag="--log-level",
+        is_public=True,
     )
     format: str = option(
         choice("auto", "console", "json"),
         "Log format. `auto` selects `console` on a terminal and `json` otherwise",
         reason="suits both interactive use and a service manager",
         default="auto",
+        is_public=True,
     )
     access: bool = option(
         BOOLEAN,
@@ -33,12 +35,14 @@ class LogConfig:
         reason="it needs disk space and rotation; `/metrics` counts requests without it",
         default=False,
         flag="--access-log",
+        is_public=True,
     )
     access_file: Path | None = option(
         PATH,
         "Access log file. `SIGUSR1` reopens it for log rotation. If unset, the log goes to "
         "standard output",
         flag="--access-log-file",
+        is_public=True,
     )
     access_format: str = option(
         choice("combined", "json"),
@@ -46,6 +50,7 @@ class LogConfig:
         "reason, duration in seconds and host",
         reason="common log tools can read it",
         default="combined",
+        is_public=True,
     )
     access_sample: int = option(
         INTEGER,
@@ -54,6 +59,7 @@ class LogConfig:
         default=1,
         minimum=1,
         maximum=1_000_000,
+        is_public=True,
     )
     access_clients: str = option(
         choice("full", "network", "none"),
@@ -61,12 +67,14 @@ class LogConfig:
         "address, `network` truncates it to /24 (IPv4) or /48 (IPv6), and `none` omits it",
         reason="needed to investigate abuse; truncate it if your privacy rules require that",
         default="full",
+        is_public=True,
     )
     history: bool = option(
         BOOLEAN,
         "Keep a sample of requests for the dashboard's History page. Turning it off deletes them",
         reason="it cannot be turned on after an incident",
         default=True,
+        is_public=True,
     )
     history_age_ms: int = option(
         DURATION,
@@ -75,6 +83,7 @@ class LogConfig:
         default=7 * 86_400_000,
         minimum=3_600_000,
         maximum=366 * 86_400_000,
+        is_public=True,
     )
 
 
@@ -86,6 +95,7 @@ class TracesConfig:
         ORIGIN_URL,
         "URL of a collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`. If "
         "unset, tracing is disabled",
+        is_public=True,
     )
     sample: int = option(
         INTEGER,
@@ -95,4 +105,5 @@ class TracesConfig:
         default=100,
         minimum=0,
         maximum=1_000_000,
+        is_public=True,
     )

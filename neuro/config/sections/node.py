@@ -45,12 +45,14 @@ class NodeConfig:
         flag="--id",
         minimum=1,
         maximum=NODE_ID_MAX,
+        is_public=True,
     )
     region: str | None = option(
         NAME,
         "Name of this node's region, for example `eu`. GeoDNS sends the clients that are mapped "
         "to this region here",
         flag="--region",
+        is_public=True,
     )
     data_dir: Path = option(
         PATH,
@@ -61,12 +63,14 @@ class NodeConfig:
         "`~/.local/share/neurocache` for other users",
         flag="--data",
         derive=lambda values: default_data_home(os.environ) / f"node-{values['node.id']}",
+        is_public=True,
     )
     user: str | None = option(
         TEXT,
         "Unprivileged user that handles requests if the node is started as root. The user becomes "
         "the owner of the data directory, and needs read access to the configuration and its files",
         default_text="the user that starts the node",
+        is_public=True,
     )
     cache_size_bytes: int = option(
         SIZE,
@@ -82,6 +86,7 @@ class NodeConfig:
         derive=lambda values: choose_size_bytes(values["node.data_dir"], values.get("node.memory")),
         minimum=SIZE_BYTES_MIN,
         maximum=SIZE_BYTES_MAX,
+        is_public=True,
     )
     memory_bytes: int | None = option(
         SIZE,
@@ -94,24 +99,29 @@ class NodeConfig:
         flag="--memory",
         minimum=SIZE_BYTES_MIN,
         maximum=SIZE_BYTES_MAX,
+        is_public=True,
     )
     geo_file: Path | None = option(
         PATH,
         "GeoIP database in MaxMind DB format, such as `GeoLite2-Country.mmdb`, for GeoDNS and the "
         "`countries` condition of site rules. It is reloaded when it changes",
+        is_public=True,
     )
     asn_file: Path | None = option(
         PATH,
         "ASN database in MaxMind DB format, such as `GeoLite2-ASN.mmdb`, for the `asns` condition "
         "of site rules. It is reloaded when it changes",
+        is_public=True,
     )
     directories: tuple[Path, ...] = option(
         PATH_LIST,
-        "Directories that sites may use as `file://` origins, including their subdirectories. A "
-        "directory in `--origin` or `--site` is added to them",
-        reason="permission to edit sites must not give access to the host's files",
+        "Directories that sites may use as `file://` origins, including their subdirectories, and "
+        "the sockets of `unix:` origins or their directories. A path in `--origin` or `--site` is "
+        "added to them",
+        reason="permission to edit sites must not give access to the host's files and sockets",
         default=(),
         default_text="none",
+        is_public=True,
     )
     insecure: bool = option(
         BOOLEAN,
@@ -119,6 +129,7 @@ class NodeConfig:
         reason="exposing a plaintext port must be an explicit decision",
         default=False,
         flag="--insecure",
+        is_public=True,
     )
     drain_delay_ms: int = option(
         DURATION,
@@ -128,6 +139,7 @@ class NodeConfig:
         default=0,
         minimum=0,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     shutdown_timeout_ms: int = option(
         DURATION,
@@ -137,4 +149,5 @@ class NodeConfig:
         default=25_000,
         minimum=0,
         maximum=_HOUR_MS,
+        is_public=True,
     )

@@ -20,6 +20,7 @@ class PredictionConfig:
         reason="a 304 response is cheap for the origin, and the budgets limit all background "
         "requests",
         default=True,
+        is_public=True,
     )
     next_pages: bool = option(
         BOOLEAN,
@@ -27,6 +28,7 @@ class PredictionConfig:
         "`patterns.cookies` and `patterns.exclude` also apply to this",
         reason="it learns from anonymous requests, in at most 1/128 of the host's memory or 32 MiB",
         default=True,
+        is_public=True,
     )
     training: bool = option(
         BOOLEAN,
@@ -34,6 +36,7 @@ class PredictionConfig:
         "better. If false, models that are already active stay in use",
         reason="training has the lowest CPU priority, and starts only if enough memory is free",
         default=True,
+        is_public=True,
     )
     time_scale: int = option(
         INTEGER,
@@ -43,6 +46,7 @@ class PredictionConfig:
         default=1,
         minimum=1,
         maximum=1_000,
+        is_public=True,
     )
 
 
@@ -57,6 +61,7 @@ class PatternsConfig:
         reason="the records exclude client addresses, logged-in requests and URLs that only a few "
         "clients request; see docs/guides/prefetch/prediction.md",
         default=True,
+        is_public=True,
     )
     cookies: bool = option(
         BOOLEAN,
@@ -64,10 +69,12 @@ class PatternsConfig:
         "the cache",
         reason="analytics cookies and `site.key.ignored_cookies` never count as session cookies",
         default=False,
+        is_public=True,
     )
     exclude: tuple[str, ...] | None = option(
         URL_PATTERNS,
         "URLs that are never recorded, as `HOST/PATH?QUERY` patterns. `*` matches any characters "
         "and `?` matches one character",
         default_text="none",
+        is_public=False,
     )

@@ -50,6 +50,7 @@ class PolicyConfig:
         "parts, `hits` minimizes origin requests, and `bytes` minimizes origin bandwidth",
         reason="a client waits for every miss",
         default="latency",
+        is_public=True,
     )
     origin_cost: str = option(
         _ORIGIN_COST,
@@ -58,6 +59,7 @@ class PolicyConfig:
         "and `high` 0.5; numbers from 0.01 to 10 are also accepted",
         reason="avoiding one miss may cost the origin up to 4 requests",
         default="normal",
+        is_public=True,
     )
     outdated_max: int = option(
         ONE_IN,
@@ -67,6 +69,7 @@ class PolicyConfig:
         "before you enable it",
         reason="the origin's TTLs are honored unless you opt in",
         default=0,
+        is_public=True,
     )
     adaptive_ttl: bool = option(
         BOOLEAN,
@@ -75,6 +78,7 @@ class PolicyConfig:
         reason="causes fewer origin requests than a fixed percentage of the age, without more "
         "outdated responses for popular objects",
         default=True,
+        is_public=True,
     )
     prefetch_requests_max: int | None = option(
         INTEGER,
@@ -84,6 +88,7 @@ class PolicyConfig:
         default_text="100, or at least 1/4 of the client requests",
         minimum=0,
         maximum=100_000,
+        is_public=True,
     )
     prefetch_bytes_max: int | None = option(
         SIZE,
@@ -92,6 +97,7 @@ class PolicyConfig:
         default_text="`1GiB`",
         minimum=0,
         maximum=1 << 40,
+        is_public=True,
     )
     online_learning: bool = option(
         BOOLEAN,
@@ -99,4 +105,5 @@ class PolicyConfig:
         "budgets. If false, the baseline policies decide, and nothing is learned",
         reason="a learned policy is used only while it outperforms the baseline policy",
         default=True,
+        is_public=True,
     )

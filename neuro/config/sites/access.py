@@ -47,15 +47,20 @@ class AccessRule(RequestRule):
         NETWORKS,
         "IP addresses and networks that are allowed, up to 250,000. If empty, all are allowed",
         default=(),
+        is_public=True,
     )
     deny: tuple[Network, ...] = option(
-        NETWORKS, "IP addresses and networks that are blocked, up to 250,000", default=()
+        NETWORKS,
+        "IP addresses and networks that are blocked, up to 250,000",
+        default=(),
+        is_public=True,
     )
     allow_methods: tuple[str, ...] = option(
         METHODS,
         "Request methods that are allowed; `GET` includes `HEAD`. Others get a 405. If empty, all "
         "are allowed",
         default=(),
+        is_public=True,
     )
     password_file: Path | None = option(
         PATH,
@@ -63,6 +68,7 @@ class AccessRule(RequestRule):
         "site. Requests without these credentials get a 401. The `Authorization` header is not "
         "forwarded to the origin",
         file=FileUse("rules", is_secret=True),
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -84,14 +90,16 @@ class ClientRule(RequestRule):
         "`deny` responds with 403. `throttle` responds with 429 above `rate`. `allow` exempts the "
         "client from the rules that follow",
         default="deny",
+        is_public=True,
     )
     rate: Rate | None = option(
-        RATE, "Rate limit for `throttle`, shared by all clients that match the rule"
+        RATE, "Rate limit for `throttle`, shared by all clients that match the rule", is_public=True
     )
     applies_to: str = option(
         _APPLIES_TO,
         "Whether the rule applies to `all` requests or only to cache `misses`",
         default="all",
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -121,6 +129,7 @@ class ChallengeRule(RequestRule):
         default=18,
         minimum=8,
         maximum=26,
+        is_public=True,
     )
     ttl_ms: int = option(
         DURATION,
@@ -128,23 +137,27 @@ class ChallengeRule(RequestRule):
         default=12 * _HOUR_MS,
         minimum=60_000,
         maximum=24 * _HOUR_MS,  # A signing key may be discarded after this time.
+        is_public=True,
     )
     rate: Rate = option(
         RATE,
         "Rate limit of each pass, however many addresses use it. The burst is as for "
         "`[[site.rate_limit]]`",
         default=Rate(PAGE_LOAD_RATE_PER_S, 1_000),
+        is_public=True,
     )
     fallback: bool = option(
         BOOLEAN,
         "Admit clients without JavaScript after a wait of 10 s. Together they may send 1 request "
         f"per second, after a burst of {PAGE_LOAD_BURST}",
         default=True,
+        is_public=True,
     )
     applies_to: str = option(
         _APPLIES_TO,
         "Whether the rule applies to `all` requests or only to cache `misses`",
         default="all",
+        is_public=True,
     )
 
 
@@ -169,13 +182,20 @@ def check_password_file(file: Path) -> str | None:
 class SigningKey:
     """A key for signed URLs. List several keys to rotate them without downtime."""
 
-    id: str = option(NAME, "Key ID, which appears in the signed URL", default="", is_required=True)
+    id: str = option(
+        NAME,
+        "Key ID, which appears in the signed URL",
+        default="",
+        is_required=True,
+        is_public=True,
+    )
     file: Path = option(
         PATH,
         "File with the secret, 16 to 4096 characters. It must not be world-readable",
         default=Path(),
         is_required=True,
         file=FileUse("rules", is_secret=True),
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -199,7 +219,9 @@ class SigningKey:
 class SignedConfig:
     """Signed URLs, which require an unexpired signature; see `neurocache ctl site sign-url`."""
 
-    paths: tuple[str, ...] = option(PATHS, "Paths that require a signature", default=())
+    paths: tuple[str, ...] = option(
+        PATHS, "Paths that require a signature", default=(), is_public=False
+    )
     when: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
     unless: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
     key: tuple[SigningKey, ...] = tables(SigningKey)
@@ -227,6 +249,7 @@ class LimitsConfig:
         "Rate limit per client, for example `10/s`. A client is one IPv4 address or one IPv6 /64. "
         "An IPv6 /56 is also limited to 4 times this rate in total, and a /48 to 16 times. If "
         "unset, there is no limit",
+        is_public=True,
     )
     client_burst: int = option(
         INTEGER,
@@ -235,6 +258,7 @@ class LimitsConfig:
         default=PAGE_LOAD_BURST,
         minimum=1,
         maximum=1_000_000,
+        is_public=True,
     )
     client_in_flight_max: int | None = option(
         INTEGER,
@@ -242,9 +266,12 @@ class LimitsConfig:
         "the origin has finished it. If unset, there is no limit",
         minimum=1,
         maximum=1_000_000,
+        is_public=True,
     )
     site_rate: Rate | None = option(
-        RATE, "Rate limit for all clients of the site together. If unset, there is no limit"
+        RATE,
+        "Rate limit for all clients of the site together. If unset, there is no limit",
+        is_public=True,
     )
     site_burst: int = option(
         INTEGER,
@@ -253,16 +280,19 @@ class LimitsConfig:
         default=2 * PAGE_LOAD_BURST,
         minimum=1,
         maximum=10_000_000,
+        is_public=True,
     )
     applies_to: str = option(
         _APPLIES_TO,
         "Whether the limits apply to `all` requests or only to cache `misses`",
         default="all",
+        is_public=True,
     )
     exempt: tuple[Network, ...] = option(
         NETWORKS,
         "IP addresses and networks that are exempt from these limits",
         default=(),
+        is_public=True,
     )
 
 
@@ -280,6 +310,7 @@ class RateLimitRule(RequestRule):
         "`site.limits.client_rate`",
         default=Rate(1, 1_000),
         is_required=True,
+        is_public=True,
     )
     burst: int | None = option(
         INTEGER,
@@ -289,9 +320,13 @@ class RateLimitRule(RequestRule):
         f"rate of at least `{PAGE_LOAD_RATE_PER_S}/s`",
         minimum=1,
         maximum=1_000_000,
+        is_public=True,
     )
     applies_to: str = option(
-        _APPLIES_TO, "Whether the rule counts `all` requests or only cache `misses`", default="all"
+        _APPLIES_TO,
+        "Whether the rule counts `all` requests or only cache `misses`",
+        default="all",
+        is_public=True,
     )
 
 
@@ -310,6 +345,7 @@ class RequestBufferingRule(RequestRule):
         "be buffered gets a 413 or 503",
         default="auto",
         is_required=True,
+        is_public=True,
     )
 
 
@@ -322,5 +358,10 @@ class BodyLimitRule(RequestRule):
     """
 
     bytes_max: int = option(
-        SIZE, "Maximum size of the request body", default=0, is_required=True, minimum=0
+        SIZE,
+        "Maximum size of the request body",
+        default=0,
+        is_required=True,
+        minimum=0,
+        is_public=True,
     )

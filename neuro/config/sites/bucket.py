@@ -36,32 +36,41 @@ class BucketConfig:
         "Name of the bucket",
         default="",
         default_text="required, except with `virtual_hosted`",
+        is_public=True,
     )
     virtual_hosted: bool = option(
         BOOLEAN,
         "Whether the origin's host name selects the bucket, as in "
         "`my-site.s3.eu-central-1.amazonaws.com`",
         default=False,
+        is_public=True,
     )
-    region: str = option(BUCKET_NAME, "Region for which requests are signed", default="us-east-1")
+    region: str = option(
+        BUCKET_NAME, "Region for which requests are signed", default="us-east-1", is_public=True
+    )
     credentials_file: Path | None = option(
         PATH,
         "File that sets `aws_access_key_id`, `aws_secret_access_key` and optionally "
         "`aws_session_token`. Changes apply without a reload",
         default_text="required",
         file=FileUse("watcher", is_secret=True),
+        is_public=True,
     )
-    prefix: str = option(KEY_PREFIX, "Start of every object key, such as `www/`", default="")
+    prefix: str = option(
+        KEY_PREFIX, "Start of every object key, such as `www/`", default="", is_public=True
+    )
     index: str = option(
         OBJECT_KEY,
         "Index document for paths that end in a slash. If empty, such paths get a 404",
         default="index.html",
+        is_public=True,
     )
     fallback: str = option(
         OBJECT_KEY,
         "Object below `prefix` that is served in place of a missing one, for single-page "
         "applications. It applies only if the last path segment has no dot",
         default="",
+        is_public=True,
     )
 
     @property

@@ -65,53 +65,67 @@ class Conditions:
         ("status", "content_types"), "this rule applies before there is a response to test"
     )
 
-    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=(), default_text="all")
+    path: tuple[str, ...] = option(
+        PATHS, _PATH_HELP, default=(), default_text="all", is_public=False
+    )
     methods: tuple[str, ...] = option(
-        METHODS, "Request methods that match. `GET` includes `HEAD`", default=()
+        METHODS, "Request methods that match. `GET` includes `HEAD`", default=(), is_public=True
     )
     query: tuple[str, ...] = option(
         array(QUERY_CONDITION, plural="query parameters"),
         "Query parameters that match, each `name` or `name=value`, compared after "
         "decoding `%XX` and `+`. `*` matches any characters",
         default=(),
+        is_public=False,
     )
     headers: tuple[str, ...] = option(
         array(HEADER_CONDITION, plural="headers"),
         "Request headers that match, each `Name` or `Name: value`, ignoring case. `*` matches any "
         "characters",
         default=(),
+        is_public=False,
     )
     cookies: tuple[str, ...] = option(
         array(COOKIE_CONDITION, plural="cookies"),
         "Cookies that match, each `name` or `name=value`. `*` matches any characters",
         default=(),
+        is_public=False,
     )
     user_agents: tuple[str, ...] = option(
         array(AGENT_PATTERN, plural="strings"),
         "Strings that match if the `User-Agent` contains one, ignoring case. `*` matches any "
         "characters",
         default=(),
+        is_public=False,
     )
     networks: tuple[Network, ...] = option(
-        NETWORKS, "Client IP addresses and networks that match, up to 250,000", default=()
+        NETWORKS,
+        "Client IP addresses and networks that match, up to 250,000",
+        default=(),
+        is_public=True,
     )
     countries: tuple[str, ...] = option(
         array(COUNTRY, plural="countries"),
         "Countries of the client's address that match, as ISO 3166-1 codes. Requires "
         "`node.geo_file`",
         default=(),
+        is_public=True,
     )
     asns: tuple[int, ...] = option(
         array(ASN, plural="AS numbers"),
         "Autonomous systems of the client's address that match. Requires `node.asn_file`",
         default=(),
+        is_public=True,
     )
-    scheme: str | None = option(choice("http", "https"), "The scheme that the client used")
+    scheme: str | None = option(
+        choice("http", "https"), "The scheme that the client used", is_public=True
+    )
     signed_in: bool = option(
         BOOLEAN,
         "Match only requests with a session cookie: any cookie that is not on the built-in ignore "
         "list or listed in `[site.key]`",
         default=False,
+        is_public=True,
     )
 
     def find_condition_errors(self) -> Iterator[KeyProblem]:
@@ -167,11 +181,14 @@ class Conditions:
 class ResponseConditions(Conditions):
     """Conditions on a request and its response."""
 
-    status: tuple[StatusRange, ...] = option(STATUSES, "Response statuses that match", default=())
+    status: tuple[StatusRange, ...] = option(
+        STATUSES, "Response statuses that match", default=(), is_public=True
+    )
     content_types: tuple[str, ...] = option(
         array(MEDIA_TYPE, plural="media types"),
         "Media types of the response that match, such as `text/html` or `image/*`",
         default=(),
+        is_public=True,
     )
 
 
@@ -179,7 +196,7 @@ class ResponseConditions(Conditions):
 class RequestRule(Conditions):
     """Base of the rules that apply to requests. The rule is skipped if an `unless` matches."""
 
-    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=ALL_PATHS)
+    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=ALL_PATHS, is_public=False)
     unless: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
 
 
@@ -187,7 +204,7 @@ class RequestRule(Conditions):
 class ResponseRule(ResponseConditions):
     """Base of the rules that apply to responses. The rule is skipped if an `unless` matches."""
 
-    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=ALL_PATHS)
+    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=ALL_PATHS, is_public=False)
     unless: tuple[ResponseConditions, ...] = tables(ResponseConditions, allows_single=True)
 
 

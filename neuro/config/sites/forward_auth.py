@@ -59,24 +59,28 @@ class ForwardAuthRule(RequestRule):
         "`X-Forwarded-Uri`",
         default=AuthUrl("", ""),
         is_required=True,
+        is_public=False,
     )
     copy_headers: tuple[str, ...] = option(
         array(EXACT_HEADER, plural="header names"),
         "Headers of the server's response that are sent to the origin, such as `Remote-User`. A "
         "client's own copies are removed from every request to the site",
         default=(),
+        is_public=True,
     )
     cache: bool = option(
         BOOLEAN,
         "Cache responses, and share them among all authorized users. If `false`, requests bypass "
         "the cache",
         default=False,
+        is_public=True,
     )
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificates for verifying an HTTPS server, or the server's own certificate. If unset, "
         "the system trust store is used",
         file=FileUse("reload", is_secret=False),
+        is_public=True,
     )
 
     @property

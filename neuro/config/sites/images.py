@@ -27,18 +27,21 @@ class ImagesConfig:
         "Paths of the images to optimize. Only those that end in `.jpg`, `.jpeg`, `.png` or "
         "`.webp` are affected. If empty, image optimization is disabled",
         default=(),
+        is_public=False,
     )
     widths: tuple[int, ...] = option(
         array(INTEGER, plural="widths", items_max=WIDTH_COUNT_MAX),
         "Widths in pixels that `?width=` can select. Any other value gets the next larger width, "
         "or else the largest. If empty, images are not resized",
         default=(),
+        is_public=True,
     )
     formats: tuple[str, ...] = option(
         array(choice("avif", "webp"), plural="formats"),
         "Formats to convert to (`avif`, `webp`), in order of preference. If empty, images keep "
         "their format",
         default=("avif", "webp"),
+        is_public=True,
     )
     wait_ms: int = option(
         DURATION,
@@ -47,6 +50,7 @@ class ImagesConfig:
         default=1_000,
         minimum=0,
         maximum=60_000,
+        is_public=True,
     )
     timeout_ms: int = option(
         DURATION,
@@ -54,6 +58,7 @@ class ImagesConfig:
         default=10_000,
         minimum=100,
         maximum=60_000,
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:

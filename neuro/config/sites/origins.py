@@ -50,6 +50,7 @@ class BalanceConfig:
         "the fewest in-flight requests. `consistent-hash` always sends a URL to the same origin. "
         "All methods respect the weights",
         default="round-robin",
+        is_public=True,
     )
 
 
@@ -63,6 +64,7 @@ class TimeoutsConfig:
         default_text="`5s`",
         minimum=10,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     first_byte_ms: int | None = option(
         DURATION,
@@ -71,6 +73,7 @@ class TimeoutsConfig:
         default_text="`1m`",
         minimum=10,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     between_bytes_ms: int | None = option(
         DURATION,
@@ -79,6 +82,7 @@ class TimeoutsConfig:
         default_text="`30s`",
         minimum=10,
         maximum=_HOUR_MS,
+        is_public=True,
     )
     total_ms: int | None = option(
         DURATION,
@@ -86,6 +90,7 @@ class TimeoutsConfig:
         "there is no limit",
         minimum=10,
         maximum=24 * _HOUR_MS,
+        is_public=True,
     )
 
 
@@ -103,9 +108,12 @@ class RetryConfig:
         default_text=f"`{RETRIES_DEFAULT}`",
         minimum=0,
         maximum=10,
+        is_public=True,
     )
     statuses: tuple[StatusRange, ...] | None = option(
-        _STATUSES, "Response statuses that also count as failures, for example 502 or `5xx`"
+        _STATUSES,
+        "Response statuses that also count as failures, for example 502 or `5xx`",
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[tuple[str, str]]:
@@ -125,15 +133,22 @@ class HealthConfig:
     path: str | None = option(
         TARGET,
         "Path that the health check requests with `GET`. If unset, health checks are disabled",
+        is_public=False,
     )
     host: str | None = option(
         HOST_HEADER,
         "`Host` header of health checks. If unset, it is the same as for other origin requests. "
         "If those have the client's `Host`, it is the site's first host without a wildcard, or "
         "else the origin's address",
+        is_public=True,
     )
     interval_ms: int = option(
-        DURATION, "Time between two health checks", default=5_000, minimum=100, maximum=_HOUR_MS
+        DURATION,
+        "Time between two health checks",
+        default=5_000,
+        minimum=100,
+        maximum=_HOUR_MS,
+        is_public=True,
     )
     timeout_ms: int = option(
         DURATION,
@@ -141,11 +156,13 @@ class HealthConfig:
         default=2_000,
         minimum=10,
         maximum=60_000,
+        is_public=True,
     )
     statuses: tuple[StatusRange, ...] = option(
         _STATUSES,
         "Response statuses that count as healthy",
         default=(StatusRange(200, 299), StatusRange(300, 399)),
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[tuple[str, str]]:
@@ -180,6 +197,7 @@ class BreakerConfig:
         default_text="5 if there are several origins, otherwise 0",
         minimum=0,
         maximum=10_000,
+        is_public=True,
     )
     open_ms: int = option(
         DURATION,
@@ -188,6 +206,7 @@ class BreakerConfig:
         default=5_000,
         minimum=10,
         maximum=_HOUR_MS,
+        is_public=True,
     )
 
 
@@ -207,9 +226,13 @@ class OriginsConfig:
         default=(),
         default_text="required, except in a site with a route, a redirect or a fixed response",
         effect=CacheEffect.ORIGIN_CONNECTION,
+        is_public=True,
     )
     origin_host: str | None = option(
-        HOST_HEADER, "Fixed `Host` header for origin requests", effect=CacheEffect.ORIGIN_REQUEST
+        HOST_HEADER,
+        "Fixed `Host` header for origin requests",
+        effect=CacheEffect.ORIGIN_REQUEST,
+        is_public=True,
     )
     pass_host: bool | None = option(
         BOOLEAN,
@@ -218,6 +241,7 @@ class OriginsConfig:
         default_text="`false` for an origin with a public host name such as `example.org`, "
         "otherwise `true`",
         effect=CacheEffect.ORIGIN_REQUEST,
+        is_public=True,
     )
     tls_ca_file: Path | None = option(
         PATH,
@@ -225,12 +249,14 @@ class OriginsConfig:
         "the system trust store is used",
         file=FileUse("reload", is_secret=False),
         effect=CacheEffect.ORIGIN_CONNECTION,
+        is_public=True,
     )
     tls_server_name: str | None = option(
         SERVER_NAME,
         "Server name (SNI) sent to HTTPS origins and verified against their certificates",
         default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
         effect=CacheEffect.ORIGIN_CONNECTION,
+        is_public=True,
     )
     balance: BalanceConfig = table(BalanceConfig, CacheEffect.ORIGIN_CONNECTION)
     timeouts: TimeoutsConfig = table(TimeoutsConfig, CacheEffect.ORIGIN_CONNECTION)
@@ -271,6 +297,7 @@ class RouteRule(OriginsConfig, OriginRequestRule):
         "Prefix that is added to the path of origin requests, after any rewrite, and removed from "
         "the origin's redirects",
         default="",
+        is_public=False,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:

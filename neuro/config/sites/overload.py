@@ -28,18 +28,21 @@ class OverloadConfig:
         "`auto` enables overload protection. `dry-run` measures the load and counts the requests "
         "that would be shed, but admits all of them. `off` disables it",
         default="auto",
+        is_public=True,
     )
     challenge: bool = option(
         BOOLEAN,
         "While the origin is overloaded, require a proof of work from new browsers that request an "
         "uncached page. Those without JavaScript wait instead",
         default=False,
+        is_public=True,
     )
     priority_paths: tuple[str, ...] = option(
         PATHS,
         "Paths that are prioritized in the queue and never get the waiting page, for example "
         "`/checkout*`",
         default=(),
+        is_public=False,
     )
     session_cookies: tuple[str, ...] = option(
         array(COOKIE_PATTERN, plural="cookies"),
@@ -47,6 +50,7 @@ class OverloadConfig:
         "waiting page. `*` matches any characters",
         default=(),
         default_text="every cookie that is not ignored (see `site.key.ignored_cookies`)",
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:

@@ -22,12 +22,14 @@ class PurgeConfig:
         EXACT_HEADER,
         "Response header with tags, separated by spaces or commas, in addition to `Surrogate-Key` "
         "and `Cache-Tag`. It is not sent to clients",
+        is_public=True,
     )
     request_header: str | None = option(
         EXACT_HEADER,
         "Header of a `PURGE` or `BAN` request that lists the tags to purge. The value `.*` purges "
         "every response that had `tag_header`",
         default_text="the value of `tag_header`",
+        is_public=True,
     )
 
     @property

@@ -59,6 +59,14 @@ def trace_rule(
     return ("site", index) if index < own else ("recipe", index - own)
 
 
+def is_recipe_rule(site: SiteConfig, table: str, index: int) -> bool:
+    """Whether a rule of an expanded site has only values of its recipe, which is published."""
+    if trace_rule(site, table, index)[0] != "recipe":
+        return False
+    rule = getattr(site, table)[index]
+    return not (site.public_paths and isinstance(rule, BypassRule) and rule.signed_in)
+
+
 def locate_in_recipe(name: str | None, *path: str) -> str | None:
     """Return `recipe NAME:LINE` for a key or table below `[[site]]`, if the recipe has it."""
     number = name and _find_lines(name).get(("site", "0", *path))

@@ -80,6 +80,7 @@ class OriginRequestRule(RequestRule):
         "If `false`, matching requests bypass the cache. This is required if a condition tests "
         "something that is not in the cache key, such as a cookie",
         default=True,
+        is_public=True,
     )
 
 
@@ -103,6 +104,7 @@ class TtlRule(ResponseRule):
         "Response statuses that the rule applies to. If empty: 200, 203, 204, 206, 300, 301 and "
         "308; the TTL of a 404, 405, 410, 414 or 501 is then only shortened",
         default=(),
+        is_public=True,
     )
     ttl_ms: int = option(
         DURATION,
@@ -111,12 +113,14 @@ class TtlRule(ResponseRule):
         default=0,
         minimum=0,
         maximum=YEAR_MS,
+        is_public=True,
     )
     mode: str = option(
         choice("default", "cap", "override", "force"),
         "How `ttl` is combined with the origin's TTL: as a fallback (`default`), an upper limit "
         "(`cap`) or a replacement (`override`, `force`)",
         default="default",
+        is_public=True,
     )
     stale_while_revalidate_ms: int | None = option(
         DURATION,
@@ -124,6 +128,7 @@ class TtlRule(ResponseRule):
         "background. If unset, the origin's `stale-while-revalidate` applies",
         minimum=0,
         maximum=YEAR_MS,
+        is_public=True,
     )
     stale_if_error_ms: int | None = option(
         DURATION,
@@ -131,12 +136,14 @@ class TtlRule(ResponseRule):
         "origin's `stale-if-error` applies",
         minimum=0,
         maximum=YEAR_MS,
+        is_public=True,
     )
     check_content_type: bool = option(
         BOOLEAN,
         "Skip the rule if the response's `Content-Type` does not match the file extension of the "
         "path, such as HTML at `/account/x.css`. This protects against web cache deception",
         default=True,
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -160,6 +167,7 @@ class StaleRule(RequestRule):
         "`1/1000`",
         is_required=True,
         default=0,
+        is_public=True,
     )
 
 
@@ -176,7 +184,7 @@ class RewriteRule(OriginRequestRule):
     """
 
     path: str = option(  # type: ignore[assignment]
-        PATH_PATTERN, "Path pattern to match", default="", is_required=True
+        PATH_PATTERN, "Path pattern to match", default="", is_required=True, is_public=False
     )
     to: str = option(
         TARGET,
@@ -184,6 +192,7 @@ class RewriteRule(OriginRequestRule):
         "preserved",
         default="",
         is_required=True,
+        is_public=False,
     )
     reverse: bool = option(
         BOOLEAN,
@@ -191,6 +200,7 @@ class RewriteRule(OriginRequestRule):
         "condition, restore that prefix in the origin's `Location`, `Content-Location` and "
         "`Refresh` headers",
         default=True,
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -219,7 +229,7 @@ class RedirectRule(RequestRule):
     """
 
     path: str = option(  # type: ignore[assignment]
-        PATH_PATTERN, "Path pattern to match", default="", is_required=True
+        PATH_PATTERN, "Path pattern to match", default="", is_required=True, is_public=False
     )
     to: str = option(
         TARGET,
@@ -227,8 +237,11 @@ class RedirectRule(RequestRule):
         "is preserved, unless the target ends in `?` or has one directly before its `#`",
         default="",
         is_required=True,
+        is_public=False,
     )
-    status: int = option(INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308)
+    status: int = option(
+        INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308, is_public=True
+    )
 
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if `status` is not a redirect or `to` has an invalid reference."""
@@ -258,20 +271,27 @@ class RespondRule(RequestRule):
     The first matching rule applies. Redirects take precedence.
     """
 
-    status: int = option(INTEGER, "Response status", default=200, minimum=200, maximum=599)
+    status: int = option(
+        INTEGER, "Response status", default=200, minimum=200, maximum=599, is_public=True
+    )
     body: str = option(
         BODY_TEXT,
         "Response body. Without it, a 4xx or 5xx response has the site's error page, if there is "
         "one for the status",
         default="",
+        is_public=False,
     )
     content_type: str = option(
-        HEADER_VALUE, "`Content-Type` of the body", default="text/plain; charset=utf-8"
+        HEADER_VALUE,
+        "`Content-Type` of the body",
+        default="text/plain; charset=utf-8",
+        is_public=True,
     )
     set: tuple[tuple[str, str], ...] = option(
         _HEADER_VALUES,
         "Additional response headers. `Cache-Control` is `no-store` unless it is set here",
         default=(),
+        is_public=False,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -291,18 +311,20 @@ class RequestHeaderRule(OriginRequestRule):
     """
 
     remove: tuple[str, ...] = option(
-        _HEADERS, "Headers to remove; `*` matches any characters", default=()
+        _HEADERS, "Headers to remove; `*` matches any characters", default=(), is_public=True
     )
     remove_cookies: tuple[str, ...] = option(
         array(COOKIE_PATTERN, plural="cookies"),
         "Cookies to remove from the `Cookie` header; `*` matches any characters",
         default=(),
+        is_public=True,
     )
     set: tuple[tuple[str, str], ...] = option(
         _HEADER_VALUES,
         "Headers to set, replacing those of the same name. A value is a constant, or "
         f"`{CLIENT_ADDRESS_VARIABLE}` for the client's IP address",
         default=(),
+        is_public=False,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -324,12 +346,13 @@ class ResponseHeaderRule(ResponseRule):
     """
 
     remove: tuple[str, ...] = option(
-        _HEADERS, "Headers to remove; `*` matches any characters", default=()
+        _HEADERS, "Headers to remove; `*` matches any characters", default=(), is_public=True
     )
     set: tuple[tuple[str, str], ...] = option(
         _HEADER_VALUES,
         "Headers to set, replacing those of the same name. Values are constants: no variables",
         default=(),
+        is_public=False,
     )
 
     def split(self) -> tuple[ResponseHeaderRule, ResponseHeaderRule]:
@@ -382,6 +405,7 @@ class CompressionConfig:
         "Content encodings to use (`zstd`, `br`, `gzip`), in order of preference. `gzip` is the "
         "last choice even if it is not listed. If empty, the node does not compress",
         default=(),
+        is_public=True,
     )
     types: tuple[str, ...] = option(
         array(MEDIA_TYPE, plural="media types"),
@@ -393,6 +417,7 @@ class CompressionConfig:
             *("image/svg+xml", "font/ttf", "font/otf", "application/x-javascript"),
             *("application/activity+json", "application/geo+json", "application/vnd.api+json"),
         ),
+        is_public=True,
     )
     bytes_min: int = option(
         INTEGER,
@@ -401,6 +426,7 @@ class CompressionConfig:
         default=1_024,
         minimum=0,
         maximum=1 << 30,
+        is_public=True,
     )
 
     @property
@@ -418,27 +444,32 @@ class CorsConfig:
         "Web origins that may read responses. `https://*.example.org` allows its subdomains, and "
         "`*` allows all. If empty, the node does not add CORS headers",
         default=(),
+        is_public=True,
     )
     methods: tuple[str, ...] = option(
         _CORS_NAMES,
         "Methods allowed in a preflight response; `*` allows all",
         default=("GET", "HEAD", "POST"),
+        is_public=True,
     )
     headers: tuple[str, ...] = option(
         _CORS_NAMES,
         "Request headers allowed in a preflight response. `*` matches any characters",
         default=(),
+        is_public=True,
     )
     expose: tuple[str, ...] = option(
         _CORS_NAMES,
         "Response headers that scripts may read (`Access-Control-Expose-Headers`). A lone `*` "
         "exposes all, but only without `credentials`",
         default=(),
+        is_public=True,
     )
     credentials: bool = option(
         BOOLEAN,
         "Allow cross-origin requests with cookies (`Access-Control-Allow-Credentials`)",
         default=False,
+        is_public=True,
     )
     max_age_ms: int = option(
         DURATION,
@@ -446,6 +477,7 @@ class CorsConfig:
         default=600_000,
         minimum=0,
         maximum=DAY_MS,
+        is_public=True,
     )
     when: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
     unless: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
@@ -473,6 +505,7 @@ class ErrorPage(ResponseRule):
         "Statuses that the page is served for (4xx and 5xx)",
         default=(),
         is_required=True,
+        is_public=True,
     )
     file: Path = option(
         PATH,
@@ -480,12 +513,14 @@ class ErrorPage(ResponseRule):
         default=Path(),
         is_required=True,
         file=FileUse("rules", is_secret=False),
+        is_public=True,
     )
     replace_origin: bool | None = option(
         BOOLEAN,
         "Also replace the origin's own error response with this status",
         default_text="`true` for 502 and 504, which a proxy returns when its application is down; "
         "otherwise `false`",
+        is_public=True,
     )
 
     def replaces(self, status: int) -> bool:

@@ -112,37 +112,44 @@ class KeyConfig:
         "Cache HTTP and HTTPS responses separately. This is required if the application redirects "
         "between the two, or writes its own absolute URL into pages",
         default=True,
+        is_public=True,
     )
     query: str = option(
         choice("all", "none"),
         "Whether the query string is part of the cache key (`all`) or ignored (`none`)",
         default="all",
+        is_public=True,
     )
     query_allow: tuple[str, ...] = option(
         array(PARAMETER_PATTERN, plural="query parameters"),
         "The only query parameters that are kept in the cache key. `*` matches any "
         "characters. If empty, all are kept",
         default=(),
+        is_public=True,
     )
     query_deny: tuple[str, ...] = option(
         array(PARAMETER_PATTERN, plural="query parameters"),
         "Query parameters that are removed from the cache key. `*` matches any characters",
         default=(),
+        is_public=True,
     )
     query_sort: bool = option(
         BOOLEAN,
         "Sort query parameters by name, so that their order does not affect the cache key",
         default=False,
+        is_public=True,
     )
     ignore_tracking_parameters: bool = option(
         BOOLEAN,
         "Remove tracking parameters such as `utm_*`, `gclid` and `fbclid` from the cache key",
         default=False,
+        is_public=True,
     )
     headers: tuple[str, ...] = option(
         array(EXACT_HEADER, plural="header names"),
         "Request headers to add to the cache key, by exact name",
         default=(),
+        is_public=True,
     )
     ignored_headers: tuple[str, ...] = option(
         array(ALLOWED_HEADER_PATTERN, plural="header names"),
@@ -152,11 +159,13 @@ class KeyConfig:
         "`Content-Type` and `Sec-Purpose`, are cached separately (implicit Vary) unless those "
         "headers are listed here",
         default=(),
+        is_public=True,
     )
     cookies: tuple[str, ...] = option(
         array(COOKIE_PATTERN, plural="cookies"),
         "Cookies whose values are added to the cache key. `*` matches any characters",
         default=(),
+        is_public=True,
     )
     ignored_cookies: tuple[str, ...] = option(
         array(ALLOWED_COOKIE_PATTERN, plural="cookies"),
@@ -164,12 +173,14 @@ class KeyConfig:
         "any characters. Any other cookie counts as a session cookie: such a request is not "
         "served a page that is cacheable only through a heuristic, a default TTL or a TTL rule",
         default=(),
+        is_public=True,
     )
     device: bool = option(
         BOOLEAN,
         "Add the device class (`mobile`, `tablet` or `desktop`) to the cache key, and send it to "
         "the origin in `X-Device-Class`",
         default=False,
+        is_public=True,
     )
 
     @property
@@ -217,6 +228,7 @@ class SiteCacheConfig:
         default_text=_INHERITED,
         minimum=0,
         maximum=YEAR_MS,
+        is_public=True,
     )
     negative_ttl_ms: int | None = option(
         DURATION,
@@ -225,11 +237,13 @@ class SiteCacheConfig:
         default_text=_INHERITED,
         minimum=0,
         maximum=DAY_MS,
+        is_public=True,
     )
     profile: str | None = option(
         choice("strict", "permissive"),
         "Strictness of the cacheability checks; see `cache.profile`",
         default_text=_INHERITED,
+        is_public=True,
     )
     object_bytes_max: int | None = option(
         SIZE,
@@ -238,6 +252,7 @@ class SiteCacheConfig:
         "range requests, and are otherwise proxied without caching",
         default_text=_INHERITED,
         minimum=1,
+        is_public=True,
     )
     slice_bytes: int = option(
         SIZE,
@@ -247,12 +262,14 @@ class SiteCacheConfig:
         default=1 << 20,
         minimum=0,
         maximum=64 << 20,
+        is_public=True,
     )
     check_content_type: bool | None = option(
         BOOLEAN,
         "Protect against web cache deception: do not cache a response whose `Content-Type` does "
         "not match the file extension of its path",
         default_text=_INHERITED,
+        is_public=True,
     )
     set_cookie: str | None = option(
         choice("no-store", "strip", "store"),
@@ -260,6 +277,7 @@ class SiteCacheConfig:
         "the header and caches the response; a response that is not shared keeps its cookie. "
         "`store` caches the header and sends it to every client",
         default_text="`no-store`, or `store` with the `permissive` profile",
+        is_public=True,
     )
     stale_when_disconnected_ms: int | None = option(
         DURATION,
@@ -268,6 +286,7 @@ class SiteCacheConfig:
         default_text=_INHERITED,
         minimum=0,
         maximum=YEAR_MS,
+        is_public=True,
     )
     variants_max: int = option(
         INTEGER,
@@ -276,6 +295,7 @@ class SiteCacheConfig:
         default=1_024,
         minimum=1,
         maximum=1_024,
+        is_public=True,
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
@@ -307,6 +327,7 @@ class SiteConfig(OriginsConfig):
         default=(),
         is_required=True,
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     shield: tuple[OriginEntry, ...] = option(
         array(ORIGIN, plural="nodes", items_max=SHIELDS_MAX),
@@ -315,6 +336,7 @@ class SiteConfig(OriginsConfig):
         "not use the shield",
         default=(),
         effect=CacheEffect.ORIGIN_CONNECTION,
+        is_public=True,
     )
     name: str = option(
         NAME,
@@ -322,6 +344,7 @@ class SiteConfig(OriginsConfig):
         default="",
         default_text="the first host",
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     # These two have no effect of their own: `recipe_merge` turns them into other members.
     recipe: str | None = option(
@@ -329,6 +352,7 @@ class SiteConfig(OriginsConfig):
         "Built-in rules for an application, which upgrades keep current. The site's own settings "
         "take precedence, but the recipe's bypass rules always apply",
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     public_paths: tuple[str, ...] = option(
         PATHS,
@@ -336,6 +360,7 @@ class SiteConfig(OriginsConfig):
         "the origin without cookies, and are exempt from the recipe's bypass for logged-in users",
         default=(),
         effect=CacheEffect.NONE,
+        is_public=False,
     )
     x_cache: bool = option(
         BOOLEAN,
@@ -343,12 +368,14 @@ class SiteConfig(OriginsConfig):
         "`Cache-Status`",
         default=False,
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     prediction: bool = option(
         BOOLEAN,
         "Allow refresh-ahead and prefetch for this site; see `[prediction]`",
         default=True,
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     peer_scope: str = option(
         choice("near", "cluster"),
@@ -357,6 +384,7 @@ class SiteConfig(OriginsConfig):
         "that makes misses slower",
         default="near",
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     redirect_downloads: bool = option(
         BOOLEAN,
@@ -365,6 +393,7 @@ class SiteConfig(OriginsConfig):
         "rules are known to work under that URL",
         default=False,
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     predictive_delivery: bool = option(
         BOOLEAN,
@@ -372,6 +401,7 @@ class SiteConfig(OriginsConfig):
         "Hints, and deltas against files that they already have (compression dictionaries)",
         default=False,
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     early_hints: bool | None = option(
         BOOLEAN,
@@ -379,6 +409,7 @@ class SiteConfig(OriginsConfig):
         "page's `Link` headers. Requires prediction",
         default_text="the value of `predictive_delivery`",
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     speculation_rules: bool | None = option(
         BOOLEAN,
@@ -386,6 +417,7 @@ class SiteConfig(OriginsConfig):
         "cache. Requires prediction",
         default_text="the value of `predictive_delivery`",
         effect=CacheEffect.NONE,
+        is_public=True,
     )
     key: KeyConfig = table(KeyConfig, CacheEffect.STORED_RESPONSE)
     cache: SiteCacheConfig = table(SiteCacheConfig, CacheEffect.STORED_RESPONSE)

@@ -16,10 +16,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.option_declaration import Option, keys_of, subtables_of
+from neuro.config.option_declaration import FormattedValue, Option, keys_of, subtables_of
 from neuro.config.sites.conditions import Conditions, ResponseConditions
 from neuro.config.sites.origins import RouteRule
-from neuro.config.sites.recipe_merge import PLACEHOLDER_KEYS, expand_site, trace_rule
+from neuro.config.sites.recipe_merge import (
+    PLACEHOLDER_KEYS,
+    expand_site,
+    is_recipe_rule,
+    trace_rule,
+)
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.config.toml_table import KeyLocator, PathResolver, TableReader
@@ -38,6 +43,7 @@ _RULES_CACHE_SIZE = 256
 """Number of cached rule texts. Large configurations are generated from a few templates."""
 _DEFAULT_SITE = SiteConfig()
 _RULE_TABLES = subtables_of(SiteConfig).keys()
+_PRIVATE_NOTE = "[Not public](../guides/operations/security.md#settings-that-are-not-public)"
 DEFAULT_TITLE = "default"
 """Name of the site that `origin.url` defines."""
 
@@ -190,33 +196,27 @@ def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tupl
     return (*sites[:at], default, *sites[at + 1 :])
 
 
-def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:
-    """Return `{"site.NAME.key": formatted value}` for each key that differs from its default."""
-    lines: dict[str, str] = {}
+def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, FormattedValue]:
+    """Return `{"site.NAME.key": value}` for each key that differs from its default."""
+    lines: dict[str, FormattedValue] = {}
     for site in sites:
         lines.update(_describe(site, f"{SITES_KEY}.{site.title}"))
     return lines
 
 
-def hide_credentials(path: str, text: str) -> str:
-    """Return the value `text` for display, or `(hidden)` if the setting may contain a secret.
-
-    Headers that are set on origin requests are hidden, because they often carry credentials.
-    """
-    is_sent = path.startswith(f"{SITES_KEY}.") and ".request_headers[" in path
-    return "(hidden)" if is_sent and path.endswith("].set") else text
-
-
-def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
+def _describe(table: Any, path: str) -> Iterator[tuple[str, FormattedValue]]:
     for key in keys_of(type(table)).values():
         value = getattr(table, key.attribute)
         if key.is_required or value != key.default:
-            yield f"{path}.{key.key}", key.format(value)
+            yield f"{path}.{key.key}", key.describe(value)
     for name, (_, is_array) in subtables_of(type(table)).items():
         value = getattr(table, name)
         if is_array:
             for index, item in enumerate(value):
-                yield from _describe(item, f"{path}.{name}[{_label_rule(table, name, index)}]")
+                rows = _describe(item, f"{path}.{name}[{_label_rule(table, name, index)}]")
+                if isinstance(table, SiteConfig) and is_recipe_rule(table, name, index):
+                    rows = ((key, each._replace(is_public=True)) for key, each in rows)
+                yield from rows
         elif value is not getattr(_DEFAULT_SITE, name, None) and value != type(value)():
             yield from _describe(value, f"{path}.{name}")
 
@@ -256,11 +256,16 @@ tables; the rule is skipped if one of them matches. Only response rules take `st
 """
 
 
+def render_help(option: Option) -> str:
+    """Return the description of an option for the reference page."""
+    return option.help if option.is_public else f"{option.help}. {_PRIVATE_NOTE}"
+
+
 def _render_keys(keys: Iterable[Option]) -> str:
     rows = ["| Key | Description | Type | Default |", "|---|---|---|---|"]
     for key in keys:
         takes = describe_values(key.kind, key.minimum, key.maximum)
-        rows.append(f"| `{key.key}` | {key.help} | {takes} | {_describe_default(key)} |")
+        rows.append(f"| `{key.key}` | {render_help(key)} | {takes} | {_describe_default(key)} |")
     return "\n".join(rows) + "\n"
 
 

@@ -214,7 +214,7 @@ class Setting(TypedDict):
     """One value of the active configuration."""
 
     path: str
-    value: Annotated[str, "Credentials are redacted"]
+    value: Annotated[str, "`(hidden)` if the setting is not public"]
     source: Annotated[str, "Where the value was set"]
     text: Annotated[str, "Description of the option"]
     is_live: Annotated[bool, "Whether a reload can change it without a restart"]

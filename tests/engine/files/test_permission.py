@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config.directories import collect_directories, find_directory_errors
+from neuro.config.directories import collect_directories, find_local_origin_errors
 from neuro.config.load import load_config
 from neuro.config.revision import Revision
 from neuro.errors import ConfigError
@@ -125,4 +125,4 @@ def test_revision_cannot_publish_a_secret_by_dropping_its_site(tmp_path: Path) -
     loaded = load_config(flags, {}, config_file=write(tmp_path / "node.toml", own))
     shared = Revision(site % f"file://{tmp_path}/www").to_shared_text(tmp_path, "revision 2")
     directories = collect_directories(loaded.with_shared(shared).config)
-    assert "would publish" in str(find_directory_errors(directories.values()))
+    assert "would publish" in str(find_local_origin_errors(directories.values(), ()))

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import socketserver
 import ssl
 import tempfile
-import threading
-from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
@@ -16,6 +13,7 @@ import pytest
 from neuro.cli.local.doctor_checks import check_origins
 from neuro.config import load_config
 from neuro.errors import ConfigError
+from tests.engine.origins.threaded_server import running
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import request, served
 
@@ -26,16 +24,6 @@ class SaysHost(BaseHTTPRequestHandler):
             b"HTTP/1.1 200 OK\r\nContent-Location: http://localhost/b\r\nConnection: close\r\n"
             b"Content-Length: %d\r\n\r\n%b" % (len(host := self.headers["Host"].encode()), host)
         )
-
-
-@contextlib.contextmanager
-def running(server: socketserver.BaseServer) -> Iterator[None]:
-    with server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield
-        finally:
-            server.shutdown()
 
 
 def sites(folder: Path, origin: str, lines: dict[str, str]) -> tuple[str, ...]:
@@ -78,7 +66,7 @@ def test_a_unix_socket_is_an_origin(tmp_path: Path) -> None:
         url = f"unix:{folder}/App.sock"
         words = sites(tmp_path, url, {"kept.test": "", "own.test": "pass_host = false"})
         config = load_config({"--origin": url}, {}, directory=tmp_path).config
-        with served(tmp_path, *words) as node:
+        with served(tmp_path, *words, "--set", f"node.directories={folder}") as node:
             assert request(node.edge, "GET", "/", headers={"Host": "kept.test"})[0] == 502
             assert [each.level for each in check_origins(config)] == ["fail"]
             with running(socketserver.UnixStreamServer(f"{folder}/App.sock", SaysHost)):

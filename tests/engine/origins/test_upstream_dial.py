@@ -20,6 +20,7 @@ from neuro.engine.settings import OriginSettings
 from neuro.errors import UpstreamError, UpstreamTimeout
 from neuro.origins.fair_queue import FairQueue, SlotHolder
 from neuro.origins.pool import OriginPool
+from neuro.util.served_directory import ServedSocket
 from tests.engine.origins.proxy_fixtures import StartProxy, fetch_error
 from tests.engine.origins.upstream_fixtures import (
     CALM,
@@ -254,7 +255,9 @@ def test_a_socket_whose_queue_is_full_is_waited_for() -> None:
 
     async def acquire(listener: socket.socket) -> None:
         with run_engine():
-            pool = open_pool(OriginSettings(url=f"unix:{listener.getsockname()}", timeouts=CALM))
+            path = listener.getsockname()
+            served = ServedSocket(path, permitted=(path,))
+            pool = open_pool(OriginSettings(url=f"unix:{path}", socket=served, timeouts=CALM))
             pending = asyncio.gather(*(fetch(pool) for _ in range(5)))
             await wait_for(
                 lambda: pool.read_stats()["connects"] > 0

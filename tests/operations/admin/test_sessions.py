@@ -76,6 +76,23 @@ async def open_session(browser: httpx.AsyncClient, **options: Any) -> dict[str, 
     return {"X-NeuroCache-Action": opened.json()["proof"]}
 
 
+async def test_session_cannot_create_a_login_code(browser: httpx.AsyncClient) -> None:
+    proof = await open_session(browser)
+    assert (await browser.get("/api/v1/session", headers=proof)).json()["can_operate"]
+    assert (await browser.post("/api/v1/session/code", headers=proof)).status_code == 403
+
+
+@with_purge_token
+async def test_login_code_has_the_rights_of_the_token_and_not_of_the_session(
+    browser: httpx.AsyncClient,
+) -> None:
+    headers = await open_session(browser) | {"Authorization": f"Bearer {PURGE_TOKEN}"}
+    code = (await browser.post("/api/v1/session/code", headers=headers)).json()["code"]
+    opened = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
+    proof = {"X-NeuroCache-Action": opened.json()["proof"]}
+    assert not (await browser.get("/api/v1/session", headers=proof)).json()["can_operate"]
+
+
 async def test_the_cookie_alone_changes_nothing(browser: httpx.AsyncClient) -> None:
     """A cross-site form sends the cookie, but not the header or the right `Origin`.
 

@@ -100,7 +100,10 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         threading.Thread(target=local.serve_forever, daemon=True).start()
         (tmp_path / "sites.toml").write_text(SITES.format(url=origin.url))
         try:
-            with Cluster(tmp_path, node_args=lambda node: ("--region", f"r{node}")) as made:
+            permit = ("--set", f"node.directories={LOCAL_ORIGIN.removeprefix('unix:')}")
+            with Cluster(
+                tmp_path, node_args=lambda node: ("--region", f"r{node}", *permit)
+            ) as made:
                 for node in range(1, 6):
                     (made.make_directory(node) / "origin.sock").symlink_to("../origin.sock")
                 yield made

@@ -13,8 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config import Config, load_config
-from neuro.server.reload import Reloader
 from tests.support.node_process import (
     ServedNode,
     clean_environment,
@@ -191,25 +189,3 @@ def test_a_reload_changes_the_eviction_policy(node: ServedNode, file: Path) -> N
     assert ctl(node, "reload").stdout.endswith("reloaded\n")
     knobs = {knob["name"]: knob["value"] for knob in node.get_json("/api/v1/policy")[1]["knobs"]}
     assert (knobs["extra_requests"], read_policy()) == (5, ("bytes", "formula"))
-
-
-# -- How a node reports its configuration.
-
-
-async def _apply_nothing(_: Config) -> None:
-    return
-
-
-def test_origin_request_headers_are_redacted(tmp_path: Path) -> None:
-    file = tmp_path / "neurocache.toml"
-    file.write_text(
-        "[[site]]\nhosts = ['shop.test']\norigins = ['http://127.0.0.1:9000']\n"
-        "[[site.request_headers]]\nset = { X-Api-Key = 'secret' }\n"
-        "[[site.response_headers]]\nset = { X-Served-By = 'us' }\n"
-    )
-    loaded = load_config({}, {}, config_file=file)
-    reloader = Reloader(loaded, lambda: loaded, _apply_nothing)
-    told = reloader.describe()
-    assert told["site.shop.test.request_headers[1].set"] == "(hidden)"
-    assert "us" in told["site.shop.test.response_headers[1].set"]
-    assert "secret" not in str(reloader.describe_settings())

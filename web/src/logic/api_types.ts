@@ -1565,7 +1565,7 @@ export interface Session {
 /** One value of the active configuration. */
 export interface Setting {
   path: string;
-  /** Credentials are redacted */
+  /** `(hidden)` if the setting is not public */
   value: string;
   /** Where the value was set */
   source: string;
