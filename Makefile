@@ -149,10 +149,10 @@ serve: ## run the demo with three nodes, or with ORIGIN=URL one node in front of
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 engine native dashboard
 	@exec $(BIN)/neurocache $(if $(ORIGIN),serve --origin '$(ORIGIN)' --data build/out/node,test start --demo) $(SERVE_ARGS)
 
-test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME
+test: ## build, then run all fast tests, a test of every guarantee in tests/README.md, and the tests of access control
 	@$(RUN_TESTS) default
 
-test-extended: ## run only the tests that test-all adds: the remaining tests with nodes, other servers and clients, thread sanitizer, packaging, browser, long failure scenarios
+test-extended: ## run only the tests that test-all adds: slow tests, other servers and clients, thread sanitizer, packaging, browser, long failure scenarios
 	@$(RUN_TESTS) extended
 
 test-all: ## run test and test-extended with one summary

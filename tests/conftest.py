@@ -22,7 +22,6 @@ from hypothesis import settings
 from neuro.util import config_paths
 from tests.support import seeds
 from tests.support.closable_loop import ClosableLoop
-from tests.support.features import FEATURE_FILES, is_feature_test
 from tests.support.node_process import NodeProcess
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
@@ -135,9 +134,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     has_nodes = has_edge(item) or source_matches(item.path, STARTS_NODES)
     if has_nodes or source_matches(item.path, "import subprocess"):
         item.add_marker("integration")
-    is_core = is_feature_test(item.nodeid) or item.get_closest_marker("rfc")
-    is_slow = any(map(is_extended, item.iter_markers()))
-    if is_slow or is_extended_file(item.path) or (has_nodes and not is_core):
+    if any(map(is_extended, item.iter_markers())):
         item.add_marker("extended")
 
 
@@ -145,17 +142,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Spare each worker of `make test` the import of files from which it would run nothing."""
     is_default_suite = config.option.markexpr == "not extended"
     if is_default_suite and collection_path.match("test_*.py"):
-        return is_extended_file(collection_path) or None
+        return source_matches(collection_path, SLOW_MODULE) or None
     return None
-
-
-@functools.cache
-def is_extended_file(file: Path) -> bool:
-    """Whether the source of a test file shows that all of its tests are extended."""
-    if file in FEATURE_FILES or "_rfc" in file.stem:
-        return False
-    patterns = (STARTS_NODES, IMPORTS_EDGE, SLOW_MODULE)
-    return any(source_matches(file, pattern) for pattern in patterns)
 
 
 def pytest_asyncio_loop_factories(

@@ -22,8 +22,6 @@ from neuro.raft.messages import Heartbeat
 from tests.support.node_process import DEADLINE_S, served
 from tests.support.ports import reserve_ports
 
-pytestmark = pytest.mark.slow
-
 HIGHEST = 2**63 - 1
 
 
@@ -51,6 +49,7 @@ async def send_frames(to: int, port: int) -> None:
     writer.close()
 
 
+@pytest.mark.slow
 async def test_a_node_opens_its_ports_to_others_with_the_first_of_them(tmp_path: Path) -> None:
     first, second = reserve_ports(3), reserve_ports(3)
     (tmp_path / "1").mkdir()

@@ -154,7 +154,6 @@ async def test_certificates_can_be_rotated_while_the_cluster_runs(
 
 
 @pytest.mark.parametrize("group", ["tcp"], indirect=True)
-@pytest.mark.slow
 async def test_minority_and_untrusted_client_are_not_served(group: Cluster) -> None:
     files, group.client_tls = group.client_tls, None
     async with group.client(timeout_ms=1_500) as client:

@@ -232,14 +232,16 @@ def test_builds_live_side_by_side_and_old_ones_go(
             other = tmp_path / f"folder{number}"
             shutil.copytree(folder, other, symlinks=True)
             (other / "_internal" / "number").write_text(str(number))
-            single_binary.pack(other, tmp_path / f"file{number}", single_binary.build_launcher())
-            assert run(tmp_path / f"file{number}", cache)[0] == 7
+            single_binary.pack(
+                other, tmp_path / f"{number}/neurocache", single_binary.build_launcher()
+            )
+            assert run(tmp_path / f"{number}/neurocache", cache)[0] == 7
             (new,) = {path.name for path in builds(cache)} - set(names)
             names.append(new)
         assert {path.name for path in builds(cache)} == {kept.name, names[3]}
         running.kill()
         running.wait()
-        assert run(tmp_path / "file2", cache, "remove-unused") == (0, "", "")
+        assert run(tmp_path / "2/neurocache", cache, "remove-unused") == (0, "", "")
         assert [path.name for path in builds(cache)] == [names[3]]
     finally:
         running.kill()

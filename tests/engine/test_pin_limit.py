@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from itertools import count
 
+import pytest
+
 from tests.engine.engine_driver import WAIT_S, EngineDriver
 from tests.engine.stalled_streams import (
     MIB,
@@ -84,6 +86,7 @@ def test_slow_reader_is_not_evicted_for_stalled_readers() -> None:
         assert len(slow.read_stream(video).body) == 4 * MIB
 
 
+@pytest.mark.slow
 def test_active_reader_is_never_evicted() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
@@ -100,6 +103,7 @@ def test_active_reader_is_never_evicted() -> None:
             assert len(client.read_stream(1).body) == 7 * MIB
 
 
+@pytest.mark.slow
 def test_large_object_counts_once_for_all_its_readers() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")

@@ -224,6 +224,7 @@ COOKIE_VALUES = st.sampled_from(
 COOKIES = st.lists(st.tuples(COOKIE_NAMES, COOKIE_VALUES), max_size=4)
 
 
+@pytest.mark.slow
 def test_session_cookie_detection_matches_python() -> None:
     patterns = ["a", "ab*", "abc", "*", "_g*"]
     lists = [names for count in range(3) for names in combinations(patterns, count)]

@@ -175,6 +175,7 @@ def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> Non
     driver.assert_not_forwarded()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "version", "lines"),
     [

@@ -169,6 +169,7 @@ def test_full_cache_passes_a_cold_response_through_but_still_caches_ranges(tmp_p
             wait_until(lambda: "; hit" in get_range(), "the range is cached")
 
 
+@pytest.mark.slow
 def test_weights_survive_loading_into_torch() -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
     from neuro.learning.eviction import training

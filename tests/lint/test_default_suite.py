@@ -1,27 +1,92 @@
-"""`make test` must keep at least one end-to-end test of every feature, however long it takes."""
+"""`make test` has a test of each guarantee in tests/README.md, and the tests of access control."""
 
 from __future__ import annotations
 
+import functools
 import importlib
+import inspect
+import re
+from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.features import FEATURES
 from tests.support.file_order import LONGEST_FILES
 from tests.support.programs import is_extended
 from tests.support.repository import ROOT
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
 
-@pytest.mark.parametrize("feature", FEATURES)
-def test_feature_has_a_test_in_the_default_suite(feature: str) -> None:
-    file, start = FEATURES[feature]
-    if "train" in file:
-        pytest.importorskip("torch", reason="the extra `train` is not installed")
-    module = importlib.import_module(f"tests.{file.replace('/', '.')}")
-    (test,) = (value for name, value in vars(module).items() if name.startswith(f"test_{start}"))
-    for owner in (module, test):
-        markers = getattr(owner, "pytestmark", [])
-        assert not any(map(is_extended, markers if isinstance(markers, list) else [markers]))
+README = (ROOT / "tests/README.md").read_text()
+TEST_PATH = re.compile(r"`(tests/[^`]+)`")
+ZIG_TEST = re.compile(r"`zig/test/(\w+_test\.zig)`")
+"""The files that `make test-zig` runs."""
+
+
+def read_rows(heading: str) -> list[list[str]]:
+    """Return the cells of all table rows in a section of the README, without the headers."""
+    section = README.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    rows = [row.split(" | ") for row in re.findall(r"(?m)^\| (.*) \|$(?!\n\|-)", section)]
+    assert rows, f"tests/README.md has no table under `{heading}`"
+    return rows
+
+
+def list_tests(
+    owner: object, inherited: list[pytest.Mark]
+) -> Iterator[tuple[str, list[pytest.Mark]]]:
+    """Yield the name and the markers of each test in a module or class."""
+    own = getattr(owner, "pytestmark", [])
+    markers = [*inherited, *(own if isinstance(own, list) else [own])]
+    for name, value in vars(owner).items():
+        if name.startswith("Test") and inspect.isclass(value):
+            yield from list_tests(value, markers)
+        elif name.startswith("test_") and inspect.isfunction(value):
+            yield name, [*markers, *getattr(value, "pytestmark", [])]
+
+
+@functools.cache
+def read_tests(file: Path) -> dict[str, list[pytest.Mark]]:
+    name = ".".join(file.relative_to(ROOT).with_suffix("").parts)
+    return dict(list_tests(importlib.import_module(name), []))
+
+
+def find_tests(reference: str) -> Iterator[tuple[str, list[pytest.Mark]]]:
+    """Yield the tests of a directory, a file, or `FILE::TEST`."""
+    location, _, wanted = reference.partition("::")
+    path = ROOT / location
+    for file in sorted(path.rglob("test_*.py")) if path.is_dir() else [path]:
+        tests = read_tests(file)
+        yield from ((name, tests[name]) for name in ([wanted] if wanted else tests))
+
+
+@pytest.mark.parametrize(
+    ("guarantee", "tests"), read_rows("Guarantees and their tests"), ids=lambda text: text[:30]
+)
+def test_guarantee_has_a_test_in_the_default_suite(guarantee: str, tests: str) -> None:
+    zig_tests = (ROOT / "zig/test/tests.zig").read_text()
+    assert any(f'"{name}"' in zig_tests for name in ZIG_TEST.findall(tests)) or any(
+        not any(map(is_extended, markers))
+        for reference in TEST_PATH.findall(tests)
+        for _, markers in find_tests(reference)
+    ), f"add a test that is not extended: {guarantee}"
+
+
+def test_named_tests_are_in_the_default_suite() -> None:
+    """A row names a single test if the other tests of its file would not check the guarantee."""
+    for reference in TEST_PATH.findall(README):
+        for _, markers in find_tests(reference) if "::" in reference else ():
+            assert not any(map(is_extended, markers)), reference
+
+
+@pytest.mark.parametrize(
+    ("subject", "tests"), read_rows("Tests of access control"), ids=lambda text: text[:30]
+)
+def test_access_control_is_never_left_out_for_being_slow(subject: str, tests: str) -> None:
+    for reference in TEST_PATH.findall(tests):
+        for name, markers in find_tests(reference):
+            reasons = {marker.name for marker in markers if is_extended(marker)}
+            assert not reasons or reasons & {"root", "needs"}, f"{subject}: {name}"
 
 
 def test_files_that_start_first_exist() -> None:

@@ -37,16 +37,15 @@ log_directories: set[Path] = set()
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _watch_child_processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+def _watch_child_processes() -> Iterator[None]:
     start = subprocess.Popen.__init__
 
     def start_and_record(process: Any, args: Any, *rest: Any, **options: Any) -> None:
         start(process, args, *rest, **options)
         command = args if isinstance(args, list | tuple) else os.fsdecode(args).split()
         program = Path(os.fsdecode(command[0]))
-        is_own = program == ROOT / "build/out/bin/sim-debug" or any(
-            map(program.is_relative_to, (sys.prefix, tmp_path_factory.getbasetemp()))
-        )
+        is_built = program == ROOT / "build/out/bin/sim-debug" or program.name == "neurocache"
+        is_own = is_built or program.is_relative_to(sys.prefix)
         if program.name not in BASE_PROGRAMS and not is_own:
             _undeclared_programs.add(program.name)
         if "serve" in command:

@@ -36,7 +36,7 @@ def is_extended(marker: pytest.Mark) -> bool:
     """Whether a marker moves a test from `make test` to `make test-all`."""
     if marker.name == "needs":
         return not BASE_PROGRAMS.issuperset(marker.args)
-    return marker.name in ("slow", "root", "fuzz", "differential", "release")
+    return marker.name in ("slow", "root", "release")
 
 
 def find_program(name: str) -> str | None:

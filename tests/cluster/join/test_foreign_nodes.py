@@ -26,7 +26,6 @@ from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
 from tests.operations.config.flags import make_flags
 from tests.support.waiting import wait_for
 
-pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
 

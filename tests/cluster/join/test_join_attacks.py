@@ -55,7 +55,6 @@ from tests.support.waiting import wait_for
 
 __all__ = ["group"]  # A fixture.
 
-pytestmark = pytest.mark.slow
 
 DAY = timedelta(days=1)
 

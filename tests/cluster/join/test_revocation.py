@@ -47,7 +47,6 @@ from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
 from tests.support.certificate_files import write
 from tests.support.waiting import wait_for
 
-pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
 

@@ -24,7 +24,6 @@ from tests.support.sharing import (
 )
 from tests.support.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.slow
 HOST = {"Host": "example.org"}
 
 
@@ -53,6 +52,7 @@ def purge_url(cluster: Cluster, number: int) -> int:
     return request(edge, "PURGE", f"/unrelated/{number}", headers=headers)[0]
 
 
+@pytest.mark.slow
 def test_burst_of_purges_has_no_failure(cluster: Cluster) -> None:
     def is_served(number: int) -> bool:
         started_s = time.monotonic()

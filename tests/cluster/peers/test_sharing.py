@@ -67,7 +67,6 @@ def wait_for_model(cluster: Cluster, name: str, *nodes: int) -> None:
         wait_until(functools.partial(uses, node), f"node {node} uses the model `{name[:12]}`")
 
 
-@pytest.mark.slow
 def test_nodes_share_the_directory_and_catch_up_after_downtime(
     group: Cluster, origin: RecordingOrigin
 ) -> None:

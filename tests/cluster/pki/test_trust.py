@@ -108,7 +108,6 @@ def test_files_that_cannot_be_read_leave_things_as_they_are(tmp_path: Path) -> N
     check.check(der_of(files))
 
 
-@pytest.mark.slow
 async def test_revoked_client_is_disconnected_and_cannot_reconnect(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -44,7 +44,7 @@ def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
 def test_rule_without_declared_effect_or_file_use_is_an_error() -> None:
     @dataclass(frozen=True)
     class Rule:
-        file: Path | None = option(PATH, "A file")  # noqa: RUF009 (it makes a field)
+        file: Path | None = option(PATH, "A file", is_public=True)  # noqa: RUF009 (it makes a field)
 
     @dataclass(frozen=True)
     class Site:

@@ -195,6 +195,7 @@ def test_file_is_served_without_a_quorum_and_reaches_the_others_later(cluster: C
     assert read_versions(cluster) == {"2"} and not read_file_error(cluster)
 
 
+@pytest.mark.slow
 def test_flags_combine_with_revisions_and_a_clash_can_be_repaired(cluster: Cluster) -> None:
     url = cluster.origin.url
     cluster.spawn(1, "--origin", url).wait_until_ready()
@@ -342,7 +343,6 @@ def test_member_serves_neither_an_aborted_file_nor_without_its_revision(cluster:
     assert read_versions(cluster) == {"1"} and read_file_error(cluster)
 
 
-@pytest.mark.slow
 def test_restored_node_is_unavailable_until_it_has_its_secret_files(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -135,9 +135,7 @@ def make_png() -> bytes:
     return file.getvalue()
 
 
-@pytest.mark.parametrize(
-    "name", ["page", "stale", "sliced", pytest.param("a.png", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("name", ["page", "stale", "sliced", "a.png"])
 async def test_no_form_of_a_cached_response_is_served_without_authorization(
     origin: ScriptedOrigin, server: ScriptedOrigin, tmp_path: Path, name: str
 ) -> None:

@@ -20,7 +20,6 @@ from tests.support.sharing import (
 from tests.support.stepped_clock import clock, step
 
 __all__ = ["clock"]
-pytestmark = pytest.mark.slow
 
 
 def get(
@@ -89,6 +88,7 @@ def test_every_node_accepts_a_pass_and_authorizes_its_own_clients(tmp_path: Path
         wait_until(is_served_by_peer, "a response from a peer")
 
 
+@pytest.mark.slow
 @pytest.mark.needs("chromium")
 async def test_browser_solves_the_challenge_without_https_or_other_resources(
     tmp_path: Path,

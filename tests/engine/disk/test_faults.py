@@ -10,6 +10,8 @@ import itertools
 import os
 import signal
 import socket
+import subprocess
+import sys
 import time
 from typing import TYPE_CHECKING
 
@@ -33,6 +35,22 @@ FREEZE_S = float(os.environ.get("FREEZE_S", "0"))
 """Minimum duration of the freeze. It always lasts until the node has reported it."""
 STORED = [f"/plain/{length}/stored" for length in (500, 40_000, 3_000_000)]
 EXPIRING = "/expiring/500/page"
+
+READ_ONLY_LAUNCHER = """
+import os, sys
+from neuro.util.linux_process import call_libc
+NEW_NAMESPACES, MS_BIND, MS_READ_ONLY_REMOUNT = 0x10020000, 0x1000, 0x21
+maps = {"setgroups": "deny", "uid_map": os.geteuid(), "gid_map": os.getegid()}
+call_libc("unshare", NEW_NAMESPACES)
+for name, value in maps.items():
+    with open(f"/proc/self/{name}", "w") as file:
+        file.write(value if name == "setgroups" else f"{value} {value} 1")
+locked = os.statvfs("data").f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)
+for flags in (MS_BIND, MS_BIND | MS_READ_ONLY_REMOUNT | locked):
+    call_libc("mount", b"data", b"data", None, flags, None)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
+"""Runs a command in a user namespace in which ./data is read-only. This does not need root."""
 
 
 @pytest.fixture
@@ -197,3 +215,18 @@ def test_a_node_starts_as_a_proxy_on_a_read_only_disk_and_acknowledges_no_purge(
     with serve(disk, origin) as node:
         wait_until(lambda: node.find("cache restored"), "the scan ends")
         assert [is_hit(node, target) for target in STORED] == [False, True, True]
+
+
+def test_a_node_serves_from_a_read_only_mount_and_reports_it(
+    tmp_path: Path, origin: RecordingOrigin
+) -> None:
+    args = ("--origin", origin.url, "--cache-size", "128MiB")
+    with served(tmp_path, *args) as node:
+        assert not is_hit(node, STORED[0])
+    launcher = (sys.executable, "-c", READ_ONLY_LAUNCHER)
+    probe = [*launcher, sys.executable, "-V"]
+    if subprocess.run(probe, cwd=tmp_path, capture_output=True, check=False).returncode:
+        pytest.skip("this host does not permit mounts in a user namespace")
+    with served(tmp_path, *args, launcher=launcher) as node:
+        assert not any(is_hit(node, target) for target in STORED)
+        wait_until(lambda: "disk_read_only" in list_warnings(node), "the warning")

@@ -120,6 +120,7 @@ def test_hot_objects_stay_resident_during_a_full_scan(path: str) -> None:
     slab.close()
 
 
+@pytest.mark.slow
 def test_heads_use_at_most_half_of_memory_and_new_objects_fit(path: str) -> None:
     slab = open_scarce(path, mib=1024, memory_bytes=8 * MIB)
     requested = begin(slab, b"asked", 17_000, meta=bytes(3000))

@@ -214,6 +214,7 @@ def test_removals_and_closing_work_while_bodies_move(tmp_path: Path) -> None:
     verify(open_slab(path, 96), kept, {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("RESIZE_SEEDS", "2"))))
 def test_random_resizes_match_a_model(tmp_path: Path, seed: int) -> None:
     path = str(tmp_path / "arena")

@@ -104,6 +104,7 @@ def test_no_spelling_of_a_path_avoids_an_access_rule(node: ServedNode, www: Path
         assert node.get(f"{path}a.txt")[0] in (400, 403, 404)
 
 
+@pytest.mark.slow
 def test_changes_appear_despite_equal_timestamps_and_ttl_rules(node: ServedNode, www: Path) -> None:
     def read_all() -> list[bytes]:
         return [node.get(f"/{name}.txt")[2] for name in ("same", "older", "deleted", "new")]
@@ -128,6 +129,7 @@ def test_replacing_a_link_during_requests_reveals_nothing(node: ServedNode, www:
     assert bodies.result() <= {b"public", b"Not found\n"}
 
 
+@pytest.mark.slow
 def test_large_file_is_sliced_and_its_download_survives_a_deployment(
     node: ServedNode, home: Path, www: Path
 ) -> None:
@@ -164,6 +166,7 @@ def test_overwriting_a_file_aborts_its_download(node: ServedNode, www: Path) -> 
     file.unlink()
 
 
+@pytest.mark.slow
 async def test_hung_server_is_replaced_for_the_waiting_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -194,6 +197,7 @@ def test_missing_directory_is_reported_without_a_request(tmp_path: Path) -> None
         wait_until(lambda: "no_origin" in str(node.get_json("/readyz")), "a warning", poll_s=0.2)
 
 
+@pytest.mark.slow
 def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
     def poll() -> None:
         while (response := node.get("/uncached"))[2] != b"third":
@@ -233,6 +237,7 @@ def test_other_processes_get_no_response(node: ServedNode) -> None:
         assert client.recv(1) == b""
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("crashes_expected")
 def test_killed_server_and_replaced_worker_keep_serving(node: ServedNode) -> None:
     assert node.get("/uncached")[0] == 200
@@ -245,6 +250,7 @@ def test_killed_server_and_replaced_worker_keep_serving(node: ServedNode) -> Non
         wait_until(lambda old=old: not old.exists(), "the old server exits")  # type: ignore[misc]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("crashes_expected")
 def test_forbidden_link_does_not_prevent_recovery_from_a_crash(
     node: ServedNode, home: Path, www: Path
@@ -256,6 +262,7 @@ def test_forbidden_link_does_not_prevent_recovery_from_a_crash(
     wait_until(lambda: node.get("/uncached")[0] == 200, "the origin recovers", poll_s=0.2)
 
 
+@pytest.mark.slow
 def test_explain_and_doctor_name_the_directory(
     node: ServedNode, home: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -265,6 +272,7 @@ def test_explain_and_doctor_name_the_directory(
     assert "No such file or directory" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_reload_permits_a_directory_and_stops_its_server_later(tmp_path: Path) -> None:
     site = '[[site]]\nhosts = ["*"]\nrespond = [{ status = 204 }]\n'
     file = write(tmp_path / "neurocache.toml", site)
@@ -279,6 +287,7 @@ def test_reload_permits_a_directory_and_stops_its_server_later(tmp_path: Path) -
         wait_until(lambda: not list_servers(node), "the server exits")
 
 
+@pytest.mark.slow
 def test_nodes_with_different_timestamps_agree_and_show_a_change(tmp_path: Path) -> None:
     def copy(text: str) -> None:
         for node in (1, 2, 3):

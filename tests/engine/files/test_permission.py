@@ -93,7 +93,6 @@ def test_directory_is_rejected(tmp_path: Path, origins: str, error: str) -> None
     assert error in str(raised.value.faults)
 
 
-@pytest.mark.slow
 def test_revision_needs_an_existing_directory_that_the_node_permits(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

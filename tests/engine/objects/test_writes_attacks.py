@@ -89,7 +89,6 @@ def test_proxied_loopback_request_cannot_write(target: Target, lines: bytes) -> 
     assert target.get(b"/cache/relayed").status == 404
 
 
-@pytest.mark.slow
 def test_node_with_a_site_requires_a_token_for_writes(start_target: Start) -> None:
     """Behind a plain `proxy_pass http://127.0.0.1:8080`, a remote client looks exactly like this
     one.
@@ -104,7 +103,6 @@ def test_node_with_a_site_requires_a_token_for_writes(start_target: Start) -> No
         assert target.get(b"/cache/login.html").status == 404
 
 
-@pytest.mark.slow
 def test_configured_token_is_required_on_loopback_too(start_target: Start, tmp_path: Path) -> None:
     """Attack 32: a reverse proxy on the same host has a loopback address."""
     token_file = tmp_path / "token"
@@ -116,7 +114,6 @@ def test_configured_token_is_required_on_loopback_too(start_target: Start, tmp_p
         assert put(target, b"/cache/t", b"x", line).status == 201
 
 
-@pytest.mark.slow
 def test_large_object_is_rejected_by_length_and_by_what_arrives(start_target: Start) -> None:
     """Attack 33: the limit also applies to a body of unknown length."""
     with start_target("--set", "cache.object_bytes_max=100KiB", "--local-writes") as target:

@@ -53,6 +53,7 @@ async def upload(edge: Edge, seed: int) -> None:
             assert (await client.read()).body == hashlib.sha256(body).digest(), seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "always", "off"])
 async def test_every_byte_arrives_and_nothing_leaks(mode: str, tmp_path: Path) -> None:
     origin = ScriptedOrigin()

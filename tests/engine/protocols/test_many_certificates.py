@@ -83,6 +83,7 @@ def test_issuers_of_equal_strength_are_of_one_kind() -> None:
     assert first == second != b""
 
 
+@pytest.mark.slow
 @over_all_transports
 def test_clients_that_come_at_once_get_their_own_while_tables_change(transport: Transport) -> None:
     served = [make(f"s{number}.test") for number in range(12)]

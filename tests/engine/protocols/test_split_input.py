@@ -158,6 +158,7 @@ def run_http3(driver: EngineDriver, name: str, pieces: list[Piece]) -> str | Non
         return find_result(client, REQUEST)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HTTP3_SESSIONS)
 def test_http3_result_is_the_same_for_any_order_of_bytes(driver: EngineDriver, name: str) -> None:
     stream, data, expected = HTTP3_SESSIONS[name]

@@ -94,6 +94,7 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
         assert (await first).status == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [

@@ -157,6 +157,7 @@ async def test_truncated_body_aborts_all_readers_and_is_not_stored(
     assert (await edge.get(b"/cut")).body == b"healed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 3_000])
 async def test_a_body_that_is_aborted_short_reaches_every_client_as_far_as_it_came(
     edge: Any, origin: Any, size: int

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
 __all__ = ["origin"]  # A fixture.
 
-pytestmark = pytest.mark.slow
-
 
 def serves_without(node: ServedNode, fault: str) -> None:
     """Wait until the node is ready, and check that `/readyz` names what is missing."""
@@ -83,6 +81,7 @@ def test_rescued_member_serves_nothing_that_may_have_been_purged(
         assert get_body(cluster, 1, "/a") == "/a 2"
 
 
+@pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
 def test_a_node_starts_and_serves_while_etcd_is_down(
     origin: RecordingOrigin, tmp_path: Path
@@ -115,6 +114,7 @@ def remove(cluster: Cluster, node: int, *, by: int) -> None:
     wait_until(is_done, f"node {node} is removed")
 
 
+@pytest.mark.slow
 def test_removed_member_is_not_awaited_and_reports_not_ready(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:

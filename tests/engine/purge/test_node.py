@@ -132,7 +132,6 @@ def test_soft_purged_is_stale_and_revalidated(
         assert "; hit" in curl(f"http://{node.edge}/soft")[1]
 
 
-@pytest.mark.slow
 def test_purge_requires_the_token(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
@@ -152,7 +151,6 @@ def test_purge_requires_the_token(
         assert curl(f"http://{node.edge}/x", "-X", "PURGE")[0] == 403
 
 
-@pytest.mark.slow
 def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
     origin: RecordingOrigin, tmp_path: Path
 ) -> None:

@@ -21,7 +21,6 @@ from tests.support.repository import ROOT
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.slow
 
 GUIDES = ROOT / "docs" / "guides" / "traffic"
 TEXT = "".join(
@@ -91,6 +90,7 @@ def get(node: ServedNode, target: str, headers: dict[str, str] | None = None) ->
     return httpx.get(f"http://{node.edge}{target}", headers=headers, timeout=60)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("curl")
 @pytest.mark.parametrize(
     "heading", ["Redirect a path", "Send a fixed response", "Add security headers", "Enable CORS"]
@@ -103,6 +103,7 @@ def test_verification_command_prints_the_documented_output(node: ServedNode, hea
     assert result.stdout == get_block(heading, "text")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "target", "status", "location"),
     [
@@ -118,11 +119,13 @@ def test_redirects_have_the_documented_status_and_location(
     assert (response.status_code, response.headers["location"]) == (status, location)
 
 
+@pytest.mark.slow
 def test_rewrites_change_the_target_at_the_origin(node: ServedNode) -> None:
     assert get(node, "/api/v1/users").json()["target"] == "/users"
     assert get(node, "/product/42?color=red").json()["target"] == "/product.php?id=42&color=red"
 
 
+@pytest.mark.slow
 def test_response_header_rules_apply_to_misses_and_hits(node: ServedNode) -> None:
     for cache_status in ("fwd=uri-miss", "; hit"):
         headers = get(node, "/downloads/report").headers
@@ -133,6 +136,7 @@ def test_response_header_rules_apply_to_misses_and_hits(node: ServedNode) -> Non
     assert "content-disposition" not in get(node, "/report").headers
 
 
+@pytest.mark.slow
 def test_request_header_rules_apply_at_the_origin(node: ServedNode) -> None:
     received = get(node, "/static/a", {"Cookie": "a=1", "X-Debug-Sql": "1"}).json()["headers"]
     assert received["x-served-via"] == "cdn"

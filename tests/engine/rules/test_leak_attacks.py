@@ -46,7 +46,6 @@ PROMISES = (
 """What a path ends with, the type that comes, and whether that may be stored."""
 
 
-@pytest.mark.slow
 def test_type_that_the_path_does_not_promise_is_not_stored_where_told_so(
     start_target: Start,
 ) -> None:

@@ -18,7 +18,6 @@ from tests.support.repository import ROOT
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.slow
 
 PAGE = ROOT / "docs" / "guides" / "migrating.md"
 DENIED, OFFICE, OTHER = "127.0.0.2", "127.0.0.3", "127.0.0.4"

@@ -205,6 +205,7 @@ async def check_resumption(*edges: Any) -> None:
             assert (await edge.get(b"/a", RANGE, *lines)).body == BODY[9000:9100]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slice_bytes", [0, 4096, 1 << 20])
 @pytest.mark.parametrize("control", [FRESH, b"Cache-Control: no-cache", b"Cache-Control: private"])
 @pytest.mark.parametrize("encodings", [(), ("gzip",)])

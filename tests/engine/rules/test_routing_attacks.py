@@ -50,7 +50,6 @@ def test_connection_of_the_origin_cannot_drop_the_caching_rules(target: Target) 
         assert target.get(path).body == b"two"
 
 
-@pytest.mark.slow
 def test_node_without_an_origin_is_no_proxy(tmp_path: Path) -> None:
     """Scenario 29."""
     with served(tmp_path) as node:

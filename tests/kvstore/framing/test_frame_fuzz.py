@@ -68,6 +68,7 @@ def test_every_truncation_is_named_as_such() -> None:
         assert end == ("end" if cut in ends else "truncated")
 
 
+@pytest.mark.slow
 def test_every_single_byte_mutation_gives_valid_messages_or_a_frame_error() -> None:
     for at in range(len(STREAM)):
         for value in (0, 0x7B, 0x80, 0xA1, 0xC1, 0xC6, 0xCB, 0xDB, 0xDF, 0xFF):

@@ -124,6 +124,7 @@ def test_a_state_s_hash_covers_the_last_one_the_command_and_its_outcome(
     assert machine.state_hash == blake2b(link, digest_size=16).digest()
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.integers(1, len(Op)),

@@ -6,8 +6,6 @@ import json
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 
-import pytest
-
 from tests.support.attack_target import FRESH, Target
 from tests.support.node_process import request, wait_until
 from tests.support.recording_origin import build_response
@@ -35,7 +33,6 @@ ATTACKS: tuple[tuple[str, bytes, dict[str, str]], ...] = (
 )
 
 
-@pytest.mark.slow
 def test_nothing_private_is_learnt_from_clients(start_target: Start) -> None:
     """Every client requests all private URLs several times, between two public pages."""
     args = ("--set", "prediction.time_scale=450", "--set", "patterns.exclude=*/excluded/*")

@@ -112,6 +112,7 @@ async def test_first_visitor_gets_the_links_that_gpt2_predicts(
     assert ("is corrupt" in state["model"]["error"]) == has_damaged_model
 
 
+@pytest.mark.slow
 async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
     origin: Any, start_edge: Any
 ) -> None:

@@ -29,7 +29,6 @@ def ctl(admin: Address, *args: str) -> str:
     return subprocess.check_output([*command, "-o", "json"], text=True, env=clean_environment())
 
 
-@pytest.mark.slow
 @pytest.mark.extended
 def test_crashed_node_keeps_navigation_except_what_was_erased_meanwhile(tmp_path: Path) -> None:
     def read_saved() -> bytes:

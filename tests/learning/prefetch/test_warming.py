@@ -98,6 +98,7 @@ def test_sitemap_is_warmed_for_all_browsers_and_problems_are_listed(
     assert (post_warm(node, "/a")["result"], origin.count(b"/a")) == ("fetched", 2)
 
 
+@pytest.mark.slow
 def test_only_popular_pages_are_fetched_after_each_kind_of_purge(
     node: ServedNode, origin: RecordingOrigin
 ) -> None:

@@ -79,6 +79,7 @@ def test_failed_unpacking_is_reported_and_retried(
     assert find_onnx_runtime() == library
 
 
+@pytest.mark.slow
 @pytest.mark.extended
 def test_packages_start_no_telemetry_and_need_no_temporary_directory(tmp_path: Path) -> None:
     if reason := explain_missing("torch", "onnxruntime"):

@@ -30,6 +30,26 @@ def test_equation_7_clips_only_large_improvements(change: float, is_clipped: boo
     assert any(each.any() for each in gradients) != is_clipped
 
 
+def test_critic_learns_the_return() -> None:
+    """Episodes have one step, and the reward is 2 in one state and -1 in the other."""
+    torch.manual_seed(0)
+    agent, states, rewards = ppo.Agent(2, 8, 2), torch.eye(2), torch.tensor([2.0, -1.0])
+    action, following = torch.zeros(32, dtype=torch.int64), torch.full((32,), -1)
+    rollout = ppo.Rollout(states.repeat(16, 1), action, rewards.repeat(16), following)
+    ppo.train(
+        agent, lambda: [rollout], ppo.Schedule(20, 0.05, 0, critic_iterations=20), lambda _: None
+    )
+    assert agent.critic(states)[:, 0].tolist() == pytest.approx(rewards.tolist(), abs=0.1)
+
+
+def test_entropy_bonus_lowers_the_loss_as_in_equation_9() -> None:
+    agent, zeros = ppo.Agent(4, 8, 3), torch.zeros(2)
+    batch = ppo.Batch(torch.ones(2, 4), torch.tensor([0, 1]), zeros, zeros, zeros)
+    entropy = torch.distributions.Categorical(logits=agent.actor(torch.ones(4))).entropy()
+    loss = ppo.compute_policy_loss(agent, batch, entropy_coefficient=0.5)
+    assert loss.item() == pytest.approx(-0.5 * entropy.item(), rel=1e-5)
+
+
 def test_policy_accepts_a_cost_for_a_later_reward() -> None:
     """Action 1 costs 1 in an episode's first step, and earns 3 in its second step."""
     torch.manual_seed(0)

@@ -54,6 +54,23 @@ def test_comparison_depends_on_clipping_and_entropy(
     assert compare_updates() > 1e-5
 
 
+def test_entropy_bonus_keeps_the_policy_closer_to_uniform(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The comparison above would pass if both implementations had the wrong sign."""
+    samples, price = make_samples(300, scale=1), torch.ones(300, dtype=torch.float64)
+    weights = Learner(DECISION).network.get_weights()
+
+    def train_entropy() -> float:
+        policy = Policy(DECISION.feature_count, weights)
+        optimizer = make_optimizer(policy)
+        for _ in range(10):
+            update(policy, optimizer, samples, price)
+        return float(policy(samples, price).entropy().mean().item())
+
+    with_bonus = train_entropy()
+    monkeypatch.setattr(reference, "ENTROPY_COEFFICIENT", 0)
+    assert with_bonus > train_entropy()
+
+
 @pytest.mark.slow
 def test_reference_learns_a_rule_that_is_not_linear() -> None:
     samples = make_samples(4_000, scale=1)

@@ -121,7 +121,6 @@ PRIVATE = ("node", "node:9001", "node.svc.cluster.local", "node.internal", "node
 DIRECT = ("localhost:9001", "127.0.0.1", "[::1]:9001", "10.0.0.1")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bound", "refused", "accepted"),
     [("127.0.0.1", PUBLIC + PRIVATE, OWN + DIRECT), ("0.0.0.0", PUBLIC, OWN + PRIVATE + DIRECT)],
@@ -230,7 +229,6 @@ async def test_environment_cannot_set_the_trusted_proxies(
     assert found == {"127.0.0.1": False, "127.0.0.2": True}
 
 
-@pytest.mark.slow
 async def test_only_incomplete_request_headers_time_out(
     admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

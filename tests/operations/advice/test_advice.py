@@ -287,6 +287,7 @@ def test_advice_ends_when_most_pages_are_hits(node: ServedNode) -> None:
     assert not read_advice(node, "cached") and "`cached`" not in read_alerts(node)
 
 
+@pytest.mark.slow
 def test_one_client_neither_joins_a_rule_nor_displaces_the_evidence(tmp_path: Path) -> None:
     # On the shared node, the flood could fill a sampling bucket that another test uses.
     with revision_cluster(tmp_path, 1) as cluster:

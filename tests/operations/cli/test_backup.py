@@ -26,7 +26,6 @@ from tests.support.pebble import PROGRAMS, running_pebble
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.support.repository import ROOT
 
-pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
 GUIDE = ROOT / "docs/guides/cluster/backup-and-recovery.md"
@@ -61,6 +60,7 @@ def serve_page(origin: RecordingOrigin) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.needs(*PROGRAMS)
 def test_drill_all_three_hosts_are_lost_and_https_is_served_again(
     new_host: Callable[[], Host], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -181,6 +181,7 @@ def test_node_started_with_serve_becomes_the_first_member(
     )
 
 
+@pytest.mark.slow
 def test_unusable_backup_is_rejected_before_anything_is_written(
     new_host: Callable[[], Host], tmp_path: Path
 ) -> None:
@@ -207,6 +208,7 @@ def test_unusable_backup_is_rejected_before_anything_is_written(
     assert "not empty" in target.run(*restore, str(good), code=1)
 
 
+@pytest.mark.slow
 def test_adoption_with_flags_keeps_a_pushed_site(new_host: Callable[[], Host]) -> None:
     (host := new_host()).place.mkdir()
     with RecordingOrigin() as origin:

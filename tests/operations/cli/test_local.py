@@ -278,6 +278,7 @@ def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) ->
     assert run(capsys, "config", "init", "--nonsense")[0] == exit_codes.USAGE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RECIPES)
 def test_a_recipe_s_page_shows_the_lines_that_config_init_writes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str

@@ -444,6 +444,7 @@ def test_default_budget_follows_the_memory_limit(
     assert choose_buffer_bytes(cache_mib * MIB, None, limit_mib * MIB) == budget_mib * MIB
 
 
+@pytest.mark.slow
 def test_abandoned_upload_leaves_nothing_in_the_kernel(
     node: ServedNode, origin: RecordingOrigin
 ) -> None:

@@ -155,6 +155,7 @@ def run_program(directory: Path, *words: str) -> subprocess.CompletedProcess[str
     )
 
 
+@pytest.mark.slow
 def test_a_bad_configuration_never_starts_a_node(tmp_path: Path) -> None:
     (tmp_path / "neurocache.toml").write_text(
         "[edge]\nbnd = '127.0.0.1:1'\nthreads = 'two'\n", encoding="utf-8"
@@ -170,6 +171,7 @@ def test_a_bad_configuration_never_starts_a_node(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["neurocache.toml"]
 
 
+@pytest.mark.slow
 def test_public_listener_requires_the_insecure_flag(tmp_path: Path) -> None:
     result = run_program(tmp_path, "serve", "--edge", "0.0.0.0:0")
     assert result.returncode == 2
@@ -180,7 +182,6 @@ def test_public_listener_requires_the_insecure_flag(tmp_path: Path) -> None:
 
 
 @pytest.mark.executes_nodes
-@pytest.mark.slow
 def test_systemd_is_notified_of_start_liveness_reload_and_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

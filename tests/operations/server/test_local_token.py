@@ -9,8 +9,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-import pytest
-
 from neuro.cli.admin_token_lookup import read_own_token
 from neuro.util.local_node_discovery import discovery_address
 from neuro.util.units import Address
@@ -39,7 +37,6 @@ def run_ctl(node: ServedNode, *words: str, token_file: str = "") -> tuple[int, s
     return done.returncode, done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> None:
     objects = ("--set", "objects.hosts=127.0.0.1")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *objects) as node:
@@ -65,7 +62,6 @@ def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> N
         assert "--token-file FILE" in said
 
 
-@pytest.mark.slow
 def test_doctor_knows_how_the_running_node_was_started(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", "--origin", "http://127.0.0.1:9") as node:
         report = subprocess.run(
@@ -83,7 +79,6 @@ def test_doctor_knows_how_the_running_node_was_started(tmp_path: Path) -> None:
     assert f"{tmp_path / 'data' / 'token'}\n" in report
 
 
-@pytest.mark.slow
 def test_a_token_of_the_operator_takes_the_place_of_the_nodes_own(tmp_path: Path) -> None:
     file = tmp_path / "mine"
     file.write_text("a-token-of-the-operator")

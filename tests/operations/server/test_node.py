@@ -110,6 +110,7 @@ def test_the_object_api_stores_and_the_status_counts_it(node: ServedNode) -> Non
     assert any(row["slots_live"] for row in document["slab"]["size_classes"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--no-cluster",)], ids=["member", "no-cluster"])
 def test_requests_of_scanners_do_not_reach_python(tmp_path: Path, flags: tuple[str, ...]) -> None:
     def count_dispatched(method: str, target: str, status: int, text: bytes) -> float:

@@ -15,7 +15,7 @@ from tests.engine.images.samples import PHOTO, SITE, ImageSite, decode
 from tests.support.node_process import ServedNode, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
 
-pytestmark = [pytest.mark.executes_nodes, pytest.mark.root, pytest.mark.slow]
+pytestmark = pytest.mark.executes_nodes
 
 NOBODY = pwd.getpwnam("nobody")
 USER = 'node.user = "nobody"\n'
@@ -36,6 +36,19 @@ def assert_unprivileged(pid: int, capabilities: int) -> None:
     assert (int(status["CapPrm:"][0], 16), status["NoNewPrivs:"]) == (capabilities, ["1"])
 
 
+def test_node_runs_as_its_user_or_not_at_all(tmp_path: Path, config: Path) -> None:
+    """Root switches to the user. Any other user cannot, and must not ignore the setting."""
+    if os.geteuid() == 0:
+        with served(tmp_path, "--config", str(config)) as node:
+            assert Path(f"/proc/{node.process.worker_pid}/task").stat().st_uid == NOBODY.pw_uid
+    else:
+        config.write_text('node.user = "daemon"')
+        node = ServedNode(tmp_path, "--config", str(config))
+        assert node.wait() == 1
+        assert "only root can switch" in node.log_file.read_text()
+
+
+@pytest.mark.root
 @pytest.mark.usefixtures("crashes_expected")
 def test_an_unprivileged_node_reloads_restarts_and_recovers(tmp_path: Path, config: Path) -> None:
     edge = f"127.{1 + os.getpid() % 250}.4.43:443"
@@ -64,6 +77,7 @@ def test_an_unprivileged_node_reloads_restarts_and_recovers(tmp_path: Path, conf
         wait_until(lambda: not any(Path(f"/proc/{pid}/cwd").exists() for pid in others), "exit")
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("reason", ["can change", "contains other files", "is a symbolic link"])
 def test_a_layout_that_endangers_root_is_rejected(
     tmp_path: Path, config: Path, reason: str
@@ -82,6 +96,7 @@ def test_a_layout_that_endangers_root_is_rejected(
     assert config.stat().st_uid == config.parent.stat().st_uid == 0
 
 
+@pytest.mark.root
 def test_a_restart_gives_the_user_no_new_directory(tmp_path: Path, config: Path) -> None:
     with served(tmp_path, "--config", str(config), "--no-cluster") as node:
         (tmp_path / "data").rename(tmp_path / "moved")
@@ -90,6 +105,7 @@ def test_a_restart_gives_the_user_no_new_directory(tmp_path: Path, config: Path)
         assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.root
 def test_the_worker_cannot_control_the_terminal_of_root(tmp_path: Path, config: Path) -> None:
     def has_terminal(pid: int) -> bool:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[4] != "0"
@@ -106,6 +122,7 @@ def test_the_worker_cannot_control_the_terminal_of_root(tmp_path: Path, config: 
         assert node.wait() == 0
 
 
+@pytest.mark.root
 def test_root_is_warned_about_a_public_listener(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", "--edge", "0.0.0.0:0", "--insecure") as node:
         assert node.find("listening on a non-loopback address as root")

@@ -6,7 +6,6 @@ import contextlib
 import functools
 import http.client
 import json
-import os
 import re
 import resource
 import socket
@@ -119,7 +118,10 @@ class Site:
         return [entry for entry in entries if entry["target"] == path]
 
     def list_deleted_files(self) -> list[str]:
-        targets = map(os.path.realpath, Path(f"/proc/{self.node.process.worker_pid}/fd").iterdir())
+        targets = []
+        for link in Path(f"/proc/{self.node.process.worker_pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):  # The node has just closed it.
+                targets.append(str(link.readlink()))
         return [each for each in targets if re.search(r"/(\.spill-|#)\w+ \(deleted\)", each)]
 
 
@@ -174,6 +176,7 @@ def test_truncated_response_stays_truncated(site: Site) -> None:
     assert len(raised.value.partial) > LARGE - MIB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["quota", ".quota"])
 def test_one_body_and_one_client_leave_space_for_others(site: Site, kind: str) -> None:
     path = f"/{kind}/{len(DATA)}"

@@ -105,7 +105,6 @@ def ctl(node: ServedNode, *args: str) -> int:
     return main(["ctl", *args, "--admin", str(node.admin), "--timeout", "60s"])
 
 
-@pytest.mark.slow
 def test_ten_crashes_under_load_refuse_no_connection(
     tmp_path: Path, origin: RecordingOrigin, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -344,6 +343,7 @@ def test_clients_wait_while_no_worker_can_start(tmp_path: Path) -> None:
             assert client.recv(12) == b"HTTP/1.1 404"
 
 
+@pytest.mark.slow
 def test_a_signal_to_the_whole_process_group_counts_once(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", launcher=("setsid",)) as node:
         os.killpg(node.process.pid, signal.SIGINT)

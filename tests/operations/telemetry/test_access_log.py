@@ -132,6 +132,7 @@ def test_blocked_pipe_drops_and_counts_lines_but_delays_no_request(is_blocking: 
         assert 0 < writer.count_dropped() == 1_000 - len(lines.result())
 
 
+@pytest.mark.slow
 @pytest.mark.extended
 def test_blocked_pipe_does_not_prevent_stopping() -> None:
     reading, writing = os.pipe()

@@ -111,6 +111,7 @@ def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
     assert {row["health"] for row in rows} == {"ok"}
 
 
+@pytest.mark.slow
 def test_ports_stay_reserved_after_the_start_command_has_exited(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
     ports = [

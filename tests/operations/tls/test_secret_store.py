@@ -182,7 +182,6 @@ async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield made
 
 
-@pytest.mark.slow
 async def test_single_node_secrets_move_to_the_cluster_and_stay_local(
     group: PlaneCluster, tmp_path: Path
 ) -> None:

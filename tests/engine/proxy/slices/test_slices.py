@@ -92,6 +92,7 @@ async def test_a_complete_body_is_put_together_and_kept(origin: Any, edge: Any) 
     assert all(value is not None for value in video.ranges[1:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [(), (b"Range: bytes=1000000-",)])
 async def test_a_download_costs_a_few_requests_however_many_slices_it_has(
     origin: Any, start_edge: Callable[..., Any], lines: tuple[bytes, ...]
