@@ -6,13 +6,18 @@ import os
 import subprocess
 from pathlib import Path
 
-from bench.compiler import find_c_compiler
+import zig_build
 
 
 def build_library(source: Path, directory: Path) -> Path:
-    """Compile a C file into a shared library in `directory`, and return the library."""
+    """Compile a C file into a shared library in `directory`, and return the library.
+
+    The compiler and its target are those of the extensions, so `make test` needs no other one.
+    """
     library = directory / f"{source.stem}.so"
-    subprocess.run([*find_c_compiler(), "-shared", "-fPIC", "-o", library, source], check=True)
+    compiler = [str(zig_build.find_zig()), "cc", "-target", zig_build.zig_target()]
+    options = ["-mcpu=baseline", "-O2", "-shared", "-fPIC", "-o", str(library), str(source)]
+    subprocess.run([*compiler, *options], env=zig_build.zig_environment(), check=True)
     return library
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from neuro.config import load_config
 from neuro.config.diff import LINES_MAX, diff_revisions
+from neuro.config.file_import import OwnText
 from neuro.config.option_declaration import (
     CacheEffect,
     collect_file_keys,
@@ -61,6 +62,14 @@ def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:
     page = f'[[site.error_page]]\nstatus = [404]\nfile = "{tmp_path}/token"\n'
     (fault,) = find_faults(tmp_path, "", site("a.test", page))
     assert "cannot be read" in fault
+
+
+def test_a_file_of_the_node_is_permitted_only_for_the_same_setting(tmp_path: Path) -> None:
+    signed = site("a.test", '[[site.signed.key]]\nfile = "signing"\n')
+    page = site("b.test", '[[site.error_page]]\nstatus = [404]\nfile = "signing"\n')
+    own = OwnText(signed, directory=tmp_path)
+    assert own.find_permitted_files(signed) == {"signing": tmp_path / "signing"}
+    assert own.find_permitted_files(page) == own.find_permitted_files(signed + page) == {}
 
 
 def test_the_name_of_a_bundled_certificate_is_not_a_local_path(tmp_path: Path) -> None:

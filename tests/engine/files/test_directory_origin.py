@@ -92,6 +92,13 @@ def test_fallback_replaces_only_missing_pages(node: ServedNode, www: Path) -> No
         assert node.get(path)[0] == 404
 
 
+@pytest.mark.parametrize("name", [".env", ".git/config", "a/.htpasswd", ".well-known/.env"])
+def test_hidden_file_is_not_served(node: ServedNode, www: Path, name: str) -> None:
+    point(www / "uncached-link.txt", write(www / name, "secret"))
+    for path in (f"/{name}", f"/{name.replace('.', '%2e')}", "/uncached-link.txt"):
+        assert node.get(path)[0] == 404, path
+
+
 def test_redirect_keeps_a_rewritten_prefix(node: ServedNode, www: Path) -> None:
     write(www / "docs/index.html", "docs")
     assert node.get("/prefix/docs?a=1")[1]["location"] == "./docs/?a=1"

@@ -55,6 +55,13 @@ async def test_an_account_has_a_place_forevery_server(tmp_path: Path, server: st
     assert len(secret_store.items("account/")) == 1
 
 
+def test_only_the_owner_can_read_a_local_secret(tmp_path: Path) -> None:
+    asyncio.run(LocalSecretStore(tmp_path).put(CERTIFICATE, b"key"))
+    (directory,) = tmp_path.iterdir()
+    modes = [path.stat().st_mode & 0o777 for path in (directory, directory / CERTIFICATE)]
+    assert modes == [0o700, 0o600]
+
+
 async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
     secret_store = LocalSecretStore(tmp_path)
