@@ -119,7 +119,7 @@ class TableReader:
 def hide_error_details(error: str) -> str:
     """Return only the `FILE:LINE` of a configuration error, whose text may quote any value."""
     location = _ERROR_LOCATION.match(error)
-    text = "invalid configuration; `neurocache config validate` shows the details"
+    text = "invalid configuration; see `neurocache config validate` or the node's log"
     return f"{location[0]}: {text}" if location else text
 
 

@@ -184,6 +184,11 @@ class ServedNode:
         assert values, f"the node has no metric {name}"
         return sum(map(float, values))
 
+    def read_operator_headers(self) -> dict[str, str]:
+        """Return the headers of a local admin request with the token that the node has created."""
+        token = self.log_file.with_name("data").joinpath("token").read_text().strip()
+        return {"X-NeuroCache-Action": "1", "Authorization": f"Bearer {token}"}
+
     def get_private_json(self, path: str) -> Any:
         """Return the JSON body of an admin API endpoint that only local clients may read."""
         status, _, body = request(self.admin, "GET", path, headers={"X-NeuroCache-Action": "1"})

@@ -65,9 +65,7 @@ def test_socket_on_the_command_line_permits_only_itself(tmp_path: Path) -> None:
 
 def test_revision_uses_a_socket_only_while_the_node_permits_it(tmp_path: Path, url: str) -> None:
     def post(path: str, **body: object) -> str:
-        token = (tmp_path / "data/token").read_text().strip()
-        headers = {"Authorization": f"Bearer {token}", "X-NeuroCache-Action": "1"}
-        data = json.dumps(body).encode()
+        data, headers = json.dumps(body).encode(), node.read_operator_headers()
         return request(node.admin, "POST", f"/api/v1/config/{path}", data, headers)[2].decode()
 
     (file := tmp_path / "node.toml").touch()

@@ -109,7 +109,7 @@ class Setup:
         return {origin["url"]: origin["state"] for origin in origins}
 
     def call_admin(self, method: str, path: str, document: object = None) -> Any:
-        headers = {"X-NeuroCache-Action": "1", "Content-Type": "application/json"}
+        headers = self.node.read_operator_headers() | {"Content-Type": "application/json"}
         body = None if document is None else json.dumps(document).encode()
         return json.loads(request(self.node.admin, method, path, body, headers)[2])
 

@@ -16,7 +16,7 @@ def write_and_sync(file: Path, mode: str) -> int:
     with file.open(mode) as stream, contextlib.closing(native.SyncThread()) as thread:
         thread.start(stream.fileno(), 2, b"entry")
         poller = select.poll()
-        poller.register(thread)
+        poller.register(thread, select.POLLIN)
         poller.poll()
         result = thread.finish()
     assert result is not None

@@ -89,7 +89,7 @@ def test_a_reload_changes_what_is_stored_already_and_a_dry_run_nothing(
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "reloaded")
     status, fields, _ = node.get("/fresh")
     assert (status, fields["location"]) == (308, "/elsewhere")
-    assert "site.default.redirect[1].path\t/fresh" in ctl(node, "show", "-o", "plain").stdout
+    assert "site.default.redirect[1].path\t(hidden)" in ctl(node, "show", "-o", "plain").stdout
     assert ctl(node, "reload").stdout == "nothing has changed\n"
     wait_until(lambda: node.find("configuration reloaded"), "a line in the log")
     line = node.find("configuration reloaded")
