@@ -53,6 +53,8 @@ async def test_other_requests_do_not_reach_the_origin(
             (b"GET", b"/manifest/page", b"Sec-Fetch-Dest: manifest"),
             (b"GET", b"/api.php/manifest.json?title=Page", b"Sec-Fetch-Dest: manifest"),
             (b"GET", b"/api.php/manifest.json?v=1&title=Page", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/manifesto.txt", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/api/page;manifest.json", b"Sec-Fetch-Dest: manifest"),
             (b"GET", b"/.well-known/page", b"Accept: */*"),
             (b"GET", b"/wiki/File:A.png", b"Sec-Fetch-Mode: navigate"),
             (b"POST", b"/site.webmanifest", b"Sec-Fetch-Dest: manifest"),
@@ -70,7 +72,7 @@ async def test_page_under_the_name_of_an_icon_is_withheld(
 ) -> None:
     ranges = (b"Accept: */*", b"Range: bytes=0-4", b"Range: bytes=0-1,4-5")
     async with open_edge(tmp_path, origin.url, RULES) as edge:
-        for target in (b"/index.php/a.png", b"/wiki/Manifesto"):
+        for target in (b"/index.php/a.png", b"/wiki/manifest"):
             origin.gives(target, b"x" * size_bytes, HTML, caching)
             replies = await asyncio.gather(*(edge.get(target) for _ in range(3)))
             client = await edge.connect()

@@ -47,12 +47,14 @@ pub const Kind = enum {
         if (request.method != .get and request.method != .head) return null;
         const path, const query = http_headers.partition(request.target, '?');
         if (navigation_retry.isNavigation(request) or !isVersion(query orelse "")) return null;
+        // Some servers ignore the rest of a path after one of these.
+        if (std.mem.indexOfAny(u8, path, "#;") != null) return null;
         const name = path[1 + (std.mem.lastIndexOfScalar(u8, path, '/') orelse return null) ..];
         for (icon_extensions) |extension| {
             if (std.ascii.endsWithIgnoreCase(name, extension)) return .icon;
         }
         if (http_headers.indexOf(&icon_names, name) != null) return .icon;
-        if (std.ascii.findIgnoreCase(name, "manifest") != null) return .manifest;
+        if (isManifestName(name)) return .manifest;
         if (std.ascii.findIgnoreCase(name, "opensearch") != null) return .search;
         const file = std.mem.cutPrefix(u8, path, "/.well-known/") orelse "";
         return if (http_headers.indexOf(&well_known_names, file) != null) .manifest else null;
@@ -74,6 +76,11 @@ pub const Kind = enum {
         return false;
     }
 };
+
+fn isManifestName(name: []const u8) bool {
+    if (std.mem.endsWith(u8, name, ".json")) return std.mem.indexOf(u8, name, "manifest") != null;
+    return std.mem.eql(u8, name, "manifest") or std.mem.endsWith(u8, name, ".webmanifest");
+}
 
 /// Whether a query only names a version, such as `v=1.2` or `3f9a`. Any other could select the
 /// content of an application that ignores the end of the path.
