@@ -37,7 +37,7 @@ class Checkout:
             shutil.copytree(ROOT / name, root / name, ignore=shutil.ignore_patterns("out"))
         shutil.copy(ROOT / "setup.py", root)
         (cache := directory / "neurocache-build").mkdir()
-        for pattern in ("source-*", "libraries", "zig"):
+        for pattern in ("source-*", "patched-*", "libraries", "zig"):
             for shared in build_cache.find_directory().glob(pattern):
                 (cache / shared.name).symlink_to(shared)
         return cls(root)
@@ -145,7 +145,7 @@ def test_extension_is_hardened_and_needs_only_an_old_glibc(name: str) -> None:
 @pytest.mark.parametrize("step", ["engine", "libraries"])
 def test_offline_build_without_host_programs_gives_equal_bytes(tmp_path: Path, step: str) -> None:
     copy = Checkout.create(tmp_path)
-    copy.remove_from_cache("source-*", "libraries")
+    copy.remove_from_cache("source-*", "patched-*", "libraries")
     sources.save_archives(tmp_path / "sources")
     offline = ("unshare", "--net", "env", "PATH=", f"NEUROCACHE_SOURCES={tmp_path}/sources")
     command = (sys.executable, "build/zig_build.py", step)

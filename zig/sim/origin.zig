@@ -63,6 +63,14 @@ fn pickFault() Fault {
     return if (world.oneIn(2)) frequent_fault.? else world.pickTag(Fault);
 }
 
+/// Whether a Range header has the form `bytes=FIRST-LAST`. A fuzzer may have damaged it.
+fn isSimpleRange(value: []const u8) bool {
+    const range = std.mem.cutPrefix(u8, value, "bytes=") orelse return false;
+    const first, const last = std.mem.cutScalar(u8, range, '-') orelse return false;
+    return (std.fmt.parseUnsigned(u32, first, 10) catch return false) <=
+        (std.fmt.parseUnsigned(u32, last, 10) catch return false);
+}
+
 /// Complete the handshake of a connecting socket after a delay, and then serve it.
 pub fn accept(dialer: *File) void {
     const self = world.must(world.allocator.create(Connection));
@@ -284,7 +292,9 @@ const Connection = struct {
         resource: *const Resource,
         etag: []const u8,
     ) ?[]const u8 {
-        const range = (request.get("range") orelse return null)["bytes=".len..];
+        const value = request.get("range") orelse return null;
+        if (world.isFuzzing() and !isSimpleRange(value)) return null;
+        const range = value["bytes=".len..];
         if (!resource.properties.supports_ranges or self.fault == .ignored_range) return null;
         if (request.get("if-range") != null and !request.has("if-range", etag)) return null;
         return if (std.mem.indexOfScalar(u8, range, ',') == null) range else null;

@@ -116,19 +116,29 @@ def test_post_handshake_tls_messages_are_rejected(driver: EngineDriver, name: st
         assert client.read_close() == UNEXPECTED_MESSAGE
 
 
-@pytest.mark.parametrize(
-    ("epoch", "kind"), [(Epoch.INITIAL, CLIENT_HELLO), (Epoch.HANDSHAKE, FINISHED)]
-)
-def test_oversized_tls_message_is_rejected_before_its_end(
-    driver: EngineDriver, epoch: Epoch, kind: int
-) -> None:
-    """CRYPTO frames have no flow control (RFC 9000 section 7.5)."""
+def say_oversized(client: QuicClient, epoch: Epoch, kind: int) -> None:
+    """Begin a TLS message of 16 MiB. CRYPTO frames have no flow control (RFC 9000 section 7.5)."""
+    say(client, epoch, bytes(70_000))
+    client.quic._crypto_streams[epoch].sender._buffer[:4] = bytes((kind, 0xFF, 0xFF, 0xFF))
+
+
+def test_oversized_tls_message_is_rejected_before_its_end(driver: EngineDriver) -> None:
     with closing(QuicClient(driver.engine.port)) as client:
-        say(client, epoch, bytes(70_000))
-        client.quic._crypto_streams[epoch].sender._buffer[:4] = bytes((kind, 0xFF, 0xFF, 0xFF))
+        say_oversized(client, Epoch.HANDSHAKE, FINISHED)
         client.pump(lambda: client.quic._close_event is not None)
-        # libngtcp2 1.24 has a limit of its own, which applies first.
         assert client.read_close() in (ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED)
+
+
+def test_only_the_start_of_an_oversized_client_hello_is_accepted() -> None:
+    """Anyone can forge Initial packets, so libngtcp2 discards the rest without closing."""
+    with EngineDriver(header_timeout_ms=1000) as driver:
+        driver.engine.set_certificates([make_certificate(HOST)])
+        with closing(QuicClient(driver.engine.port)) as client:
+            say_oversized(client, Epoch.INITIAL, CLIENT_HELLO)
+            sender = client.quic._crypto_streams[Epoch.INITIAL].sender
+            client.pump(lambda: sender._buffer_start > 0)
+            client.pump(lambda: driver.engine.stats()["connections_open"] == 0)
+            assert sender._buffer_start <= 16 << 10  # The acknowledged bytes.
 
 
 def test_hello_retry_discards_early_data_and_completes(driver: EngineDriver) -> None:
