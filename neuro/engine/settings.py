@@ -325,6 +325,7 @@ class EdgeSettings:
 
     listen: ListenSettings = _STANDALONE_LISTENER
     sites: tuple[SiteSettings, ...] = ()
+    lacks_revision: bool = False  # Whether `sites` is a placeholder that responds with 503.
     object_api: ObjectApiSettings = field(default_factory=ObjectApiSettings)
     limits: EdgeLimits = field(default_factory=EdgeLimits)
     trusted_proxies: tuple[Network, ...] = ()  # Their forwarded headers are trusted.

@@ -6,7 +6,7 @@ import asyncio
 import ipaddress
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.cache.key import both_schemes
+from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.explain.query_parser import ExplainInvalid
 from neuro.learning.actions.early_hints import EarlyHints
 from neuro.learning.actions.owner_relay import Offer, RemoteRequest
@@ -22,7 +22,7 @@ from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.tasks import Watcher, keep_running, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.cache.purge_rule import Purge
@@ -50,6 +50,8 @@ PARSE_WAIT_S: Final = 0.05
 RECORDS_MAX: Final = 65_536
 """Access records that may wait."""
 _ADDRESS_BYTES: Final = 16
+_FORGOTTEN_HOSTS_MAX: Final = 64
+"""With more hosts, all pages are forgotten, because each page is compared with each host."""
 
 
 class Pipeline:
@@ -177,10 +179,19 @@ class Pipeline:
         prefixes = both_schemes(prefix.encode("latin-1", "replace"))
         await self.predictor.file.load()
         self._discard_unread()
+        self._forget_pages(prefixes)
+        return {"forgotten": await self.predictor.file.erase(prefixes)}
+
+    def forget_links(self, hosts: Collection[str]) -> None:
+        """Forget what was parsed from the pages of host patterns that have left their site."""
+        is_broad = len(hosts) > _FORGOTTEN_HOSTS_MAX or any("*" in host for host in hosts)
+        starts = [b""] if is_broad else [host.encode("ascii") for host in hosts]
+        self._forget_pages(tuple(scheme + start for scheme in SITE_PREFIXES for start in starts))
+
+    def _forget_pages(self, prefixes: tuple[bytes, ...]) -> None:
         self.early_hints.forget(prefixes)
         self.speculation.forget_pages()
         self.predictor.documents.forget(prefixes)
-        return {"forgotten": await self.predictor.file.erase(prefixes)}
 
     async def forget_client(self, address: str) -> Forgotten | None:
         """Erase a client's session; for IPv6, that of its network.

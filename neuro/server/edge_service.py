@@ -58,6 +58,7 @@ from neuro.server.geo_databases import GeoDatabases
 from neuro.sites.cache_decision_log import DecisionLog
 from neuro.sites.challenge_page import derive_keys
 from neuro.sites.site import Site
+from neuro.sites.site_identity import SiteIdFile
 from neuro.sites.site_origins import SiteOrigins
 from neuro.sites.site_policy_builder import make_policy
 from neuro.sites.site_table import SiteTable
@@ -139,6 +140,7 @@ class EdgeService:
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, OriginSet] = {}
         self._health = HealthStore(data_dir)
+        self._site_id_file = SiteIdFile(data_dir)
         self.purger: Purger | None = None
         self._purge_method: PurgeMethod | None = None
         if purge_log is not None:
@@ -286,8 +288,10 @@ class EdgeService:
         if wait_for_cache is not None:
             await wait_for_cache()
         error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
+        self.sites.ids = self._site_id_file.load()
         table = self._make_table(self._settings)
         await self._geo.require(table.geo_conditions)
+        self._site_id_file.save(table.ids)
         self._health.start()
         self._install(self._settings, table)
         self._release_unused(self.sites.open())
@@ -331,6 +335,7 @@ class EdgeService:
         self._release_unused(self.sites.open())
         while not self._engine.are_sites_settled():
             await asyncio.sleep(_SETTLE_POLL_S)
+        await asyncio.to_thread(self._site_id_file.save, table.ids)
 
     async def check(self, settings: EdgeSettings) -> None:
         """Validate settings without applying them, raising the same errors as `reload`.
@@ -554,6 +559,8 @@ class EdgeService:
         self._handler.sites, self._settings, self._checked = table, settings, table
         if table.has_changed_sites:
             self.decisions.clear()
+        if table.lost_hosts and self.prediction is not None:
+            self.prediction.forget_links(table.lost_hosts)
         self._publish_fetch_settings()
         self.explainer.knows_schemes = settings.is_tls_enabled or bool(settings.trusted_proxies)
         self._object_api.serves_sites = bool(settings.sites)

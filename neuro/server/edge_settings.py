@@ -127,6 +127,7 @@ def make_edge_settings(
     tokens = tokens or NodeTokens()
     edge, directories = config.edge, collect_directories(config)
     return EdgeSettings(
+        lacks_revision=config.lacks_revision,
         listen=_make_listen_settings(config),
         sites=_make_sites(config, known, cas or {}, directories),
         directories=tuple(directories.values()),

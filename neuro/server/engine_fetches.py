@@ -18,6 +18,7 @@ from neuro.engine.queries import Queries, Query
 from neuro.engine.request_spans import record_span
 from neuro.errors import UpstreamBusy, UpstreamOpen
 from neuro.overload.waiting_page import CHALLENGE_POLICY
+from neuro.sites.site_identity import SiteIdentity
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.spans import get_recorder
 
@@ -249,6 +250,7 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
             _to_encodable(value, is_optional=value is policy.heuristic) for value in policy.native
         ),
         "rules_digest": policy.rules_digest,
+        "peer_digest": policy.rules_digest + SiteIdentity.of(site.rules.config).digest,
         "is_cluster_wide": site.rules.config.peer_scope == "cluster",
         "edited_names": site.rules.edited_patterns,
         "collapse_wait_ms": settings.limits.collapse_wait_ms,

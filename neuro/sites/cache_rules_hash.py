@@ -44,7 +44,9 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     """
     if site.canary_hash:
         return site.canary_hash
-    written = _non_default_settings(config, _HASHED) | _non_default_settings(site, _INHERITED)
+    written = list_non_default_settings(config, _HASHED) | list_non_default_settings(
+        site, _INHERITED
+    )
     for name in written.keys() & _HASHED_PARTS.keys():
         del written[name]
         if part := _HASHED_PARTS[name](config):
@@ -62,13 +64,15 @@ def _list_stored_edits(config: SiteConfig) -> Any:
 
 _HASHED_PARTS: Final[dict[str, Callable[[SiteConfig], Any]]] = {
     "response_headers": _list_stored_edits,
-    "route": lambda site: [_non_default_settings(rule, _HASHED_IN_ROUTE) for rule in site.route],
+    "route": lambda site: [
+        list_non_default_settings(rule, _HASHED_IN_ROUTE) for rule in site.route
+    ],
     "cors": lambda site: bool(site.cors.origins) and not (site.cors.when or site.cors.unless),
 }
 """Tables that are hashed only in part, because the rest applies to connections or at delivery."""
 
 
-def _non_default_settings(table: Any, names: Collection[str] = ()) -> dict[str, Any]:
+def list_non_default_settings(table: Any, names: Collection[str] = ()) -> dict[str, Any]:
     """Return the settings that differ from their defaults, so that new settings keep the hash."""
     found = {}
     for item in dataclasses.fields(table):
@@ -86,4 +90,4 @@ def _to_plain(value: Any) -> Any:
     if isinstance(value, Path):  # Hash the content, because paths differ by node.
         with contextlib.suppress(OSError):
             return blake2b(config_files.read(value), digest_size=_DIGEST_BYTES).hexdigest()
-    return _non_default_settings(value) if dataclasses.is_dataclass(value) else str(value)
+    return list_non_default_settings(value) if dataclasses.is_dataclass(value) else str(value)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_FORMAT_VERSION: Final = 6
+_FORMAT_VERSION: Final = 7
 ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_response_counters.zig
 
 
@@ -73,6 +73,7 @@ def encode_sites(
     trusts_forwarded_host: bool = False,
     object_hosts: Iterable[str] = (),
     rows: Mapping[str, int] | None = None,
+    site_ids: Mapping[str, int] | None = None,
 ) -> bytes:
     """Serialize the site table as `Encoded` in zig/src/rules/site_table.zig.
 
@@ -84,13 +85,15 @@ def encode_sites(
         trusts_forwarded_host: Whether trusted proxies may set the request's host.
         object_hosts: Hosts on which `/cache/` belongs to the object API.
         rows: The counter row of each host; 0 by default.
+        site_ids: The ID of each host's site, as in `site_identity`; 0 by default.
     """
+    rows, site_ids = rows or {}, site_ids or {}
     cookie_lists: dict[tuple[bytes, ...], int] = {}
     entries = [
         (
             Encoded(rules.table.encoded_for_engine),
             cookie_lists.setdefault(rules.table.ignored_cookies, len(cookie_lists)),
-            [(host, rows.get(host, 0) if rows else 0) for host in hosts],
+            [(host, rows.get(host, 0), site_ids.get(host, 0)) for host in hosts],
         )
         for rules, hosts in (*((site, site.hosts) for site in sites), *groups)
     ]

@@ -20,6 +20,7 @@ from neuro.engine.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, t
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.settings import EdgeSettings
 from neuro.sites.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
+from neuro.sites.site_identity import SiteIdentity, assign_ids
 from neuro.sites.site_policy_builder import make_rules
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
     from neuro.engine.settings import SiteSettings
     from neuro.sites.site import Site
+    from neuro.sites.site_identity import SiteIds
     from neuro.sites.site_rules import SiteRules
     from neuro.telemetry.schemas.stats import Site as SiteDocument
 
@@ -59,6 +61,7 @@ class _Site:
     """Set only for a site that is opened eagerly."""
     shared_rules: SiteRules
     """The rules that the engine gets, which other sites may share."""
+    identity: SiteIdentity
     handler: Site | None = None
     files: Mapping[str, object] | None = None
     """Fingerprints of the files that the rules were compiled from; None if one was changing."""
@@ -123,6 +126,16 @@ class SiteTable:
         for title in self.titles:
             if len(self.rows) < ENGINE_ROWS_MAX:
                 self.rows.setdefault(title, len(self.rows))
+        previous_ids = active.ids if active else {}
+        self.ids: SiteIds = previous_ids
+        """The IDs of the sites. A node that waits for its configuration keeps the previous ones."""
+        if not settings.lacks_revision:
+            self.ids = assign_ids(previous_ids, (site.identity for site in self._sites))
+        self.lost_hosts: list[str] = []
+        """The host patterns, of either table, that a site of `active` no longer serves."""
+        if active and self.ids != previous_ids:
+            hosts = {host for site in (*active._sites, *self._sites) for host in site.hosts}
+            self.lost_hosts = [h for h in hosts if active._find_id(h) not in (0, self._find_id(h))]
         self._groups = _group_by_rules(self._sites)
         self.geo_conditions = {key for rules, _ in self._groups for key in rules.geo_conditions}
         self._encoded: tuple[int, bytes] | None = None
@@ -223,7 +236,12 @@ class SiteTable:
             trusts_forwarded_host=self._trusts_forwarded_host,
             object_hosts=self._object_hosts,
             rows={host: self.rows.get(s.title, 0) for s in self._sites for host in s.hosts},
+            site_ids={host: self.ids.get(s.identity, 0) for s in self._sites for host in s.hosts},
         )
+
+    def _find_id(self, host: str) -> int:
+        site = self._hosts.find(host.encode("ascii"))
+        return 0 if site is None else self.ids.get(site.identity, 0)
 
     def _open(self, site: _Site) -> Site:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
@@ -245,13 +263,13 @@ class SiteTable:
         is_eager = is_eager or has_probes
         if config is None or is_eager:
             rules = make_rules(settings)
-            return _Site(settings, rules.hosts, rules, rules)
+            return _Site(settings, rules.hosts, rules, rules, SiteIdentity.of(rules.config))
         inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
         seen = (inherited, settings.hsts_s, bool(config.origins), _get_shared_settings(config))
         if (shared_rules := self._shared_rules_cache.get(seen)) is None:
             neutral = replace(settings, rules=replace(config, **_PER_SITE_SETTINGS))
             shared_rules = self._shared_rules_cache[seen] = make_rules(neutral)
-        return _Site(settings, config.hosts, None, shared_rules)
+        return _Site(settings, config.hosts, None, shared_rules, SiteIdentity.of(config))
 
 
 def _list_files(site: SiteSettings) -> list[str]:

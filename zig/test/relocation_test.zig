@@ -48,6 +48,7 @@ fn store(slab: *Slab, number: u32, version: u8) !void {
         slab,
         &.{
             .key = &key.text,
+            .owner = 0,
             .body_length = length,
             .born = version,
             .expires = 9000,

@@ -146,6 +146,7 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
     const is_known = random.boolean();
     const object = fill.begin(shared.slab, &.{
         .key = key.bytes(),
+        .owner = 0,
         .meta = &meta,
         .body_length = if (is_known) length else slab_api.object_layout.length_unknown,
     }, .waits) catch {

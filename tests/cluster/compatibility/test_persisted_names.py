@@ -74,6 +74,7 @@ CONSTANTS = {
     "config.revision:DIRECTORY_NAME": "config",
     "config.revision:SAVED_FILE_NAME": "revision",
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
+    "sites.site_identity:FILE_NAME": "site-ids.json",
     "purge.log:PURGE_LOG_NAME": "purges",
     "learning.gpt.model_store:DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",

@@ -64,13 +64,13 @@ async def test_a_short_body_is_verified_after_a_restart_and_refetched_if_corrupt
     path: str, origin: ScriptedOrigin
 ) -> None:
     bodies = {b"/intact": noise("intact", 500_000), b"/corrupt": noise("corrupt", 500_000)}
-    async with run_edge(origin.url, slab=open_scarce(path)) as edge:
+    async with run_edge(origin.url, slab=open_scarce(path), data_dir=Path(path).parent) as edge:
         for target, body in bodies.items():
             origin.gives(target, body, b"Cache-Control: max-age=600")
             await edge.get(target)
     change_in_memory(path, bodies[b"/corrupt"][-32:])
     kernel.reclaim(path)
-    async with run_edge(origin.url, slab=open_scarce(path)) as edge:
+    async with run_edge(origin.url, slab=open_scarce(path), data_dir=Path(path).parent) as edge:
         for target, body in bodies.items():
             assert (await edge.get(target)).body == body
         assert count(edge.slab, "objects_corrupt") == 1

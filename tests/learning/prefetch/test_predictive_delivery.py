@@ -25,7 +25,7 @@ from tests.support.http2_client import get_over_http2
 from tests.support.parsing import parse_page
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
-from tests.support.site_toml import read_site
+from tests.support.site_toml import read_site, reload_site
 
 HTML = b"Content-Type: text/html"
 CACHED = b"Cache-Control: max-age=600"
@@ -172,6 +172,17 @@ async def test_revalidation_confirms_the_links_for_a_second_client(origin: Any, 
         await edge.service.prediction.forget_urls("http://site.test/")
 
 
+async def test_another_site_does_not_hint_at_the_links_of_its_predecessor(
+    origin: Any, edge: Any
+) -> None:
+    origin.gives(b"/page", b"<script src=/a.js></script>", HTML, CACHED)
+    await get_hints(edge, 1)
+    await edge.request(b"POST", b"/page")
+    assert await get_hints(edge, 1) == [b"/a.js"]
+    await reload_site(edge, f'name = "other"\n{SITE}')
+    assert await get_hints(edge, 1) == []
+
+
 # -- Speculation rules
 
 
@@ -290,8 +301,9 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
     await edge.service.reload(protected)
     assert "/page" not in str(await get_rules(edge, 9, b"/a"))
     assert await get_rules(edge, 9, b"/page") == {}
+    await edge.service.reload(public)
+    assert await get_hints(edge, 3) == []  # Removing a restriction discards what was learned.
     for settings, hints in ((public, [b"/a.js"]), (protected, [])):
-        await edge.service.reload(public)
         await edge.request(b"POST", b"/page")  # Only a miss gets hints.
         await edge.service.reload(settings)
         assert await get_hints(edge, 3) == hints

@@ -104,7 +104,8 @@ pub const mark_any_cookie: u8 = flag_any_cookie;
 
 pub const Object = extern struct {
     generation: Atomic(u32),
-    unused: u32,
+    /// The ID of the site that fetched the response, or 0 for an upload; see `isFor`.
+    owner: u32,
     state_word: Atomic(u8),
     /// The hit count at the last clean shutdown. The current one is in access_counters.zig.
     saved_hits: u8,
@@ -136,6 +137,11 @@ pub const Object = extern struct {
     padding: u16,
     /// Flags in the low bits, status code in the high bits.
     code_word: Atomic(u16),
+
+    /// Whether the site with this ID may use the object. Any other must treat it as absent.
+    pub fn isFor(self: *const Object, owner: u32) bool {
+        return self.owner == owner or self.owner == 0;
+    }
 
     fn part(self: *const Object, offset: usize, length: usize) []const u8 {
         const base: [*]const u8 = @ptrCast(self);

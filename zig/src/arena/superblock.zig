@@ -11,7 +11,7 @@ const Object = @import("object_layout.zig").Object;
 const wall_clock_offset = @import("../wall_clock_offset.zig");
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
-const schema: u32 = 6;
+const schema: u32 = 7;
 pub const spacing = 4096;
 pub const area_bytes = 2 * spacing;
 /// If the clock went back further than this, expired objects would be fresh, so all are dropped.

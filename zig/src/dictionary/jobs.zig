@@ -42,10 +42,11 @@ pub const Offer = struct {
     digest: Digest,
     decoded_bytes: u32 = 0,
 
-    /// `cache_key` is that of any URL with the same scheme and authority.
-    pub fn init(slab: *const Slab, cache_key: []const u8, digest: Digest) Offer {
+    /// `cache_key` is that of any URL with the same scheme and authority. `owner` is the site's ID.
+    pub fn init(slab: *const Slab, cache_key: []const u8, owner: u32, digest: Digest) Offer {
         const origin = std.mem.toBytes(slab.hashKey(candidate.splitUrl(cache_key)[0]));
-        return .{ .key = slab.hashKey(&(origin ++ digest)), .digest = digest };
+        const key = slab.hashKey(&(origin ++ std.mem.toBytes(owner) ++ digest));
+        return .{ .key = key, .digest = digest };
     }
 
     pub fn deltaKey(self: Offer, slab: *const Slab, target: *const Object) Hash {
@@ -98,7 +99,7 @@ fn putDictionary(
     const store = &loop.shared.dictionaries;
     var hasher = Sha256.init();
     hasher.update(body.decoded);
-    const key = Offer.init(loop.slab, object.key(), hasher.peek()).key;
+    const key = Offer.init(loop.slab, object.key(), object.owner, hasher.peek()).key;
     store.put(key, .{
         .class = class,
         .bytes = body.stored,

@@ -85,7 +85,7 @@ inline fn findOffer(
     if (request.isRepeated(.available_dictionary)) return null;
     if (!header_syntax.acceptsDcz(request.value(.accept_encoding))) return null;
     const digest = header_syntax.parseDigest(request.value(.available_dictionary));
-    var offer = jobs.Offer.init(loop.slab, key, digest orelse return null);
+    var offer = jobs.Offer.init(loop.slab, key, request.owner, digest orelse return null);
     const item = loop.shared.dictionaries.acquire(offer.key) orelse {
         restore(loop, exchange, request, site);
         return null;

@@ -458,7 +458,14 @@ pub fn findKey(
     return .{ .scope = scope };
 }
 
+/// Return the fill or else the object with exactly this key, unless another site has fetched it.
 pub fn findObject(input: *const Input, key: []const u8, scope: Scope) ?*Object {
+    const object = findOfAnySite(input, key, scope) orelse return null;
+    if (object.isFor(input.owner())) return object;
+    return if (scope == .with_fills) findObject(input, key, .stored_only) else null;
+}
+
+fn findOfAnySite(input: *const Input, key: []const u8, scope: Scope) ?*Object {
     const loop = input.loop();
     const slab = loop.slab;
     const hash = slab.hashKey(key);

@@ -80,6 +80,8 @@ pub const Request = struct {
     is_upgrade: bool = false,
     /// Whether the request has a session cookie. Set by proxy/phases.zig once the site is known.
     has_session_cookie: bool = false,
+    /// `Host.owner` of the site. Set by proxy/phases.zig for hits; a miss uses `Input.owner`.
+    owner: u32 = 0,
     /// Whether a peer has redirected the client to this node; see rules/peer_redirect.zig.
     was_redirected: bool = false,
     first: [Known.count]u16 = @splat(absent),

@@ -134,7 +134,8 @@ fn isSimple(loop: *const LoopContext, site: *const Site, request: *const Request
     return !isExcluded(loop, site, request);
 }
 
-/// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
+/// Return `primary`, or the variant that the request selects if `primary` is a Vary marker. Returns
+/// null if another site has fetched it.
 pub fn select(
     loop: *LoopContext,
     request: *const Request,
@@ -142,6 +143,7 @@ pub fn select(
     primary: *Object,
     key: []const u8,
 ) ?*Object {
+    if (!primary.isFor(request.owner)) return null;
     if (primary.flags() & object_layout.flag_variants == 0) {
         // A response that was stored before the site's key had these headers must not be used.
         if (site.key.images.appliesTo(request)) return null;

@@ -73,7 +73,7 @@ pub const State = struct {
     pub fn mayHit(self: *const State, settings: ?*const FetchSettings, key: []const u8) bool {
         if ((self.operation orelse return true) == .object) return true;
         const current = settings orelse return false;
-        return self.digest == peer_protocol.digest(current.rules_digest, key);
+        return self.digest == peer_protocol.digest(current.peer_digest, key);
     }
 };
 

@@ -277,6 +277,7 @@ fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_ta
     if (!request.is_object_api) {
         request.target = dot_segments.remove(request.target, &loop.target) orelse return null;
     }
+    request.owner = host.owner;
     request.has_session_cookie = request.has(.cookie) and !host.site.cookies.areAllOf(request);
     return host;
 }

@@ -42,6 +42,7 @@ pub fn tryJoin(
     const unfit = object_layout.flag_no_direct_hit | object_layout.flag_bodiless |
         object_layout.flag_variants;
     if (object.flags() & unfit != 0 or
+        !object.isFor(request.owner) or
         loop.wall_s >= object.expires() or
         !credentialed_request_check.includes(request, object))
     {

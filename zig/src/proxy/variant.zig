@@ -64,7 +64,8 @@ pub fn find(
     var storage: vary.EncodingBuffer = undefined;
     for (vary.acceptableEncodings(own, &storage)) |encoding| {
         const key = writeKey(request, encoding, image_accept, text, primary, out) catch return null;
-        if (slab.find(slab.hashKey(key), key)) |object| return object;
+        const object = slab.find(slab.hashKey(key), key) orelse continue;
+        if (object.isFor(request.owner)) return object;
     }
     return null;
 }

@@ -15,6 +15,8 @@ pub const FetchSettings = struct {
     policy: Policy,
     /// Hash of the rules that affect stored responses.
     rules_digest: []const u8,
+    /// Hash of those rules and of the site's identity. Peers must agree on it to share objects.
+    peer_digest: []const u8,
     /// Whether the site prefers one origin request per cluster to low latency.
     is_cluster_wide: bool,
     /// Lowercase request headers that the site's rules edit.

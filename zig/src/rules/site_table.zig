@@ -18,7 +18,7 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 const row_count = @import("../shared/site_response_counters.zig").row_count;
 
-pub const format_version = 6;
+pub const format_version = 7;
 const object_api_prefix = "/cache/";
 
 pub const Flag = struct {
@@ -81,6 +81,8 @@ pub const Host = struct {
     site: *const Site,
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
+    /// The ID with which the site's responses are stored; see neuro/sites/site_identity.py.
+    owner: u32 = 0,
     /// Holds null until Python has opened the site.
     fetch_settings: *const Atomic(?*FetchSettings),
 
@@ -102,7 +104,7 @@ const Encoded = struct {
     sites: []struct {
         site: Site,
         cookie_list: u32,
-        hosts: []const struct { pattern: []const u8, row: u16 },
+        hosts: []const struct { pattern: []const u8, row: u16, owner: u32 },
     },
 };
 
@@ -115,6 +117,7 @@ pub const Table = struct {
     hosts: []Host = &.{},
     default: ?*const Site = null,
     default_row: u16 = 0,
+    default_owner: u32 = 0,
     default_fetch_settings: Atomic(?*FetchSettings) = .init(null),
     /// One in this many requests is sampled for the access log; 0 disables it.
     text_every: u32 = 0,
@@ -175,6 +178,7 @@ pub const Table = struct {
         return .{
             .site = self.default orelse &unknown,
             .row = self.default_row,
+            .owner = self.default_owner,
             .fetch_settings = &self.default_fetch_settings,
         };
     }
@@ -241,12 +245,14 @@ pub const Table = struct {
                 if (std.mem.eql(u8, host.pattern, "*")) {
                     if (self.default != null) return error.Invalid;
                     self.default, self.default_row = .{ &entry.site, host.row };
+                    self.default_owner = host.owner;
                 } else {
                     const settings_slot = try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)});
                     try hosts.append(memory, .{
                         .name = nameOf(host.pattern),
                         .site = &entry.site,
                         .row = host.row,
+                        .owner = host.owner,
                         .fetch_settings = &settings_slot[0],
                     });
                 }

@@ -46,7 +46,7 @@ fn checksum(slab: *Slab, object: *const Object) u32 {
         slab.locationOf(object).page,
         slab.locationOf(object).unit,
         object.size_class,
-        object.generation.load(.monotonic),
+        object.generation.load(.monotonic) ^ object.owner,
     };
     var sum = crc32c.extend(slab.checksum_seed, std.mem.asBytes(&place));
     sum = crc32c.extend(sum, bytes[checksummed_start..checksummed_end]);

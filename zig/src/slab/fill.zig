@@ -48,6 +48,8 @@ const uniform_tail_class = size_class.head_count + 2;
 
 pub const Spec = struct {
     key: []const u8,
+    /// See `Object.owner`.
+    owner: u32,
     headers: []const u8 = &.{},
     headers_304: []const u8 = &.{},
     meta: []const u8 = &.{},
@@ -205,6 +207,7 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
 }
 
 fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inline: bool) void {
+    object.owner = spec.owner;
     object.saved_hits = 0;
     object.traits = spec.traits;
     object.frequency = 0;
@@ -567,6 +570,7 @@ pub fn copyBody(
 fn specOf(fill: *const Object) Spec {
     return .{
         .key = fill.key(),
+        .owner = fill.owner,
         .headers = fill.headers(),
         .headers_304 = fill.headers304(),
         .meta = fill.meta(),

@@ -203,6 +203,7 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
         .headers = slice(spec.headers, spec.headers_length),
         .headers_304 = slice(spec.headers_304, spec.headers_304_length),
         .meta = slice(spec.meta, spec.meta_length),
+        .owner = 0,
         .body_length = spec.body_length,
         .etag_offset = spec.etag_offset,
         .etag_length = spec.etag_length,

@@ -296,7 +296,7 @@ pub fn serialize(
         .operation = operation,
         .node = loop.cluster.own,
         .position = loop.shared.cluster.known_position.load(.seq_cst),
-        .digest = peer_protocol.digest(settings.rules_digest, input.primaryKey()),
+        .digest = peer_protocol.digest(settings.peer_digest, input.primaryKey()),
         .scheme = request.scheme,
         .is_relayed = !is_anonymous and
             input.event.event.flags & abi_types.EventFlag.relayed != 0,

@@ -65,6 +65,7 @@ pub const SliceFill = struct {
             const first_byte_us: u64 = @intFromFloat(head_time.microseconds());
             self.object = try fill.begin(slab, &.{
                 .key = self.file.writeKey(self.number, &key) orelse return error.TooLarge,
+                .owner = self.file.manifest.owner,
                 .status = 206,
                 .meta = self.meta,
                 .body_length = length,

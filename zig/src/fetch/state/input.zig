@@ -57,6 +57,11 @@ pub const Input = struct {
         return event.data.?[event.key_offset..][0..event.key_length];
     }
 
+    /// Return the ID of the site whose rules and origins this miss uses, also after a reload.
+    pub fn owner(self: *const Input) u32 {
+        return self.snapshot.table.findHost(self.snapshot.request.authority.slice()).owner;
+    }
+
     /// Return `bytes` in memory that outlives the current step.
     pub fn keep(self: *Input, bytes: []const u8) error{OutOfMemory}![]const u8 {
         const is_in_scratch =

@@ -85,13 +85,14 @@ pub fn create(
 /// them in `meta`. The caller completes `response`, which has only its key.
 pub fn place(input: *Input, scratch: *Scratch, meta: *Metadata, headers: Headers) Error!Objects {
     const key = input.primaryKey();
-    var objects = Objects{ .response = .{ .key = key, .body_length = 0 } };
+    var objects = Objects{ .response = .{ .key = key, .owner = input.owner(), .body_length = 0 } };
     if (meta.vary_names.len == 0) return objects;
 
     const settings = input.snapshot.settings;
     const slab = input.loop().slab;
     objects.marker_replaces = purge_history.generationAt(slab, key);
-    var marker = try findMarker(slab, scratch, key);
+    const is_foreign = if (findHead(slab, key)) |head| !head.isFor(input.owner()) else true;
+    var marker = if (is_foreign) null else try findMarker(slab, scratch, key);
     if (marker != null and try isTooWide(input, scratch, marker.?, meta.vary_names, headers)) {
         marker = null;
     }
@@ -151,6 +152,7 @@ fn addMarker(
     objects.marker_body = try input.keep(marker_body);
     objects.marker = .{
         .key = input.primaryKey(),
+        .owner = input.owner(),
         .meta = try encode(input, scratch, objects, &.{
             .is_marker = true,
             .response_time_s = now_s,
@@ -177,7 +179,8 @@ pub fn update(
 ) Error!struct { Objects, bool } {
     const stale = cache.stale.?;
     var new = withEntry(old.*, response, entry);
-    var objects = Objects{ .response = .{ .key = stale.key(), .body_length = 0 } };
+    var objects =
+        Objects{ .response = .{ .key = stale.key(), .owner = input.owner(), .body_length = 0 } };
     const is_moved = !http_headers.containsAll(old.vary_names, entry.vary_names);
     if (is_moved) {
         new.vary_names = entry.vary_names;
@@ -280,6 +283,7 @@ pub fn describeHead(
     ) orelse 0;
     objects.response = .{
         .key = objects.response.key,
+        .owner = objects.response.owner,
         .status = status,
         .headers = lines,
         .headers_304 = try input.keep(try headers_304.serialize(scratch)),
