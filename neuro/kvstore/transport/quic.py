@@ -14,6 +14,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable
+from time import monotonic, thread_time
 from typing import Any, Final, Protocol, cast
 
 from aioquic import tls
@@ -22,7 +23,7 @@ from aioquic.asyncio.server import QuicServer
 from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
-from aioquic.quic.packet import QuicErrorCode
+from aioquic.quic.packet import QuicErrorCode, is_long_header
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.kvstore.mtls.certificates import (
@@ -48,8 +49,33 @@ SOCKET_BUFFER_BYTES: Final = 4 << 20
 """Requested UDP socket buffer size. A burst that the kernel drops costs a round trip."""
 DATAGRAM_BYTES: Final = 1_200
 """Datagram size that every path must support (RFC 9000 section 14)."""
+RECEIVED_BYTES_MAX: Final = 1_500
+"""Members send no larger datagram, and the cost of one grows faster than its size."""
+HANDSHAKE_CPU_S_MAX: Final = 0.1
+"""CPU time after which a connection is closed unless it is authenticated. That takes about 5 ms."""
+HANDSHAKE_SHARE: Final = 0.2
+HANDSHAKE_BURST_S: Final = 0.025
+"""The share of the event loop, and the CPU time at once, that all handshakes together may use."""
 STREAM_ERROR_ABORTED: Final = 1
 _log = logging.getLogger("neuro.kvstore.transport")
+
+
+class _Server(QuicServer):
+    """Drops the datagrams of unauthenticated senders beyond their share of the event loop."""
+
+    _repaid_s = 0.0  # When the share will have paid for all work so far.
+
+    def datagram_received(self, data: bytes | str, addr: Any) -> None:
+        assert isinstance(data, bytes)
+        if not 0 < len(data) <= RECEIVED_BYTES_MAX:
+            return
+        connection = self._protocols.get(data[1 : 1 + self._configuration.connection_id_length])
+        if not is_long_header(data[0]) and connection and cast("MemberConnection", connection).peer:
+            super().datagram_received(data, addr)
+        elif self._repaid_s < monotonic() + HANDSHAKE_BURST_S / HANDSHAKE_SHARE:
+            started_s, begun_s = thread_time(), max(self._repaid_s, monotonic())
+            super().datagram_received(data, addr)
+            self._repaid_s = begun_s + (thread_time() - started_s) / HANDSHAKE_SHARE
 
 
 class QuicChannelFactory:
@@ -81,7 +107,7 @@ class QuicChannelFactory:
         sock = bind_listener(*self._settings.bind, kind=socket.SOCK_DGRAM)
         loop = asyncio.get_running_loop()
         endpoint, self._server = await loop.create_datagram_endpoint(
-            lambda: QuicServer(
+            lambda: _Server(
                 configuration=self._configure(is_client=False), create_protocol=self._make_protocol
             ),
             sock=sock,
@@ -355,6 +381,7 @@ class MemberConnection(QuicConnectionProtocol):
         self.is_over = False
         self.channels: dict[int, QuicChannel] = {}
         self._seen: set[int] = set()
+        self._handshake_cpu_s = 0.0
         self._ping_timer: asyncio.TimerHandle | None = None
         self.endpoint: asyncio.DatagramTransport | None = None
         if not quic.configuration.is_client:
@@ -380,9 +407,21 @@ class MemberConnection(QuicConnectionProtocol):
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
         """Process a datagram, then wake channels whose data it acknowledged."""
+        if not self.peer:
+            self._receive_unauthenticated(data, addr)
+            return
         super().datagram_received(data, addr)
         for channel in tuple(self.channels.values()):
             channel.check_writable()
+
+    def _receive_unauthenticated(self, data: bytes | str, addr: Any) -> None:
+        if len(data) > RECEIVED_BYTES_MAX or self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX:
+            return
+        started_s = thread_time()
+        super().datagram_received(data, addr)
+        self._handshake_cpu_s += thread_time() - started_s
+        if self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX and not self.peer:
+            self.close(QuicErrorCode.CONNECTION_REFUSED, "the handshake took too much CPU time")
 
     def error_received(self, exc: Exception) -> None:
         """Fail the handshake immediately on an ICMP "port unreachable" error."""
