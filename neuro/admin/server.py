@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import h11
 import uvicorn
 from uvicorn.protocols.http.flow_control import FlowControl
-from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
 from neuro.admin.lazy_app import LazyApp
 from neuro.admin.security_middleware import SecurityMiddleware
@@ -46,6 +46,7 @@ BODY_TIMEOUT_S = 20
 HEAD_BYTES_MAX = 32 << 10
 _PIECE_BYTES = 1_024
 """Input that is parsed at once. With chunks of one byte, that takes about 2 ms."""
+_WHITESPACE_BYTES_MAX = 256
 _BACKLOG = 32
 """Kept small: pending connections are accepted in a burst, and each uses a file descriptor before
 the excess can be closed.
@@ -69,6 +70,13 @@ class _InputQueue:
         if not self._is_scheduled:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._run)
+
+    def parse_or_add(self, protocol: _Protocol) -> None:
+        """Like `add`, but the first connection of a loop iteration need not wait."""
+        is_first = not self._is_scheduled
+        self.add(protocol)
+        if is_first:
+            protocol.parse_piece()
 
     def _run(self) -> None:
         time_slice = TimeSlice()
@@ -134,11 +142,21 @@ class _Protocol(H11Protocol):
         self._last_active_s = time.monotonic()
         self._unparsed += data
         self.transport.pause_reading()
-        self._queue.add(self)
+        self._queue.parse_or_add(self)
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Keep a half-closed connection open until a complete request has its response."""
+        cycle: RequestResponseCycle | None = self.cycle
+        if cycle is None or cycle.more_body or cycle.response_started:
+            return False
+        cycle.keep_alive = False
+        return True
 
     def parse_piece(self) -> None:
         """Parse the next piece of input, and resume reading after the last."""
-        if self._unparsed and self._is_reading:
+        if self._unparsed and self._is_reading and self._has_costly_line:
+            self.transport.abort()
+        elif self._unparsed and self._is_reading:
             piece, self._unparsed[:_PIECE_BYTES] = bytes(self._unparsed[:_PIECE_BYTES]), b""
             super().data_received(piece)
             self._update_deadline()
@@ -151,6 +169,14 @@ class _Protocol(H11Protocol):
     @property
     def _is_reading(self) -> bool:
         return not (self.flow.read_paused or self.transport.is_closing())
+
+    @property
+    def _has_costly_line(self) -> bool:
+        """Whether h11 has buffered input on which its regular expressions take quadratic time."""
+        buffered = self.conn.trailing_data[0]
+        if self.conn.their_state is h11.SEND_BODY:  # A chunk header or the trailers.
+            return len(buffered) > _PIECE_BYTES
+        return len(buffered) - len(buffered.rstrip()) > _WHITESPACE_BYTES_MAX
 
     def _update_deadline(self) -> None:
         if self.conn.their_state is not h11.IDLE:

@@ -48,6 +48,27 @@ async def test_stalled_body_times_out(admin: Admin, monkeypatch: pytest.MonkeyPa
         assert await asyncio.wait_for(reader.read(), 60) == b""
 
 
+@pytest.mark.parametrize("path", [b"/healthz", b"/metrics"])
+async def test_client_that_half_closes_gets_its_response(admin: Admin, path: bytes) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", admin.port)
+    with contextlib.closing(writer):
+        writer.write(b"GET %b HTTP/1.1\r\nHost: localhost\r\n\r\n" % path)
+        writer.write_eof()
+        assert (await reader.read()).startswith(b"HTTP/1.1 200")
+
+
+@pytest.mark.parametrize("start", [b"X:", b"Transfer-Encoding: chunked\r\n\r\n1;"])
+async def test_line_that_is_costly_to_parse_closes_the_connection(
+    admin: Admin, start: bytes
+) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", admin.port)
+    with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+        writer.write(
+            b"POST /healthz HTTP/1.1\r\nHost: x\r\n" + start + b" " * 4_000 + b"\0\r\n\r\n"
+        )
+        assert b" 400 " not in await reader.read(), "h11 has parsed the line"
+
+
 async def test_monitors_may_add_query_parameters(admin: Admin) -> None:
     for path in ("/healthz", "/metrics"):
         assert (await admin.get(f"{path}?t=1")).status_code == 200
