@@ -18,6 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -77,7 +78,12 @@ FLOODS: Final = (
     Flood("objects that expire together", lambda n, c: _request(f"/short/{n}/{c // 2}.js"), 400),
     Flood("many headers", lambda n, c: _request(f"/none/{n}", _BROWSER + _HEADERS + f"C: {c}\r\n")),
     Flood("many cookies", lambda n, client: _request(f"/none/{n}/{client}", _BROWSER + _COOKIES)),
-    Flood("slow origin", lambda n, client: _request(f"/slow/{n}/{client}"), 2, 900),
+    Flood(
+        "slow origin",
+        lambda n, client: _request(f"/slow/{n}/{client}", _BROWSER + _COOKIES),
+        3,
+        900,
+    ),
     Flood("writes", lambda n, client: _request(f"/short/{_LONG}{n}/{client}", "", "POST")),
     Flood("denied purges", lambda n, _: _request(f"/{_LONG}{n}", _HEADERS, "PURGE")),
     Flood("object API", lambda n, _: _request(f"/cache/{n}", _HEADERS), 10, 500),
@@ -85,11 +91,20 @@ FLOODS: Final = (
     Flood("metrics", lambda *_: _request("/metrics", ""), 3, 200, is_for_admin=True),
     Flood("status", lambda *_: _request("/api/v1/status", ""), 3, 200, is_for_admin=True),
     Flood("chunks of one byte", lambda *_: _CHUNKED, 1, 4, is_for_admin=True),
+    Flood(
+        "whitespace",
+        lambda *_: _request("/", "X:".ljust(30_000) + "\0\r\n"),
+        1,
+        4,
+        is_for_admin=True,
+    ),
     Flood("hostile pages", lambda n, client: _view(f"/hostile/{n}/{client}"), 10),
 )
 
 
-async def serve_origin(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def serve_origin(
+    workers: asyncio.Semaphore, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     """Respond on one connection. The first segment of the path selects the kind of response."""
     with contextlib.closing(writer), contextlib.suppress(OSError, EOFError, asyncio.CancelledError):
         while True:
@@ -98,7 +113,9 @@ async def serve_origin(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
             media_type, body = _BODIES.get(name, ("text/html", ""))
             body += f"<!-- {path} -->\n"
             ttl_s = {"none": 0, "short": 3}.get(name, 600)
-            await asyncio.sleep(name == "slow")
+            if name == "slow":
+                async with workers:
+                    await asyncio.sleep(0.05)
             writer.write(
                 f'HTTP/1.1 200 OK\r\nContent-Type: {media_type}\r\nETag: "1"\r\n'
                 f"Cache-Control: max-age={ttl_s}\r\nContent-Length: {len(body)}\r\n\r\n"
@@ -133,7 +150,9 @@ def probe(node: ServedNode, is_done: Callable[[], bool]) -> Iterator[float]:
 
 async def measure(flood: Flood, program: Sequence[str], settle_s: float) -> float:
     """Send a flood to a new node. Print and return the longest time for which it was busy."""
-    server = await asyncio.start_server(serve_origin, "127.0.0.1", backlog=1_024)
+    server = await asyncio.start_server(
+        partial(serve_origin, asyncio.Semaphore(4)), "127.0.0.1", backlog=1_024
+    )
     origin = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
     with tempfile.TemporaryDirectory() as name, contextlib.closing(server):
         (file := Path(name) / "sites.toml").write_text(

@@ -23,6 +23,8 @@ from typing import TYPE_CHECKING, Final
 from neuro.origins.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.origins.admission_interfaces import AdmissionControl, AdmissionState
     from neuro.origins.client_networks import Networks
 
@@ -217,21 +219,24 @@ class FairQueue:
             ranks.sort(key=lambda rank: not rank[1])
         return any(self._serve_rank(rank, by) for by in (controller, None) for rank in ranks)
 
-    def review(self, controller: AdmissionControl, now_s: float) -> None:
-        """Shed the queued requests that have timed out, and reprioritize the rest."""
+    def review(self, controller: AdmissionControl, now_s: float) -> Iterator[bool]:
+        """Shed the queued requests that have timed out, and reprioritize the rest.
+
+        Yields whether each request was shed. The queue may change between two steps.
+        """
         for waiter in self._waiters():
             holder, admission = waiter.holder, waiter.holder.admission
-            if admission is None:
+            if admission is None or waiter.granted.done():
                 continue
             priority = controller.reprioritize(admission, is_shared=holder.is_shared)
-            if priority is None:
-                continue
-            if now_s - admission.arrived_s >= priority.timeout_s:
+            is_shed = priority is not None and now_s - admission.arrived_s >= priority.timeout_s
+            if is_shed:
                 self._shed(waiter, controller)
-            elif (rank := self._rank_of(holder)) != waiter.rank:
+            elif priority is not None and (rank := self._rank_of(holder)) != waiter.rank:
                 self._remove(waiter)
                 waiter.rank = rank
                 self._add(waiter)
+            yield is_shed
 
     # ------------------------------------------------------------- helpers
 

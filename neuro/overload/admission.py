@@ -26,8 +26,11 @@ from neuro.errors import RequestShed
 from neuro.origins.client_networks import ClientCounts, networks_of
 from neuro.overload.client_history import ExpiringMap
 from neuro.overload.concurrency_limit import ConcurrencyLimiter
+from neuro.util.tasks import TimeSlice
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.origins.client_networks import Networks
     from neuro.origins.fair_queue import FairQueue
@@ -37,6 +40,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
+SHED_AT_ONCE: Final = 32
+"""Requests shed per loop iteration. The next iteration builds their responses."""
 TICK_S: Final = 0.1
 """Interval between checks of queue timeouts and slots during overload."""
 SHARE_DIVISOR: Final = 4
@@ -149,6 +154,7 @@ class AdmissionController:
         self._queues: dict[FairQueue, None] = {}  # Ordered set of the non-empty queues.
         self._inherited: dict[bytes, Priority] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._review: Iterator[bool] | None = None
 
     # ------------------------------------------------------------- slots
 
@@ -460,15 +466,31 @@ class AdmissionController:
                 _hash_client(admission.info)
             )  # Not the URL: any client could abuse that.
             self._free(admission)
-        if limiter.is_enforced:
-            for queue in list(self._queues):
-                queue.review(self, now_s)
-            self.dispatch()
-        self._inherited.clear()
+        if self._review is None:
+            self._review = self._review_queues(now_s)
+            self._continue_review()
         limiter.review()
         if not limiter.is_overloaded:
             self._timer.cancel()
             self._timer = None
+
+    def _review_queues(self, now_s: float) -> Iterator[bool]:
+        for queue in list(self._queues):
+            yield from queue.review(self, now_s)
+
+    def _continue_review(self) -> None:
+        """Review the queues for one time slice, and schedule the rest."""
+        review, self._review = self._review, None
+        time_slice, shed_count = TimeSlice(), 0
+        if review is not None and self.limiter.is_enforced:
+            for is_shed in review:
+                shed_count += is_shed
+                if shed_count == SHED_AT_ONCE or time_slice.is_over:
+                    self._review = review
+                    asyncio.get_running_loop().call_soon(self._continue_review)
+                    return
+            self.dispatch()
+        self._inherited.clear()
 
 
 def _accepts_html(info: AnyRequest) -> bool:

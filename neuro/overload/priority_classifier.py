@@ -236,7 +236,8 @@ class PriorityClassifier:
         is_verified_bot = bool(domains) and self._bots.is_verified(address)
         exemption = "resumed download" if is_continuation else self._find_exemption(info, headers)
         is_page = not (exemption or domains) and _is_page(info.method, agent, headers)
-        cookies = dict(parse_cookies(headers))
+        is_queued = any(QUEUE_COOKIE in line for line in headers.get_all(b"cookie"))
+        cookies = dict(parse_cookies(headers)) if is_queued else {}
         age_s = clients.cookies.find_age_s(cookies.get(QUEUE_COOKIE, b""))
         queue_cookie = b"" if age_s is None else cookies[QUEUE_COOKIE]
         if queue_cookie and not clients.may_use_cookie(

@@ -7,7 +7,7 @@ with one release message, however the fetch ends, and that message cancels the t
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.abi_constants import PackedReader, encode
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, RequestInfo
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Queries, Query
     from neuro.origins.connection_slots import ConnectionSlots
     from neuro.overload.priority_classifier import PriorityClassifier
+
+STARTS_AT_ONCE: Final = 32
+"""Requests that enter a queue per loop iteration, outside the time slice of their queries."""
 
 
 class _SlotRequest(NamedTuple):
@@ -61,6 +64,7 @@ class SlotQueries:
         self._find_slots = find_slots
         self._find_classifier = find_classifier
         self._claims: dict[int, _Claim] = {}  # By miss ID.
+        self._starts = asyncio.Semaphore(STARTS_AT_ONCE)
         queries.register("slot-acquire", self._acquire)
         queries.register("slot-response", self._record_response)
         queries.register("slot-release", self._release)
@@ -91,6 +95,8 @@ class SlotQueries:
         )
 
         async def hold() -> None:
+            async with self._starts:
+                await asyncio.sleep(0)
             try:
                 async with slots.hold(holder):
                     query.reply(encode(("go", admission is not None and admission.was_queued)))
