@@ -107,4 +107,4 @@ class Predictor:
     def _parse_served(self, url: native.Url, handle: int, client: int) -> None:
         predict = partial(self.navigation.use_references, client, url, url.link_count > 0)
         self.documents.parse(url, handle, was_served=True)
-        self.documents.call_when_parsed(url, predict)
+        self.documents.call_when_parsed(handle, predict)

@@ -45,7 +45,7 @@ class Markup(NamedTuple):
 
     base: str
     anchors: list[str]
-    """The distinct `href` values of `a` elements, without fragments."""
+    """The distinct `href` values of `a` and `area` elements, without fragments."""
     elements: list[tuple[str, dict[str, str]]]
     """The name and the attributes of `script`, `link` and `img` elements."""
 
@@ -54,7 +54,9 @@ def parse_markup(html: bytes) -> Markup:
     """Parse the start of a page as UTF-8."""
     tree = LexborHTMLParser(html.decode(errors="replace"), scripting=True)
     base = tree.css_first("base[href]")
-    targets = ((each.attrs["href"] or "").partition("#")[0] for each in tree.css("a[href]"))
+    targets = (
+        (each.attrs["href"] or "").partition("#")[0] for each in tree.css("a[href], area[href]")
+    )
     elements = tree.css('script[src], link[href], img[src]:not([loading="lazy" i])')
     return Markup(
         (base.attrs["href"] or "") if base else "",
@@ -92,15 +94,19 @@ def _resolve_all(url: str, references: Iterable[tuple[str, str]]) -> Iterator[st
 
 
 def _find_anchors(url: str, markup: Markup) -> Iterator[tuple[str, str]]:
-    """Yield the base and target of each link, with the scheme of `url` if it is on that host.
+    """Return the base and target of each link, with the scheme of `url` if it is on that host.
 
     Both schemes usually share a cache key.
     """
     scheme, _, rest = url.partition("://")
     host = rest.partition("/")[0]
-    for target in markup.anchors:
-        is_own = target.startswith((f"http://{host}/", f"https://{host}/"))
-        yield markup.base, f"{scheme}://{target.partition('://')[2]}" if is_own else target
+
+    def adopt_scheme(target: str) -> str:
+        is_own = f"{target}/".startswith((f"http://{host}/", f"https://{host}/"))
+        return f"{scheme}://{target.partition('://')[2]}" if is_own else target
+
+    base = adopt_scheme(markup.base)
+    return ((base, adopt_scheme(target)) for target in markup.anchors)
 
 
 def _find_targets(

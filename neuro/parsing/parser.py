@@ -75,6 +75,11 @@ class Parser:
         self._retry_s = 0.0
         self._counts = {"parsed": 0, "dropped": 0, "failed": 0}
 
+    @property
+    def has_started(self) -> bool:
+        """Whether any document has been submitted."""
+        return self._task is not None
+
     def submit(self, site: str, document: Document, on_parsed: OnParsed) -> None:
         """Queue a document. Those of one site are parsed in the order of their arrival.
 

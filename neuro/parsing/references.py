@@ -39,7 +39,7 @@ class References(NamedTuple):
     """The absolute URLs on its own host that a document names, in document order."""
 
     links: list[str]
-    """The distinct targets of `a` elements."""
+    """The distinct targets of `a` and `area` elements."""
     subresources: list[str]
     preloads: list[tuple[str, str]]
     """The scripts, styles and fonts that block rendering, with their `Link` parameters."""

@@ -32,6 +32,10 @@ class CachedPages:
         self._headers: Headers | None = None
         self._variant = 0
 
+    def forget(self) -> None:
+        """Check every page again, for example after a purge."""
+        self._results.clear()
+
     def find(self, key: bytes, headers: Headers, now_s: float) -> int:
         """Return the handle of the page that a navigation with these headers would get, or 0."""
         if (primary := self._slab.acquire(key, touch=False)) is None:

@@ -86,6 +86,9 @@ class EarlyHints:
         """Parse the page of a message with one of `TOPICS`, and then replace its links."""
         if find_secret(query.request.key, self._excluded):
             return
+        agent = Headers(query.request.headers).get(b"user-agent") or b""
+        if not (self._parser.has_started or agent.startswith(b"Mozilla/")):
+            return  # A health check does not start the worker.
         if query.topic != "page-revalidated":
             head, _, start = query.payload[_HASH_BYTES:].partition(b"\r\n\r\n")
             headers = Headers.from_bytes(head + b"\r\n")

@@ -135,6 +135,8 @@ class _View:
 
     query: Query
     page: Url
+    handle: int
+    """The cached object that the visitor gets for the page, or 0."""
     history: list[int]
     """Key hashes of the visitor's pages up to this one."""
     host: bytes
@@ -227,6 +229,7 @@ class SpeculationRules:
     def forget_pages(self) -> None:
         """Stop reusing rules, which may name a page that was purged, erased or made private."""
         self._reused.clear()
+        self._cached.forget()
 
     async def stop(self) -> None:
         """Send empty rules for the queries that are waiting, and for all later ones."""
@@ -300,9 +303,8 @@ class SpeculationRules:
         host, _, target = request.key.partition(RULES_PATH)
         key, (client, visitor_id) = host + _unquote(target), _QUERY.unpack(query.payload)
         page = predictor.objects.find(key)
-        links = None if page is None else predictor.documents.get_links(page)
         allowance = self._cpu.get_allowance(is_protected=bool(page and page.site.is_protected))
-        link_count = None if links is None else min(links.count, HOVER_LINKS_MAX)
+        link_count = None if page is None or page.needs_parsing else page.link_count
         if not target.startswith(b"%2F") or not predictor.navigation.admit_query(
             client, page, link_count, allowance, time.time()
         ):
@@ -315,15 +317,16 @@ class SpeculationRules:
         headers = variants.predict_navigation(name_of(site), variant, request.headers)
         if headers is None:
             return None
-        if links is None:
-            page = self._read_page(key, page, headers, now_s, is_scarce=allowance.is_scarce)
+        handle = self._cached.find(key, headers, now_s)
+        if handle and (page is None or predictor.documents.get_links(handle) is None):
+            page = self._read_page(page, handle, is_scarce=allowance.is_scarce)
         if page is None:
             return None
         if visitor_id == client:
             visitor.history = [page.key_hash]
         elif page.key_hash not in visitor.history[-1:]:
             visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
-        rules = self._find_reusable(key, headers, now_s) if links is not None else None
+        rules = self._find_reusable(key, headers, now_s) if handle else None
         is_first = len(visitor.history) == 1
         if rules and is_first and rules.first_body and rules.first_bytes <= left_bytes:
             self.counts["rules"] += rules.first_bytes > 0
@@ -332,32 +335,32 @@ class SpeculationRules:
         takes_deltas = site.rules.config.predictive_delivery
         minimums = DELTA_PROBABILITIES_MIN if takes_deltas else PROBABILITIES_MIN
         history, is_scarce = visitor.history.copy(), allowance.is_scarce
-        return _View(query, page, history, host, headers, minimums, left_bytes, is_scarce, rules)
+        return _View(
+            query, page, handle, history, host, headers, minimums, left_bytes, is_scarce, rules
+        )
 
-    def _read_page(
-        self, key: bytes, page: Url | None, headers: Headers, now_s: float, *, is_scarce: bool
-    ) -> Url | None:
-        """Return a page without current links, and start to read them from its cached version."""
-        if (page or not is_scarce) and (handle := self._cached.find(key, headers, now_s)):
-            page = page or self._predictor.objects.read(handle)
-            if page is None or not page.key:
-                return None
-            self._predictor.documents.parse(page, handle, was_served=False, may_queue=not is_scarce)
+    def _read_page(self, page: Url | None, handle: int, *, is_scarce: bool) -> Url | None:
+        """Return the page of a cached object, and start to read its links."""
+        if page is None and not is_scarce:
+            page = self._predictor.objects.read(handle)
+        if page is None or not page.key:
+            return None
+        self._predictor.documents.parse(page, handle, was_served=False, may_queue=not is_scarce)
         return page
 
     def _wait_for_links(self, view: _View) -> bool:
         """Let a view wait if its page is being parsed, and return whether it does."""
         documents = self._predictor.documents
-        if len(self._waiting) >= WAITING_MAX or documents.get_links(view.page) is not None:
+        if len(self._waiting) >= WAITING_MAX or documents.get_links(view.handle) is not None:
             return False
-        if documents.call_when_parsed(view.page, partial(self._resume, view)):
+        if documents.call_when_parsed(view.handle, partial(self._resume, view)):
             self._waiting.add(view.query)
         return view.query in self._waiting
 
     def _find_candidates(self, view: _View, now_s: float) -> None:
         predictor = self._predictor
         if view.rules is None:
-            links = predictor.documents.get_links(view.page)
+            links = predictor.documents.get_links(view.handle)
             references = self._find_hover_links(links, view.headers, now_s) if links else []
             hover_rule = _encode_rule(references, "moderate")
             view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
@@ -434,17 +437,13 @@ class SpeculationRules:
                     objects.read(handle)
         return references
 
-    def _list_findable(self, view: _View) -> list[Links]:
-        """Return the current links of a visitor's last pages and of the home page."""
+    def _list_findable(self, view: _View, now_s: float) -> list[Links]:
+        """Return the links that a visitor would get now in its last pages and the home page."""
         predictor = self._predictor
         visited = map(predictor.navigation.urls.find, view.history[::-1][:LINKING_PAGES_MAX])
-        return [
-            links
-            for page in dict.fromkeys((*visited, predictor.objects.find(view.host + b"/")))
-            if page is not None
-            and (links := predictor.documents.get_links(page))
-            and self._fetcher.find_public_site(page.key)
-        ]
+        keys = {*(page.key for page in visited if page is not None), view.host + b"/"}
+        handles = (self._cached.find(key, view.headers, now_s) for key in keys)
+        return list(filter(None, map(predictor.documents.get_links, handles)))
 
     def _send(self, view: _View, now_s: float) -> None:
         """Reply with the likely next pages that are linked, cached and together within the budget.
@@ -454,7 +453,7 @@ class SpeculationRules:
         assert view.rules is not None
         minimums, predicted, size_bytes = view.probabilities_min, list[str](), 0
         ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
-        findable = self._list_findable(view) if ranked else []
+        findable = self._list_findable(view, now_s) if ranked else []
         for url, p in ranked:
             if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
                 break

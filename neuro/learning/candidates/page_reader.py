@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache import EntryMalformed, EntryMeta
-from neuro.engine.cache.http_messages import SOFT_PURGED
+from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import is_resident
@@ -55,6 +55,7 @@ class _Version:
 class _Job:
     """A document that has been passed to the parser, and the functions to call afterward."""
 
+    key: bytes
     version: _Version
     callbacks: list[Callable[[], None]] = field(default_factory=list)
 
@@ -72,11 +73,6 @@ class Links:
     def __contains__(self, key: bytes) -> bool:
         target = key.removeprefix(self._origin)
         return target.startswith(b"/") and b" " not in target and b" %b " % target in self._targets
-
-    @property
-    def count(self) -> int:
-        """The number of links."""
-        return self._targets.count(b" /")
 
     @property
     def size_bytes(self) -> int:
@@ -106,8 +102,9 @@ class PageReader:
         self._parser = parser
         self._excluded = excluded
         self._new_subresources: list[str] = []
-        self._jobs: dict[bytes, _Job] = {}  # The newest one of each key.
+        self._jobs: dict[bytes, _Job] = {}  # The newest one, by the cache key of its variant.
         self._links: OrderedDict[bytes, Links] = OrderedDict()
+        """By the cache key of the variant, least recently used first."""
         self._link_bytes = 0
 
     def classify(self, url: Url, header_lines: bytes) -> None:
@@ -128,37 +125,36 @@ class PageReader:
         if (document := self._read(url, handle)) is None:
             return
         url.needs_parsing &= not was_served
-        version = _Version(hash(document), handle, was_served)
-        if (links := self._links.get(url.key)) and links.version.digest == version.digest:
+        key, version = self._find_key(handle), _Version(hash(document), handle, was_served)
+        if (links := self._links.get(key)) and links.version.digest == version.digest:
             links.version.handle = handle
             # The counts know the subresources of a popular page that has not changed.
             if links.version.was_served and url.visits >= KNOWN_VISITS:
                 return
-        previous = self._jobs.get(url.key)
+        previous = self._jobs.get(key)
         if previous is not None and previous.version.digest == version.digest:
             previous.version.handle = handle
             previous.version.was_served |= was_served
         elif may_queue:
-            job = self._jobs[url.key] = _Job(version, previous.callbacks if previous else [])
+            job = self._jobs[key] = _Job(key, version, previous.callbacks if previous else [])
             finish = partial(self._finish, url, job, is_html=document.is_html)
             self._parser.submit(self._objects.name_site(url.key), document, finish)
 
-    def call_when_parsed(self, url: Url, callback: Callable[[], None]) -> bool:
+    def call_when_parsed(self, handle: int, callback: Callable[[], None]) -> bool:
         """Call a function when parsing ends or fails. Returns False if it is not in progress."""
-        if (job := self._jobs.get(url.key)) is not None:
+        if (job := self._jobs.get(self._find_key(handle))) is not None:
             job.callbacks.append(callback)
         return job is not None
 
-    def get_links(self, page: Url) -> Links | None:
-        """Return the links of a page, or None unless they are from an object that is still cached.
+    def get_links(self, handle: int) -> Links | None:
+        """Return the links of exactly this cached object, or None if they are not known.
 
-        A page that was edited, purged or withdrawn therefore loses its links at once.
+        Those of another variant or of an earlier version could name an unlisted page.
         """
-        if (links := self._links.get(page.key)) is None or not self._is_cached(
-            links.version.handle
-        ):
+        links = self._links.get(key := self._find_key(handle))
+        if links is None or links.version.handle != handle:
             return None
-        self._links.move_to_end(page.key)
+        self._links.move_to_end(key)
         return links
 
     def pop_new_subresources(self) -> list[str]:
@@ -169,20 +165,15 @@ class PageReader:
     def forget(self, prefixes: tuple[bytes, ...]) -> None:
         """Remove what is remembered about the URLs with these prefixes."""
         self.sequences.forget(tuple(prefix.decode("latin-1") for prefix in prefixes))
-        for key in [key for key in self._links if key.startswith(prefixes)]:
+        for key in [key for key in self._links if primary_of(key).startswith(prefixes)]:
             self._drop_links(key)
 
-    def _is_cached(self, handle: int) -> bool:
-        if (pinned := self._slab.pin(handle)) is None:
-            return False
-        # Only a lookup applies the purges of tags and prefixes.
-        current = self._slab.acquire(pinned.key, touch=False)
+    def _find_key(self, handle: int) -> bytes:
+        if not handle or (pinned := self._slab.pin(handle)) is None:
+            return b""
+        key = pinned.key
         pinned.release()
-        if current is None:
-            return False
-        is_current = current.handle == handle and not current.flags & SOFT_PURGED
-        current.release()
-        return is_current
+        return key
 
     def _read(self, url: Url, handle: int) -> Document | None:
         if (pinned := self._slab.pin(handle)) is None:
@@ -208,14 +199,14 @@ class PageReader:
             pinned.release()
 
     def _finish(self, url: Url, job: _Job, found: References | None, *, is_html: bool) -> None:
-        if self._jobs.get(url.key) is not job:
+        if self._jobs.get(job.key) is not job:
             return  # A newer version has taken over the callbacks.
-        del self._jobs[url.key]
+        del self._jobs[job.key]
         if found is None:
             url.needs_parsing = True
         elif self._objects.find(url.key) is url:  # It may have been erased.
             if is_html:
-                self._set_links(url, found.links, job.version)
+                self._set_links(url, found.links, job)
                 self._add_subresources(url, found.subresources, was_served=job.version.was_served)
             for chain in found.chains if job.version.was_served else ():
                 self.sequences.add_chain(chain)
@@ -231,13 +222,13 @@ class PageReader:
             if is_allowed and key != page.key:
                 self._new_subresources.append(subresource)
 
-    def _set_links(self, page: Url, urls: list[str], version: _Version) -> None:
+    def _set_links(self, page: Url, urls: list[str], job: _Job) -> None:
         # A link is used as it is written. An ignored parameter might make it an action.
         keys = [key for url in urls if (key := url.encode("latin-1")) != page.key]
         self._urls.set_links(page, [self._slab.hash(key)[0] for key in keys])
-        self._drop_links(page.key)
-        self._links[page.key] = links = Links(page.key, keys, version)
-        self._link_bytes += len(page.key) + links.size_bytes
+        self._drop_links(job.key)
+        self._links[job.key] = links = Links(page.key, keys, job.version)
+        self._link_bytes += len(job.key) + links.size_bytes
         while self._link_bytes > LINK_MEMORY_SHARE * self._urls.bytes_max:
             self._drop_links(next(iter(self._links)))
 

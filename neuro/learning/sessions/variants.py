@@ -38,7 +38,7 @@ _DEVICE_AGENTS: Final = {b"mobile": b"NeuroCache (Mobile)", b"tablet": b"NeuroCa
 """User agents from which the engine derives each device class (zig/src/rules/cache_key.zig)."""
 _CREDENTIAL: Final = re.compile(rb"auth|token|key|secret|session|passw|signature|jwt|x-user")
 _OF_BROWSER: Final = re.compile(
-    rb"accept(-.+)?|sec-.+|user-agent|host|origin|upgrade-insecure-requests|x-forwarded-proto|"
+    rb"accept(-.+)?|sec-.+|user-agent|host|upgrade-insecure-requests|x-forwarded-(proto|host)|"
     + re.escape(DEVICE_HEADER)
 )
 _SET_BY_NODE: Final = (b"host", b"via", b"cdn-loop")

@@ -94,6 +94,18 @@ def test_a_page_of_many_tags_is_read_only_so_far() -> None:
     assert find_subresources(PAGE, [], late) == []
 
 
+@pytest.mark.parametrize(
+    "html",
+    [
+        "<a href=https://example.org/b>",
+        "<base href=https://example.org><a href=b>",
+        "<map><area href=/b></map>",
+    ],
+)
+def test_link_has_the_scheme_of_its_page(html: str) -> None:
+    assert parse_page(PAGE, html.encode()).links == ["http://example.org/b"]
+
+
 def test_links_are_distinct_and_limited() -> None:
     html = "".join(f"<a href=/{n}#top></a><a href='../{n}'></a>" for n in range(2 * LINKS_MAX))
     links = parse_page(PAGE, html.encode()).links

@@ -364,7 +364,7 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
         stored = edge.slab.acquire(KEY)
         pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=False)
         assert await edge.service.prediction.parser.wait_until_idle(60)
-        assert pages.get_links(predictor.objects.find(KEY)) is not None
+        assert pages.get_links(stored.handle) is not None
         assert pop_new() == []
         pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=True)
         assert await edge.service.prediction.parser.wait_until_idle(60)

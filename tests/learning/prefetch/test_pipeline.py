@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import time
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,7 +19,7 @@ from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
-from neuro.learning.sessions.variants import find_selecting_headers
+from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
 from neuro.purge.log import LocalPurgeLog
 from tests.support.edge import poll_until
 from tests.support.models import make_model
@@ -179,7 +180,8 @@ async def test_prediction_uses_the_visitors_own_variant(
         origin.gives(path, b"page", *PAGE, b"Vary: " + vary)
     first, second = ({name: value} for value in values)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE + rules)) as edge:
-        await view(edge, 50, "/")
+        for headers in (first, second):
+            await view(edge, 50, "/", **headers)
         for address in range(1, 9):
             await view(edge, address, "/a", "/b", **first)
         assert await view(edge, 10, "/a", **first) == ["/b"]
@@ -276,6 +278,9 @@ async def test_links_of_a_withdrawn_page_are_not_used(origin: Any, start_edge: A
             assert "/draft" not in (await browser.client.get("/.neurocache/next/%2Fa")).text
 
 
+STAFF = BROWSER_HEADERS.without(b"accept-encoding").extend(
+    [(b"Accept-Language", b"staff"), (b"Accept-Encoding", b"gzip, deflate, br, zstd")]
+)
 UNLISTED = ("/s/Qx7mK2pL9vRt4Zw", "/about?chosen=1")
 
 
@@ -327,11 +332,40 @@ async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
     log.close()
 
 
+async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(
+    origin: Any, start_edge: Any
+) -> None:
+    @origin.on(b"/")
+    async def respond(request: Any) -> None:
+        html = b"<a href=/draft>" if request.get(b"accept-language") == b"staff" else b"page"
+        await request.respond(
+            html, PAGE[0], b"Cache-Control: max-age=300", b"Vary: Accept-Language"
+        )
+
+    for path in (b"/a", b"/draft"):
+        origin.gives(path, b"page", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 9):
+            await view(edge, address, "/a", "/draft")
+        for language in ("en", "staff"):
+            await view(edge, 10, "/", Accept_Language=language)
+        assert await view(edge, 11, "/a", Accept_Language="staff") == ["/draft"]
+        assert await view(edge, 12, "/a", Accept_Language="en") == []
+        speculation = edge.service.prediction.speculation
+        home = speculation._cached.find(b"http://site.test/", STAFF, time.time())
+        pinned = edge.slab.pin(home)
+        pinned.refresh(1, 2, 0, 0)
+        pinned.release()
+        speculation.forget_pages()
+        assert await view(edge, 13, "/a", Accept_Language="staff") == []
+
+
 async def test_parser_worker_starts_with_the_first_page_view(origin: Any, start_edge: Any) -> None:
     origin.gives(b"/a.js", b"<a href=/b>", PAGE[1])
     origin.gives(b"/a", b"<a href=/b>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         describe = edge.service.prediction.describe
+        await edge.get(b"/a", b"User-Agent: kube-probe/1.30")
         await edge.get(b"/a.js", AGENT)
         await poll_until(lambda: describe()["requests"]["learned"])
         assert describe()["parsing"]["worker_starts"] == 0

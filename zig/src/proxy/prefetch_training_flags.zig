@@ -43,7 +43,7 @@ pub fn flagsOfDispatched(exchange: *Exchange, request: *const Request) u8 {
 }
 
 /// Classify a client by User-Agent. It is a bot if the header is missing, contains a typical word
-/// or contains a URL.
+/// of a crawler or a health check, or contains a URL.
 fn classifyClient(request: *const Request) Client.Kind {
     if (!request.has(.user_agent)) return .bot;
     const agent = request.value(.user_agent);
@@ -52,7 +52,8 @@ fn classifyClient(request: *const Request) Client.Kind {
             'b', 'B' => &.{"bot"},
             'c', 'C' => &.{"crawl"},
             's', 'S' => &.{ "spider", "slurp" },
-            'h', 'H' => &.{ "http:", "https:" },
+            'h', 'H' => &.{ "http:", "https:", "health" },
+            'p', 'P' => &.{"probe"},
             else => continue,
         };
         for (words) |word| {
