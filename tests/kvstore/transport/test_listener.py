@@ -52,9 +52,13 @@ async def test_unauthenticated_datagrams_get_limited_cpu_time(
     await tls_net.member(1)
     monkeypatch.setattr(quic, "thread_time", lambda: 0.01 * len(parsed))
     monkeypatch.setattr(quic, "monotonic", lambda: len(parsed) * (connection_count == 1))
-    monkeypatch.setattr(
-        QuicConnection, "receive_datagram", lambda _, data, *__, **___: parsed.append(data)
-    )
+    receive_datagram = QuicConnection.receive_datagram
+
+    def count(connection: Any, data: bytes, address: Any, now: float) -> None:
+        parsed.append(data)
+        receive_datagram(connection, data, address, now)
+
+    monkeypatch.setattr(QuicConnection, "receive_datagram", count)
     for number in range(100):
         name = (number % connection_count).to_bytes(8)
         header = b"\xc1\0\0\0\1\x08%b\x08%b\0\x44\x00" % (name, name)

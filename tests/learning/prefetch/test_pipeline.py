@@ -180,7 +180,7 @@ async def test_prediction_uses_the_visitors_own_variant(
         origin.gives(path, b"page", *PAGE, b"Vary: " + vary)
     first, second = ({name: value} for value in values)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE + rules)) as edge:
-        for headers in (first, second):
+        for headers in ({}, first, second):
             await view(edge, 50, "/", **headers)
         for address in range(1, 9):
             await view(edge, address, "/a", "/b", **first)
