@@ -51,7 +51,7 @@ AREAS = {
     "neuro/telemetry": "operations/telemetry operations/admin",
     "neuro/testbed": "operations/testbed",
     "neuro/tls": "operations/tls",
-    "neuro/util": "operations/util operations/server",
+    "neuro/util": "operations/util operations/server engine/images engine/parsing",
     "packaging": "distribution",
     "pyproject.toml": "distribution",
     "setup.py": "distribution",

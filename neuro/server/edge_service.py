@@ -329,13 +329,14 @@ class EdgeService:
         if self._bridge is None:
             self._settings = settings  # Applied by `start`.
             return
+        # After a crash, the file must not lack a restriction under which responses were stored.
+        await asyncio.to_thread(self._site_id_file.save, table.ids)
         self._install(settings, table)
         for _ in table.open_gradually():
             await asyncio.sleep(0)
         self._release_unused(self.sites.open())
         while not self._engine.are_sites_settled():
             await asyncio.sleep(_SETTLE_POLL_S)
-        await asyncio.to_thread(self._site_id_file.save, table.ids)
 
     async def check(self, settings: EdgeSettings) -> None:
         """Validate settings without applying them, raising the same errors as `reload`.

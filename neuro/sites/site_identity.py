@@ -19,7 +19,7 @@ from collections import defaultdict
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.config.sites.conditions import RequestRule
+from neuro.config.sites.conditions import Conditions
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.sites.cache_rules_hash import list_non_default_settings
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from neuro.config.sites.conditions import RequestRule
     from neuro.config.sites.schema import SiteConfig
 
 _log = logging.getLogger(__name__)
@@ -34,7 +35,9 @@ _log = logging.getLogger(__name__)
 FILE_NAME: Final = "site-ids.json"
 _ID_MAX: Final = (1 << 32) - 1
 """The engine reserves 0 for the objects of no site."""
-_CONDITIONS: Final = {item.name for item in dataclasses.fields(RequestRule)} - {"path"}
+_CLIENT_LISTS: Final = frozenset({"networks", "countries", "asns", "user_agents"})
+"""Conditions that list clients. Like an allowlist, they change without making a path public."""
+_CONDITIONS: Final = {item.name for item in dataclasses.fields(Conditions)} - _CLIENT_LISTS
 
 
 class SiteIdentity(NamedTuple):
@@ -122,18 +125,26 @@ def _pair(
 
 
 def _list_restrictions(site: SiteConfig) -> Iterator[str]:
+    denying = (*site.access, *(rule for rule in site.client if rule.action == "deny"))
     rules: dict[str, Iterable[RequestRule]] = {
         "password": (rule for rule in site.access if rule.password_file),
         "allow": (rule for rule in site.access if rule.allow),
-        "exception": (rule for rule in (*site.access, *site.client) if rule.unless),
+        "exception": (rule for rule in denying if rule.unless and not _is_blocklist(rule)),
         "forward_auth": (rule for rule in site.forward_auth if rule.cache),
     }
     for kind, matching in rules.items():
         for rule in matching:
-            conditions = list_non_default_settings(rule, _CONDITIONS)
+            conditions = [
+                list_non_default_settings(rule, _CONDITIONS - {"path"}),
+                *(list_non_default_settings(each, _CONDITIONS) for each in rule.unless),
+            ]
             yield from (_hash((kind, path, conditions)) for path in rule.path)
     for path in site.signed.paths:
         yield _hash(("signed", path, list_non_default_settings(site.signed, ("when", "unless"))))
+
+
+def _is_blocklist(rule: RequestRule) -> bool:
+    return any(getattr(rule, name) for name in _CLIENT_LISTS)
 
 
 def _hash(value: object) -> str:

@@ -33,6 +33,7 @@ from tests.support.waiting import DEADLINE_S
 LOGIN = b"Authorization: Basic c3RhZmY6YS1sb25nLXBhc3N3b3Jk"
 PASSWORD = 'access.password_file = "password"'
 ALLOW = 'access.allow = ["127.0.0.0/8"]'
+BLOCKLIST = 'client = [{ networks = [%s], unless.path = ["/contact"] }]'
 
 
 def site(hosts: str, origins: str = "a", rules: str = "") -> str:
@@ -126,6 +127,10 @@ TAKEOVERS = {
     "renamed": (site("site.test", "a", 'name = "one"'), site("site.test", "a", 'name = "two"')),
     "no password": (site("site.test", "a", PASSWORD), OWN),
     "no allowlist": (site("site.test", "a", ALLOW), OWN),
+    "password with an exempt path": (
+        site("site.test", "a", f'{PASSWORD}\naccess.unless.path = ["/open"]'),
+        site("site.test", "a", f'{PASSWORD}\naccess.unless.path = ["/open", "/page"]'),
+    ),
     "password for less": (
         site("site.test", "a", PASSWORD),
         site("site.test", "a", f'{PASSWORD}\naccess.path = ["/admin/*"]'),
@@ -158,6 +163,15 @@ EDITS = {
     "allowlist changed": (
         site("site.test", "a", ALLOW),
         site("site.test", "a", 'access.allow = ["127.0.0.1", "10.0.0.0/8"]'),
+    ),
+    "blocklist with an exception grown": (
+        site("site.test", "a", BLOCKLIST % '"192.0.2.1"'),
+        site("site.test", "a", BLOCKLIST % '"192.0.2.1", "192.0.2.2"'),
+    ),
+    "blocklist with an exception removed": (site("site.test", "a", BLOCKLIST % '"::2"'), OWN),
+    "exempt network added": (
+        site("site.test", "a", f'{PASSWORD}\naccess.unless.networks = ["::2"]'),
+        site("site.test", "a", f'{PASSWORD}\naccess.unless.networks = ["::2", "::3"]'),
     ),
     "client unblocked": (site("site.test", "a", 'access.deny = ["192.0.2.1"]'), OWN),
 }

@@ -61,21 +61,31 @@ _log = logging.getLogger("neuro.kvstore.transport")
 
 
 class _Server(QuicServer):
-    """Drops the datagrams of unauthenticated senders beyond their share of the event loop."""
+    """Drops the datagrams of unauthenticated senders beyond their share of the event loop.
 
-    _repaid_s = 0.0  # When the share will have paid for all work so far.
+    The hosts of known members have a second share, so that a flood does not keep them out.
+    """
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._member_hosts: dict[NodeId, str] = {}
+        self._repaid_s = {False: 0.0, True: 0.0}  # When each share will have paid for its work.
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
         assert isinstance(data, bytes)
         if not 0 < len(data) <= RECEIVED_BYTES_MAX:
             return
         connection = self._protocols.get(data[1 : 1 + self._configuration.connection_id_length])
-        if not is_long_header(data[0]) and connection and cast("MemberConnection", connection).peer:
+        if not is_long_header(data[0]) and (peer := getattr(connection, "peer", 0)):
+            self._member_hosts[peer] = addr[0]
             super().datagram_received(data, addr)
-        elif self._repaid_s < monotonic() + HANDSHAKE_BURST_S / HANDSHAKE_SHARE:
-            started_s, begun_s = thread_time(), max(self._repaid_s, monotonic())
+            return
+        is_known = addr[0] in self._member_hosts.values()
+        begun_s = max(self._repaid_s[is_known], now_s := monotonic())
+        if begun_s < now_s + HANDSHAKE_BURST_S / HANDSHAKE_SHARE:
+            started_s = thread_time()
             super().datagram_received(data, addr)
-            self._repaid_s = begun_s + (thread_time() - started_s) / HANDSHAKE_SHARE
+            self._repaid_s[is_known] = begun_s + (thread_time() - started_s) / HANDSHAKE_SHARE
 
 
 class QuicChannelFactory:

@@ -22,6 +22,7 @@ from tests.engine.overload.overloaded_edge import (
     open_overloaded_site,
 )
 from tests.support.edge import poll_until
+from tests.support.loop_meter import Meter
 from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import ScriptedOrigin
 
@@ -130,6 +131,22 @@ async def test_shed_request_is_not_a_node_or_revision_error(site: OverloadedSite
     rates = read_counters(site.edge.service.stats(), {}).rates
     assert dict(zip(RATE_COLUMNS[1:], rates, strict=False))["errors"] == 1
     assert Counts.from_stats(site.edge.service.stats()) == Counts(requests=1, failures=1)
+
+
+async def test_queue_is_reviewed_in_time_slices_while_it_changes(
+    site: OverloadedSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.fill()
+    tasks = [
+        await site.wait_until_queued(site.start_request(b"/page?%d" % number, b"Cookie: sid=1"))
+        for number in range(8)
+    ]
+    (meter := Meter(monkeypatch)).watch(site.controller, "reprioritize")
+    await poll_until(lambda: meter.calls.total() > 0)
+    tasks.pop().cancel()
+    assert await meter.find_longest_run(3 * len(tasks)) == 1
+    await site.serve_all(*tasks)
+    assert {task.result().status for task in tasks} == {200}
 
 
 async def test_queue_admits_by_priority(site: OverloadedSite) -> None:

@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from neuro.admin import server
+from neuro.admin.lazy_app import LazyApp
 from neuro.engine.event_dispatcher import POLL_COUNT
 from neuro.learning.pipeline import STEP_RECORDS
-from neuro.util import tasks
 from tests.support.admin_node import run_admin
 from tests.support.edge import poll_until, run_edge
+from tests.support.loop_meter import Meter
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import read_site
 
@@ -28,34 +28,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 COUNT = 100
-
-
-class Meter:
-    """Counts the calls of one function in each iteration of the event loop."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.calls = Counter[int]()
-        self._monkeypatch = monkeypatch
-        self._iteration = 0
-        monkeypatch.setattr(tasks, "thread_time", lambda: 2 * tasks.SLICE_S * self.calls.total())
-
-    def watch(self, owner: object, name: str) -> None:
-        function = getattr(owner, name)
-
-        def count(*args: Any, **options: Any) -> Any:
-            if not self.calls[self._iteration]:
-                asyncio.get_running_loop().call_soon(self._advance)
-            self.calls[self._iteration] += 1
-            return function(*args, **options)
-
-        self._monkeypatch.setattr(owner, name, count)
-
-    async def find_longest_run(self) -> int:
-        await poll_until(lambda: self.calls.total() >= COUNT)
-        return max(self.calls.values())
-
-    def _advance(self) -> None:
-        self._iteration += 1
 
 
 @pytest.fixture
@@ -91,7 +63,7 @@ async def test_burst_of_hits_is_learned_in_slices(edge: Any, meter: Meter) -> No
     meter.watch(edge.service.prediction.predictor.objects, "read")
     for connection in send_while_blocking(edge.service.port, b"/page?%d", AGENT):
         connection.close()
-    assert await meter.find_longest_run() <= STEP_RECORDS
+    assert await meter.find_longest_run(COUNT) <= STEP_RECORDS
 
 
 async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Meter) -> None:
@@ -102,7 +74,7 @@ async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Mete
     meter.watch(refresh_ahead, "examine_next")
     edge.service.prediction.scheduler._now_s = lambda: time.time() + 3_600
     edge.service.access.wake()
-    assert await meter.find_longest_run() == 1
+    assert await meter.find_longest_run(COUNT) == 1
 
 
 @pytest.mark.parametrize(("name", "run_max"), [("serve", POLL_COUNT), ("_admit", 1), ("_send", 1)])
@@ -117,10 +89,21 @@ async def test_queries_for_rules_are_served_in_slices(
     target = b"/.neurocache/next/%%2Fpage%%3F%d"
     connections = send_while_blocking(edge.service.port, target, AGENT, waits=False)
     try:
-        assert await meter.find_longest_run() <= run_max
+        assert await meter.find_longest_run(COUNT) <= run_max
     finally:
         for connection in connections:
             connection.close()
+
+
+async def test_admin_port_starts_one_request_per_iteration(tmp_path: Path, meter: Meter) -> None:
+    async with run_admin(tmp_path) as admin:
+        streams = [await asyncio.open_connection("127.0.0.1", admin.port) for _ in range(10)]
+        meter.watch(LazyApp, "_monitor")
+        for _, writer in streams:
+            writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * (COUNT // 10))
+        assert await meter.find_longest_run(COUNT) == 1
+        for _, writer in streams:
+            writer.close()
 
 
 async def test_admin_port_parses_tiny_chunks_in_slices(tmp_path: Path, meter: Meter) -> None:
@@ -132,4 +115,4 @@ async def test_admin_port_parses_tiny_chunks_in_slices(tmp_path: Path, meter: Me
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         assert (await reader.read()).count(b"HTTP/1.1 ") == 2
         writer.close()
-        assert await meter.find_longest_run() <= 2  # The first piece of a read does not wait.
+        assert await meter.find_longest_run(COUNT) <= 2  # The first piece of a read does not wait.
