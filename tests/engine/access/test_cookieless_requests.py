@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,9 @@ import pytest
 
 from neuro.config.sites.access import STRICT_BURST
 from tests.engine.access.configured_edge import open_edge
+from tests.engine.engine_driver import HOST
+from tests.engine.protocols.quic_client import QuicClient
+from tests.support.certificates import make_certificate
 from tests.support.http2_client import get_over_http2
 from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.site_toml import FRESH, read_site
@@ -99,16 +103,62 @@ async def test_sliced_file_under_the_name_of_an_icon_is_withheld(
             assert {(reply.status, reply.body) for reply in replies} == {(403, b"")}
 
 
-async def test_preflight_gets_only_a_response_without_a_body(
+@pytest.mark.parametrize("size_bytes", [0, 2, 2 * MIB])
+async def test_preflight_loses_only_its_body(
+    origin: ScriptedOrigin, tmp_path: Path, size_bytes: int
+) -> None:
+    origin.gives(b"/api", b"x" * size_bytes, HTML, b"Access-Control-Allow-Origin: *")
+    async with open_edge(tmp_path, origin.url, RULES) as edge:
+        replies = [(await get_over_http2(edge, b"/api", *PREFLIGHT, method=b"OPTIONS"))[1]]
+        client = await edge.connect()
+        for _ in range(2):  # No rest of a body may follow on the connection.
+            client.send(b"OPTIONS", b"/api", list(PREFLIGHT))
+            replies.append(await client.read())
+        client.close()
+    for reply in replies:
+        allowed = reply.get(b"access-control-allow-origin")
+        assert (reply.status, allowed, reply.body) == (200, b"*", b"")
+
+
+@pytest.mark.parametrize("caching", [FRESH, b"Cache-Control: no-store"])
+@pytest.mark.parametrize("size_bytes", [10, 2 * MIB])
+async def test_redirect_loses_only_its_body(
+    origin: ScriptedOrigin, tmp_path: Path, caching: bytes, size_bytes: int
+) -> None:
+    body, location = b"x" * size_bytes, b"Location: /static/file"
+    rules = 'challenge = [{ difficulty = 8, unless = { user_agents = ["monitor"] } }]'
+    async with open_edge(tmp_path, origin.url, rules) as edge:
+        for target in (b"/favicon.ico", b"/manifest.json"):
+            origin.gives(target, body, HTML, caching, location, status=b"301 Moved Permanently")
+            replies = [await edge.get(target), (await get_over_http2(edge, target))[1]]
+            # The cache has the whole response or none.
+            assert (await edge.get(target, b"User-Agent: monitor")).body == body
+            request_count = origin.counts[target]
+            replies += [await edge.get(target), (await get_over_http2(edge, target))[1]]
+            assert (origin.counts[target] == request_count) == (caching == FRESH)
+            outcomes = {(reply.status, reply.get(b"location"), reply.body) for reply in replies}
+            assert outcomes == {(301, b"/static/file", b"")}
+
+
+async def test_preflight_and_redirect_lose_only_their_body_over_http3(
     origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
-    origin.gives(b"/api", b"", b"Access-Control-Allow-Origin: *")
-    origin.gives(b"/page", b"page", HTML)
+    origin.gives(b"/api", b"OK", b"Access-Control-Allow-Origin: *")
+    origin.gives(b"/favicon.ico", b"Moved", HTML, FRESH, b"Location: /a", status=b"301 Moved")
+
+    def visit(port: int) -> None:
+        with contextlib.closing(QuicClient(port)) as client:
+            lines = ("origin", "https://app.test"), ("access-control-request-method", "PUT")
+            reply = client.get("/api", *lines, method="OPTIONS")
+            allowed = reply.get(b"access-control-allow-origin")
+            assert (reply.status, allowed, reply.body) == (200, b"*", b"")
+            for _ in range(2):
+                reply = client.get("/favicon.ico")
+                assert (reply.status, reply.get(b"location"), reply.body) == (301, b"/a", b"")
+
     async with open_edge(tmp_path, origin.url, RULES) as edge:
-        allowed = await edge.request(b"OPTIONS", b"/api", *PREFLIGHT)
-        withheld = await edge.request(b"OPTIONS", b"/page", *PREFLIGHT)
-    assert (allowed.status, allowed.get(b"access-control-allow-origin")) == (200, b"*")
-    assert (withheld.status, withheld.body) == (403, b"")
+        edge.service._engine.set_certificates([make_certificate(HOST)])
+        await asyncio.to_thread(visit, edge.service.port)
 
 
 async def test_only_misses_count_toward_the_limit(origin: ScriptedOrigin, tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ const Stream = @import("multiplexed_session.zig").Stream;
 const Worker = @import("thread_state.zig").Worker;
 
 const head_overhead_bytes_max = 512;
-const withheld_lines = head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++
+const refusal_lines = head_writer.never_stored ++ "Cache-Status: " ++ head_writer.cache_name ++
     "; detail=challenge\r\n";
 
 /// Execute one command and free it. Body chunks are not freed: the response takes ownership of
@@ -124,10 +124,9 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     const has_content = response.status != 204 and response.status != 304 and
         bodyLengthOf(command) != 0;
     const is_withheld = has_content and exchange.withholdsBody(command.data());
-    if (is_withheld) {
-        response.status, response.outcome = .{ 403, abi_types.Outcome.err };
-        response.length, response.object = .{ 0, 0 };
-    }
+    const is_refused = is_withheld and !exchange.cookieless.?.needsOnlyHead(response.status);
+    if (is_withheld) response.length, response.object = .{ 0, 0 };
+    if (is_refused) response.status, response.outcome = .{ 403, abi_types.Outcome.err };
     exchange.move(if (exchange.decoder.isDone()) .respond else .respond_early);
     exchange.slot.trade(&worker.loop.shared.responding);
     const access = &exchange.account.access;
@@ -147,7 +146,7 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     const is_delimited = length != abi_types.length_unknown;
     const is_chunked = !is_delimited and !is_bodiless and exchange.usesChunkedEncoding();
     if (!is_delimited and !is_bodiless and !is_chunked) exchange.closeAfter();
-    const headers = if (is_withheld) withheld_lines else command.data();
+    const headers = if (is_refused) refusal_lines else command.data();
     writeHead(worker, exchange, command, headers, length, is_chunked);
     if (is_bodiless or length == 0) {
         if (command.object) |object| worker.loop.slab.unpin(object);

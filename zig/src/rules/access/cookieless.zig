@@ -1,8 +1,8 @@
 //! The requests that browsers send without cookies, and therefore without the pass of a challenge.
 //!
 //! Any client can imitate them, so neither the request nor its path is trusted: an application may
-//! serve a page for `/index.php/icon.png`. A request of a known form is admitted, and its response
-//! is sent only if it has no body or one of the media types of that `Kind`.
+//! serve a page for `/index.php/icon.png`. A request of a known form is admitted, and the body of
+//! its response is sent only if it has one of the media types of that `Kind`.
 //!
 //! Source: HTML Standard section 4.6.7 (link type "manifest"); Fetch Standard section 4.8 (CORS
 //! preflight).
@@ -74,6 +74,11 @@ pub const Kind = enum {
             if (std.ascii.eqlIgnoreCase(each, media_type)) return true;
         }
         return false;
+    }
+
+    /// Whether a response is of use without its body, because browsers read only its head.
+    pub fn needsOnlyHead(self: Kind, status: u16) bool {
+        return self == .preflight or status / 100 == 3;
     }
 };
 
