@@ -28,6 +28,7 @@ MARKER = rb"neurocache-redirected=[0-9a-f]{42}\.site\.test"
 BROWSER = b"User-Agent: Mozilla/5.0"
 VIDEO = (b"Sec-Fetch-Mode: no-cors", b"Sec-Fetch-Dest: video", b"Sec-Fetch-Site: same-origin")
 NAVIGATION = (b"Sec-Fetch-Mode: navigate", b"Sec-Fetch-Dest: document")
+HTML = b"Content-Type: text/html"
 
 
 @contextlib.asynccontextmanager
@@ -150,7 +151,9 @@ async def test_only_known_requests_are_redirected(start_edge: Any, origin: Any) 
         (*NAVIGATION, b"Referer: https://site.test/"),
         (BROWSER, b"Referer: http://other.test/"),
     )
+    origin.gives(b"/page", b"page", FRESH, HTML)
     async with run_pair(start_edge, origin) as cluster:
+        await cluster[1].edge.get(b"/page", *NAVIGATION)
         for lines in (*redirected, *proxied):
             assert await is_redirected(cluster, origin, lines) == (lines in redirected), lines
         for directory in (b"/a|b", b"/" + b"a" * 2_048):
@@ -216,13 +219,46 @@ async def test_only_rules_that_work_on_another_host_permit_a_redirect(
 async def test_browsers_are_not_redirected_once_a_page_has_had_a_policy(
     start_edge: Any, origin: Any, policy: bytes
 ) -> None:
-    origin.gives(b"/plain", b"page", FRESH, b"Content-Type: text/html")
-    origin.gives(b"/strict", b"page", FRESH, b"Content-Type: text/html", policy)
+    origin.gives(b"/plain", b"page", FRESH, HTML)
+    origin.gives(b"/strict", b"page", FRESH, HTML, policy)
     async with run_pair(start_edge, origin) as cluster:
-        for page in (b"/plain", b"/strict"):
-            await cluster[1].edge.get(page)
-            assert await is_redirected(cluster, origin, VIDEO) == (page == b"/plain")
+        for page, expected in ((b"/plain", True), (b"/strict", False), (b"/plain", False)):
+            await cluster[1].edge.get(page, *NAVIGATION)
+            assert await is_redirected(cluster, origin, (BROWSER, *VIDEO)) == expected
         assert await is_redirected(cluster, origin)
+
+
+async def test_requests_of_pages_are_proxied_until_the_node_has_sent_a_page(
+    start_edge: Any, origin: Any
+) -> None:
+    independent = (
+        (b"User-Agent: curl/8",),
+        VIDEO,  # No browser omits both `User-Agent` and `Accept`.
+        (BROWSER, *NAVIGATION, b"Sec-Fetch-Site: none"),
+        (BROWSER, *NAVIGATION, b"Sec-Fetch-Site: cross-site"),
+    )
+    dependent = (
+        (BROWSER, *VIDEO),
+        (b"Accept: */*", *VIDEO),
+        (BROWSER, b"Referer: http://site.test/page"),
+        (BROWSER, b"Accept: text/html"),
+        (BROWSER, *NAVIGATION, b"Sec-Fetch-Site: same-origin"),
+        (BROWSER, *NAVIGATION, b"Sec-Fetch-Site: same-site"),
+    )
+    origin.gives(b"/page", b"page", FRESH, HTML, b'ETag: "1"')
+    origin.gives(b"/text", b"text", FRESH, b"Content-Type: text/plain")
+    async with run_pair(start_edge, origin) as cluster:
+        # None of these shows node 1 the policy of a page that a browser displays.
+        await cluster[2].edge.get(b"/page", *NAVIGATION)
+        await cluster[1].edge.get(b"/page", b"User-Agent: health-check")
+        await cluster[1].edge.get(b"/text", *NAVIGATION)
+        unchanged = await cluster[1].edge.get(b"/page", *NAVIGATION, b'If-None-Match: "1"')
+        assert unchanged.status == 304
+        for lines in (*independent, *dependent):
+            assert await is_redirected(cluster, origin, lines) == (lines in independent), lines
+        await cluster[1].edge.get(b"/page", *NAVIGATION)
+        for lines in dependent:
+            assert await is_redirected(cluster, origin, lines), lines
 
 
 @pytest.mark.parametrize("url", ["", "http://site.test", "https://node2.test"])

@@ -272,7 +272,7 @@ fn chooseHandling(engine: *Engine, encoded: []const u8) !Handling {
         client: peer_redirect_safety.Client,
     }, arena.allocator());
     const host = engine.sites.current.load(.monotonic).findHost(read.client.authority);
-    const has_page_policy = engine.shared.page_policies.find(host.siteId()).load(.monotonic);
+    const pages = engine.shared.page_policies.stateOf(host.siteId());
     const rules = &engine.cluster.current.load(.monotonic).view.rules;
     return rules.decide(.{
         .size_bytes = read.size_bytes,
@@ -281,7 +281,7 @@ fn chooseHandling(engine: *Engine, encoded: []const u8) !Handling {
         // A short range or a 304 costs less than a redirect.
         .can_redirect = read.response_bytes > rules.proxy_bytes_max and
             peer_redirect_safety.permitsResponse(.{ .lines = read.response_headers }) and
-            peer_redirect_safety.permitsRequest(read.client, read.public_url, has_page_policy),
+            peer_redirect_safety.permitsRequest(read.client, read.public_url, pages),
         .is_needed = read.is_far,
     });
 }

@@ -64,6 +64,8 @@ pub const Exchange = struct {
     cookieless: ?CookielessKind = null,
     /// Set if the policies of this site's pages decide about peer redirects.
     page_policy: ?*PagePolicies.Entry = null,
+    /// Whether a browser displays the response as a page. Valid only if `page_policy` is set.
+    is_navigation: bool = false,
     from_peer: peer_requests.State = .{},
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,

@@ -7,7 +7,6 @@ const peer_requests = @import("peer_requests.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const PagePolicies = @import("../rules/peer_redirect_safety.zig").PagePolicies;
 
 /// Upper bound on the lines that the engine adds to stored headers, or to those of a rule.
 pub const overhead_bytes_max = 512;
@@ -192,7 +191,9 @@ pub const Writer = struct {
                 self.confirmed,
             );
         }
-        if (exchange.page_policy) |entry| PagePolicies.observe(entry, self.buffer[0..self.length]);
+        if (exchange.page_policy) |entry| {
+            entry.observe(self.buffer[0..self.length], exchange.is_navigation);
+        }
         const peer = exchange.peer;
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it. The clients of a proxy would use

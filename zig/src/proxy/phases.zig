@@ -269,7 +269,8 @@ fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_ta
         if (host.site.flags & site_table.Flag.redirects_downloads != 0 or
             loop.sites.object_hosts.len > 0)
         {
-            exchange.page_policy = loop.shared.page_policies.find(host.siteId());
+            exchange.page_policy = loop.shared.page_policies.claim(host.siteId());
+            exchange.is_navigation = navigation_retry.isNavigation(request);
         }
     }
     // Object API keys are opaque. For a site, the key, the rules and the origin all use the

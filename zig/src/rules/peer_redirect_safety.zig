@@ -55,8 +55,8 @@ pub const Client = struct {
 };
 
 /// Whether a client would follow a redirect to `public_url`, which may be empty, and use the
-/// response. `has_page_policy` is the site's entry in `PagePolicies`.
-pub fn permitsRequest(client: Client, public_url: []const u8, has_page_policy: bool) bool {
+/// response. `pages` is what this node knows about the site's pages.
+pub fn permitsRequest(client: Client, public_url: []const u8, pages: PagePolicies.State) bool {
     const url = peer_redirect.Url.parse(public_url) orelse return false;
     // The scheme is part of a site's cache key, and a client never loses TLS.
     if (url.scheme != client.scheme and !(client.is_object_api and url.scheme == .https)) {
@@ -74,7 +74,21 @@ pub fn permitsRequest(client: Client, public_url: []const u8, has_page_policy: b
     const headers = Headers{ .lines = client.headers };
     const is_browser = headers.has("sec-fetch-mode") or
         std.mem.startsWith(u8, headers.first("user-agent") orelse "", "Mozilla/");
-    return !is_browser or (!has_page_policy and permitsBrowser(client, url.scheme));
+    if (!is_browser) return true;
+    return permitsBrowser(client, url.scheme) and switch (pages) {
+        .unknown => isIndependentOfPages(headers),
+        .without_policy => true,
+        .with_policy => false,
+    };
+}
+
+/// Whether it is certain that no page of the site has started a request. The absence of `Referer`
+/// does not show this, because a page can suppress it.
+fn isIndependentOfPages(headers: Headers) bool {
+    // Browsers add both to every request, as the Fetch Standard specifies.
+    if (!headers.has("user-agent") and !headers.has("accept")) return true;
+    const initiator = headers.first("sec-fetch-site") orelse return false;
+    return http_headers.indexOf(&.{ "none", "cross-site" }, initiator) != null;
 }
 
 fn permitsTarget(target: []const u8) bool {
@@ -114,34 +128,63 @@ fn isAbsentOr(headers: Headers, name: []const u8, values: []const []const u8) bo
     return http_headers.indexOf(values, headers.first(name) orelse return true) != null;
 }
 
-/// Records the sites that have sent a page with a policy, which may forbid its media and forms to
-/// use another origin. Sites may share an entry, and are then proxied more often.
+/// Records whether the pages of each site have a policy, which may forbid their media and forms to
+/// use another origin. A site that finds no free entry stays `unknown`.
 pub const PagePolicies = struct {
-    entries: [4096]Entry = @splat(.init(false)),
+    entries: [4096]Entry = @splat(.{}),
 
-    pub const Entry = std.atomic.Value(bool);
+    /// What this process has sent. A site only advances to a later state.
+    pub const State = enum(u8) { unknown, without_policy, with_policy };
 
+    pub const Entry = struct {
+        /// The site's ID with the highest bit set, or 0 if the entry is free.
+        key: std.atomic.Value(u64) = .init(0),
+        state: std.atomic.Value(State) = .init(.unknown),
+
+        /// Learn from a response head, with its status line.
+        pub fn observe(self: *Entry, head: []const u8, is_navigation: bool) void {
+            const state = self.state.load(.monotonic);
+            if (state == .with_policy) return;
+            const is_whole = std.mem.startsWith(u8, head, "HTTP/1.1 200");
+            if (!is_whole and !std.mem.startsWith(u8, head, "HTTP/1.1 304")) return;
+            var is_page = !is_whole;
+            var has_policy = false;
+            var lines = Lines{ .rest = (std.mem.cut(u8, head, "\r\n") orelse return)[1] };
+            while (lines.next()) |line| {
+                has_policy = has_policy or names.has(line.name);
+                if (!line.is("content-type")) continue;
+                is_page = std.ascii.findIgnoreCase(line.value, "html") != null;
+            }
+            if (!is_page) return;
+            if (has_policy) return self.state.store(.with_policy, .monotonic);
+            // A 304 may omit the policy, and a health check says nothing about the site's pages.
+            if (state == .unknown and is_whole and is_navigation) {
+                _ = self.state.cmpxchgStrong(.unknown, .without_policy, .monotonic, .monotonic);
+            }
+        }
+    };
+
+    const probes_max = 16;
     const names = http_headers.staticNames(&.{
         "content-security-policy", "cross-origin-embedder-policy",
     });
 
-    pub fn find(self: *PagePolicies, site_id: u64) *Entry {
-        return &self.entries[@intCast(site_id % self.entries.len)];
+    /// Return a site's entry, which is created on first use, or null if there is no room.
+    pub fn claim(self: *PagePolicies, site_id: u64) ?*Entry {
+        const key = site_id | 1 << 63;
+        for (0..probes_max) |probe| {
+            const entry = &self.entries[@intCast((key +% probe) % self.entries.len)];
+            var owner = entry.key.load(.monotonic);
+            if (owner == 0) {
+                owner = entry.key.cmpxchgStrong(0, key, .monotonic, .monotonic) orelse key;
+            }
+            if (owner == key) return entry;
+        }
+        return null;
     }
 
-    /// Set `entry` if a response head, with its status line, is that of a page with a policy.
-    pub fn observe(entry: *Entry, head: []const u8) void {
-        if (entry.load(.monotonic)) return;
-        var is_page = std.mem.startsWith(u8, head, "HTTP/1.1 304");
-        if (!is_page and !std.mem.startsWith(u8, head, "HTTP/1.1 200")) return;
-        var has_policy = false;
-        var lines = Lines{ .rest = (std.mem.cut(u8, head, "\r\n") orelse return)[1] };
-        while (lines.next()) |line| {
-            has_policy = has_policy or names.has(line.name);
-            if (!line.is("content-type")) continue;
-            is_page = std.ascii.findIgnoreCase(line.value, "html") != null;
-        }
-        if (is_page and has_policy) entry.store(true, .monotonic);
+    pub fn stateOf(self: *PagePolicies, site_id: u64) State {
+        return (self.claim(site_id) orelse return .unknown).state.load(.monotonic);
     }
 };
 
@@ -275,9 +318,9 @@ test "a peer redirect keeps the scheme, leaves the host, and never repeats" {
         .is_relayed = false,
         .is_object_api = false,
     };
-    try std.testing.expect(permitsRequest(plain, public_url, false));
+    try std.testing.expect(permitsRequest(plain, public_url, .without_policy));
     for ([_][]const u8{ "", "http://node2.example", "https://site.example:443" }) |url| {
-        try std.testing.expect(!permitsRequest(plain, url, false));
+        try std.testing.expect(!permitsRequest(plain, url, .without_policy));
     }
     inline for (.{
         .{ "scheme", .http },
@@ -287,11 +330,23 @@ test "a peer redirect keeps the scheme, leaves the host, and never repeats" {
     }) |change| {
         var client = plain;
         @field(client, change[0]) = change[1];
-        try std.testing.expect(!permitsRequest(client, public_url, false));
+        try std.testing.expect(!permitsRequest(client, public_url, .without_policy));
     }
     var upload = plain;
     upload.is_object_api = true;
-    try std.testing.expect(!permitsRequest(upload, "http://node2.example", false));
+    try std.testing.expect(!permitsRequest(upload, "http://node2.example", .without_policy));
     upload.scheme = .http;
-    try std.testing.expect(permitsRequest(upload, public_url, false));
+    try std.testing.expect(permitsRequest(upload, public_url, .without_policy));
+}
+
+test "a site never gets the page state of another site" {
+    var policies = PagePolicies{};
+    const page = "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n";
+    for (0..PagePolicies.probes_max + 1) |index| {
+        const site_id = index * policies.entries.len;
+        try std.testing.expectEqual(.unknown, policies.stateOf(site_id));
+        const entry = policies.claim(site_id) orelse continue;
+        entry.observe(page, true);
+        try std.testing.expectEqual(.without_policy, policies.stateOf(site_id));
+    }
 }

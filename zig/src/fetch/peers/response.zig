@@ -481,7 +481,7 @@ fn canRedirect(input: *const Input, scratch: *Scratch, copy: *const Copy) Error!
         if (!std.mem.eql(u8, name, "accept-encoding")) return false;
     }
     const site_id = snapshot.table.findHost(sent.authority.slice()).siteId();
-    const has_page_policy = input.loop().shared.page_policies.find(site_id).load(.monotonic);
+    const pages = input.loop().shared.page_policies.stateOf(site_id);
     return peer_redirect_safety.permitsRequest(.{
         .scheme = sent.scheme,
         .authority = sent.authority.slice(),
@@ -490,7 +490,7 @@ fn canRedirect(input: *const Input, scratch: *Scratch, copy: *const Copy) Error!
         .has_session_cookie = sent.has_session_cookie,
         .is_relayed = input.event.event.flags & abi_types.EventFlag.relayed != 0,
         .is_object_api = false,
-    }, copy.offer.public_url, has_page_policy);
+    }, copy.offer.public_url, pages);
 }
 
 // ---------------------------------------------------------------- verification
