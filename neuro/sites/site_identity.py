@@ -38,6 +38,7 @@ _ID_MAX: Final = (1 << 32) - 1
 _CLIENT_LISTS: Final = frozenset({"networks", "countries", "asns", "user_agents"})
 """Conditions that list clients. Like an allowlist, they change without making a path public."""
 _CONDITIONS: Final = {item.name for item in dataclasses.fields(Conditions)} - _CLIENT_LISTS
+_CLIENT_CONDITIONS: Final = (_CONDITIONS | _CLIENT_LISTS) - {"path", "methods", "scheme"}
 
 
 class SiteIdentity(NamedTuple):
@@ -49,12 +50,17 @@ class SiteIdentity(NamedTuple):
     origins: tuple[str, ...]
     restrictions: tuple[str, ...]
     """A hash of each path and condition that admits only some clients, without the credentials."""
+    may_reject: bool
+    """Whether any rule can turn some clients away, even if it is not a known restriction."""
 
     @classmethod
     def of(cls, site: SiteConfig) -> SiteIdentity:
         origins = site.origins or [origin for route in site.route for origin in route.origins]
-        urls = tuple(sorted({origin.url for origin in origins}))
-        return cls(site.name, site.hosts, urls, tuple(sorted(set(_list_restrictions(site)))))
+        urls = tuple(sorted({f"{each.url} {site.origin_host or ''}".strip() for each in origins}))
+        restrictions = tuple(sorted(set(_list_restrictions(site))))
+        responders = any(map(_selects_clients, (*site.respond, *site.redirect)))
+        may_reject = bool(restrictions or responders or site.access or site.client)
+        return cls(site.name, site.hosts, urls, restrictions, may_reject)
 
     @property
     def digest(self) -> bytes:
@@ -85,7 +91,7 @@ def _may_inherit(old: SiteIdentity, new: SiteIdentity) -> bool:
 
     A node that was down cannot tell an edit from a removal followed by an addition.
     """
-    if not old.restrictions:
+    if not old.may_reject:
         return True
     return set(old.restrictions) <= set(new.restrictions) and _shares_origin(old, new)
 
@@ -113,8 +119,7 @@ def _pair(
             )
             if old.name == new.name and not is_moved:
                 is_nested = set(old.hosts) <= set(new.hosts) or set(new.hosts) <= set(old.hosts)
-                has_same_title = old.hosts[0] == new.hosts[0]
-                scores[old, new] = (_shares_origin(old, new), is_nested, has_same_title)
+                scores[old, new] = (_shares_origin(old, new), is_nested)
     rivals = defaultdict(list)
     for pair, score in scores.items():
         for site in pair:
@@ -125,11 +130,21 @@ def _pair(
 
 
 def _list_restrictions(site: SiteConfig) -> Iterator[str]:
-    denying = (*site.access, *(rule for rule in site.client if rule.action == "deny"))
+    denying = [rule for rule in site.client if rule.action == "deny"]
+    has_exemption = any(rule.action == "allow" for rule in site.client)
+    exceptions = [
+        *(rule for rule in site.access if rule.unless),
+        *(rule for rule in denying if rule.unless or has_exemption),
+        *(
+            rule
+            for rule in (*site.respond, *site.redirect)
+            if any(map(_selects_clients, rule.unless))
+        ),
+    ]
     rules: dict[str, Iterable[RequestRule]] = {
         "password": (rule for rule in site.access if rule.password_file),
         "allow": (rule for rule in site.access if rule.allow),
-        "exception": (rule for rule in denying if rule.unless and not _is_blocklist(rule)),
+        "exception": (rule for rule in exceptions if not _is_blocklist(rule)),
         "forward_auth": (rule for rule in site.forward_auth if rule.cache),
     }
     for kind, matching in rules.items():
@@ -144,7 +159,15 @@ def _list_restrictions(site: SiteConfig) -> Iterator[str]:
 
 
 def _is_blocklist(rule: RequestRule) -> bool:
-    return any(getattr(rule, name) for name in _CLIENT_LISTS)
+    """Whether a rule applies only to listed clients. A list may also stand for all of them."""
+    lists_all = "*" in rule.user_agents or any(not each.prefixlen for each in rule.networks)
+    return not lists_all and any(getattr(rule, name) for name in _CLIENT_LISTS)
+
+
+def _selects_clients(conditions: Conditions) -> bool:
+    """Whether a rule or its exceptions can treat two clients of one URL differently."""
+    is_own = any(getattr(conditions, name) for name in _CLIENT_CONDITIONS)
+    return is_own or any(map(_selects_clients, getattr(conditions, "unless", ())))
 
 
 def _hash(value: object) -> str:
@@ -164,8 +187,10 @@ class SiteIdFile:
             return {}
         try:
             self._saved = {
-                SiteIdentity(name, *map(tuple, lists)): number
-                for number, name, *lists in json.loads(self._path.read_bytes())
+                SiteIdentity(name, tuple(hosts), tuple(origins), tuple(rules), may_reject): number
+                for number, name, hosts, origins, rules, may_reject in json.loads(
+                    self._path.read_bytes()
+                )
                 if isinstance(number, int) and 0 < number <= _ID_MAX
             }
         except FileNotFoundError:

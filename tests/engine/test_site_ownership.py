@@ -34,6 +34,15 @@ LOGIN = b"Authorization: Basic c3RhZmY6YS1sb25nLXBhc3N3b3Jk"
 PASSWORD = 'access.password_file = "password"'
 ALLOW = 'access.allow = ["127.0.0.0/8"]'
 BLOCKLIST = 'client = [{ networks = [%s], unless.path = ["/contact"] }]'
+LOCAL = 'unless.networks = ["127.0.0.0/8"]'
+OTHER_ALLOWLISTS = {
+    "allow before deny": 'client = [{ action = "allow", networks = ["127.0.0.0/8"] }, '
+    '{ networks = ["0.0.0.0/0"] }]',
+    "deny of all networks": f'client = [{{ networks = ["0.0.0.0/0"], {LOCAL} }}]',
+    "deny of all agents": f'client = [{{ user_agents = ["*"], {LOCAL} }}]',
+    "fixed response": f'respond = [{{ path = ["/*"], status = 403, {LOCAL} }}]',
+    "login redirect": f'redirect = [{{ path = "/*", to = "https://login.test/", {LOCAL} }}]',
+}
 
 
 def site(hosts: str, origins: str = "a", rules: str = "") -> str:
@@ -131,6 +140,20 @@ TAKEOVERS = {
         site("site.test", "a", f'{PASSWORD}\naccess.unless.path = ["/open"]'),
         site("site.test", "a", f'{PASSWORD}\naccess.unless.path = ["/open", "/page"]'),
     ),
+    **{
+        f"no {name}, origin {origin}": (site("site.test", "a", rules), site("site.test", origin))
+        for name, rules in OTHER_ALLOWLISTS.items()
+        for origin in "ab"
+    },
+    "long blocklist with another origin": (
+        site("site.test", "a", 'access.deny = ["0.0.0.0/2", "128.0.0.0/1"]'),
+        site("site.test", "b"),
+    ),
+    "merged as the first host": (
+        site("site.test", "a", 'origin_host = "one"') + site("y.test", "a", 'origin_host = "two"'),
+        site("site.test y.test", "a", 'origin_host = "two"'),
+    ),
+    "merged with a new origin": (OWN + site("y.test", "b"), site("site.test y.test", "c")),
     "password for less": (
         site("site.test", "a", PASSWORD),
         site("site.test", "a", f'{PASSWORD}\naccess.path = ["/admin/*"]'),
