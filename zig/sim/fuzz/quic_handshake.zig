@@ -125,7 +125,7 @@ fn secretSetter(comptime field: []const u8) @FieldType(c.SSL_QUIC_METHOD, "set_r
             const cipher: quic_keys.Cipher = switch (c.SSL_CIPHER_get_protocol_id(suite)) {
                 0x1301 => .aes_128_gcm,
                 0x1303 => .chacha20_poly1305,
-                else => |id| world.fail("the fuzzer lacks the cipher suite {x}", .{id}),
+                else => return 0, // The ClientHello was damaged.
             };
             const keys = Keys.init(cipher, secret[0..32].*);
             @field(handshakeOf(ssl), field).set(@fromBackingInt(@intCast(level)), keys);
