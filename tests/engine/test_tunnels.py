@@ -101,7 +101,6 @@ def test_a_slow_reader_holds_the_other_end_back_and_loses_nothing(
     thread.join(WAIT_S)
 
 
-@pytest.mark.needs("openssl")
 @pytest.mark.parametrize("early_bytes", [1, 20_000, 70_000])
 def test_no_tls_record_waits_for_a_later_one(
     certificate: tuple[Path, Path], early_bytes: int

@@ -138,21 +138,6 @@ def make_chain(directory: Path, *options: str) -> tuple[Path, Path, Path]:
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    folder = tmp_path_factory.mktemp("tls")
-    certificate, key = folder / "certificate.pem", folder / "key.pem"
-    command = [
-        "openssl",
-        "req",
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-        "-nodes",
-        "-days",
-        "2",
-    ]
-    command += ["-subj", "/CN=origin", "-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost"]
-    command += ["-keyout", str(key), "-out", str(certificate)]
-    subprocess.run(command, check=True, capture_output=True, timeout=60)
-    return certificate, key
+    """A self-signed certificate for 127.0.0.1 and localhost, and its key."""
+    folder, own = tmp_path_factory.mktemp("tls"), issue("origin", names=("127.0.0.1", "localhost"))
+    return write(folder / "certificate.pem", own.pem), write(folder / "key.pem", own.key_pem())

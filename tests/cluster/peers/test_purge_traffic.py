@@ -69,6 +69,7 @@ def test_burst_of_purges_has_no_failure(cluster: Cluster) -> None:
     wait_until(lambda: read_shared(cluster, 1)["purge_position"] >= before + 1_200, "all purges")
 
 
+@pytest.mark.slow
 def test_unrelated_purges_do_not_disable_sharing(cluster: Cluster, origin: RecordingOrigin) -> None:
     done, paths = threading.Event(), [f"/shared/{number}" for number in range(60)]
 

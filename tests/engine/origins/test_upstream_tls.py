@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 __all__ = ["certificate"]  # A fixture.
 
-pytestmark = [pytest.mark.needs("openssl"), pytest.mark.usefixtures("engine")]
+pytestmark = pytest.mark.usefixtures("engine")
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000)
 ROOT = issue("root", is_authority=True)
 
@@ -212,6 +212,7 @@ async def test_a_reset_behind_the_last_bytes_is_no_end_of_a_body(
             pass
 
 
+@pytest.mark.needs("openssl")
 @pytest.mark.parametrize(
     ("ca_options", "leaf_options", "cipher", "is_accepted"),
     [
@@ -314,6 +315,7 @@ async def test_engine_and_python_clients_use_one_system_store(
                         (await asyncio.to_thread(get, url)).close()
 
 
+@pytest.mark.needs("openssl")
 async def test_ca_with_name_constraints_is_not_trusted_as_an_origin(tmp_path: Path) -> None:
     root, _, key = make_chain(tmp_path, f"{P256} -addext nameConstraints=permitted;DNS:other.test")
     async with run_origin(make_context(root, key)) as url:

@@ -162,7 +162,6 @@ async def test_connections_get_the_drain_period_and_a_close_frame(site: Edge, ch
             assert (client.close_code, await chat.closed.get()) == (1_001, 1_001)
 
 
-@pytest.mark.needs("openssl")
 async def test_an_origin_behind_tls_is_reached_the_same_way(
     certificate: tuple[Path, Path],
     start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]],
