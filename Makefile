@@ -220,6 +220,8 @@ $(BYTECODE_STAMP): $(TOOLS_STAMP) | native test-torch
 		$(PYTHON) -m pytest --collect-only -m "not extended" >/dev/null || true; wait
 	@touch $@
 
+# These tests wait for a larger share of their time than the extended ones.
+test-python: TEST_PROCESSES = 4
 test-python: tools
 	@$(PYTEST) -m "not extended" $(PYTEST_ARGS)
 

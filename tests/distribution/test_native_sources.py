@@ -219,6 +219,7 @@ def test_unsupported_system_library_is_an_error(monkeypatch: pytest.MonkeyPatch)
         sources.resolve_all()
 
 
+@pytest.mark.slow
 def test_update_takes_the_latest_release_from_the_configured_index(served: Path) -> None:
     sources.LOCK.write_text(f'{sources.LOCK.read_text()}python_package = "demo"\n')
     links = {"2.9": "", "2.10": "", "2.11": "data-yanked", "3.0rc1": ""}

@@ -185,6 +185,7 @@ def test_range_of_a_huge_file_is_not_more_than_that_for_the_origin(target: Targe
     assert sent[other] < 64 * MIB
 
 
+@pytest.mark.slow
 def test_stampede_on_a_cold_url_is_one_request(target: Target) -> None:
     """Attack 45: every client gets every byte."""
     path = target.fresh_path("stampede")
@@ -209,6 +210,7 @@ def test_stampede_on_a_cold_url_is_one_request(target: Target) -> None:
     assert target.origin.count(path) == 1
 
 
+@pytest.mark.slow
 def test_clients_that_leave_a_stampede_do_not_affect_others(target: Target) -> None:
     """Attack 45: this holds even if the client that started the fetch leaves."""
     path = target.fresh_path("leaving")

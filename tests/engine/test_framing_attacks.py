@@ -106,6 +106,7 @@ def _with_field(line: bytes) -> bytes:
     return b"GET /a HTTP/1.1\r\n" + HOST + line + b"\r\n\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "data",
     [

@@ -291,6 +291,7 @@ def test_ipv6_clients_are_served() -> None:
         assert (event.peer_address, event.peer_is_loopback) == ("::1", True)
 
 
+@pytest.mark.slow
 def test_thousands_of_connections_over_several_threads() -> None:
     with EngineDriver(thread_count=3, connections_max=4096) as driver:
         body = driver.put("/a", os.urandom(3000))

@@ -224,7 +224,6 @@ COOKIE_VALUES = st.sampled_from(
 COOKIES = st.lists(st.tuples(COOKIE_NAMES, COOKIE_VALUES), max_size=4)
 
 
-@pytest.mark.slow
 def test_session_cookie_detection_matches_python() -> None:
     patterns = ["a", "ab*", "abc", "*", "_g*"]
     lists = [names for count in range(3) for names in combinations(patterns, count)]
@@ -354,6 +353,7 @@ def test_idle_threads_pick_up_every_table() -> None:
             install(driver, table(hosts=("a.test",) if index % 2 else ("*",)))
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.text("ab/*", min_size=1, max_size=8).filter(lambda text: text.count("*") < 5),

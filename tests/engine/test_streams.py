@@ -35,7 +35,6 @@ def test_slow_reader_gets_exact_bytes_while_its_object_is_replaced_and_evicted()
         assert bytes(received) == body
 
 
-@pytest.mark.slow
 def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
     """Each body repeats its own key, so a single foreign byte is detected."""
     sizes = [10, 5_000, 20_000, 150_000, 1_200_000]

@@ -135,6 +135,7 @@ def test_request_directives_reach_the_origin_if_enabled(driver: EngineDriver) ->
         assert client.read_response().body == b"origin: /a"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_hits_match_the_general_reply_builder(seed: int) -> None:
     chance = random.Random(seed)

@@ -118,6 +118,7 @@ async def test_unshareable_requests_are_relayed(isolated: PeerCluster, origin: A
     assert (await edge.get(b"/a", b"Range: bytes=1-2")).body == b"el"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 2_000_000])
 async def test_relayed_post_invalidates_both_nodes(
     isolated: PeerCluster, origin: Any, size: int
@@ -168,6 +169,7 @@ async def test_websocket_is_relayed(isolated: PeerCluster, origin: Any) -> None:
             assert await client.reader.readexactly(4) == b"PING"
 
 
+@pytest.mark.slow
 async def test_relay_that_lags_on_purges_bypasses_its_cache(
     isolated: PeerCluster, origin: Any
 ) -> None:

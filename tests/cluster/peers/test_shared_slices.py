@@ -98,6 +98,7 @@ async def test_seeks_and_suffixes_fetch_each_slice_once(cluster: PeerCluster, vi
         assert member.sent["wrong"] == member.sent["failed"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [
@@ -260,6 +261,7 @@ async def test_downloads_continue_from_the_origin_when_the_owner_fails(
     assert not any((value or b"").startswith(b"bytes=0-") for value in video.ranges)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [(), (b"Range: bytes=0-",)])
 @pytest.mark.parametrize(("begun", "uses_owner"), [(2 * MIB, True), (3 * MIB + SLICE, False)])
 async def test_download_resumes_at_the_owner_only_within_its_storage_limit(

@@ -72,6 +72,7 @@ async def test_a_node_that_has_just_heard_of_others_does_not_fetch_their_keys(
         assert origin.counts[target] == 1
 
 
+@pytest.mark.slow
 async def test_previous_owners_are_skipped_once_they_stop_helping(
     start_edge: Any, origin: Any
 ) -> None:

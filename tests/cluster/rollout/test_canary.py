@@ -50,6 +50,7 @@ def read_text(group: Cluster) -> str:
     return str(call_config_api(group, 1, "revision")["text"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [(), ("--dry-run",)])
 @pytest.mark.parametrize("is_tls", [False, True])
 def test_an_unreachable_new_origin_is_rejected(

@@ -108,6 +108,7 @@ def test_shrinking_keeps_the_uploads(path: str, memory_mib: int) -> None:
     verify(open_slab(path, 40), uploads, responses)
 
 
+@pytest.mark.slow
 def test_shrinking_keeps_what_pending_purges_depend_on(path: str) -> None:
     def read_generation(slab: Slab) -> int:
         found = slab.acquire(b"cache:/2")

@@ -29,6 +29,7 @@ def driver(path: str) -> Iterator[EngineDriver]:
         yield running
 
 
+@pytest.mark.slow
 def test_many_clients_at_once_get_their_bytes_from_the_disk_threads(driver: EngineDriver) -> None:
     bodies = put_on_disk(driver, *LENGTHS * 6)
     clients = [(driver.client(), name) for name in bodies for _ in range(2)]

@@ -88,6 +88,7 @@ async def test_range_request_reads_the_fill(origin: ScriptedOrigin) -> None:
         assert (await finish_reading(*first), origin.counts[b"/a"]) == (BODY, 1)
 
 
+@pytest.mark.slow
 @FRAMINGS
 @pytest.mark.parametrize("cause", ["url", "prefix", "tag", "method", "other-tag"])
 async def test_fill_is_discarded_only_by_a_matching_invalidation(
@@ -116,6 +117,7 @@ async def test_fill_is_discarded_only_by_a_matching_invalidation(
     log.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", ["", COMPRESSION], ids=["plain", "compressed"])
 async def test_first_client_gets_a_body_that_outgrows_the_cache(
     origin: ScriptedOrigin, rules: str

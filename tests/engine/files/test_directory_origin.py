@@ -204,7 +204,6 @@ def test_missing_directory_is_reported_without_a_request(tmp_path: Path) -> None
         wait_until(lambda: "no_origin" in str(node.get_json("/readyz")), "a warning", poll_s=0.2)
 
 
-@pytest.mark.slow
 def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
     def poll() -> None:
         while (response := node.get("/uncached"))[2] != b"third":

@@ -33,6 +33,7 @@ def make_site(url: str) -> SiteConfig:
     return SiteConfig(hosts=("*",), origins=(OriginEntry(url),), images=IMAGES)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
 async def test_cluster_converts_each_variant_once(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
@@ -99,6 +100,7 @@ async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
         assert edge.service.stats()["image_results"]["busy"] == 1
 
 
+@pytest.mark.slow
 async def test_original_is_complete_if_it_turns_out_too_large(start_edge: Any, origin: Any) -> None:
     original = PHOTO + bytes(IMAGE_BYTES_MAX)
 

@@ -259,6 +259,7 @@ def test_requests_stay_collapsed_during_a_slow_conversion(site: ImageSite) -> No
     assert [each.target for each in site.origin.requests].count(b"/uploads/slow.jpg") == 1
 
 
+@pytest.mark.slow
 def test_worker_that_hangs_is_replaced(site: ImageSite) -> None:
     site.get("/uploads/before.jpg")
     os.kill(worker := site.worker_pid, signal.SIGSTOP)

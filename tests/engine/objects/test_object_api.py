@@ -182,6 +182,7 @@ def make_digest(algorithm: str, body: bytes) -> bytes:
     return b"%b=:%b:" % (algorithm.encode(), base64.b64encode(digest))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "status"),
     [

@@ -349,6 +349,7 @@ async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
     assert len(origin.requests) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "is_stored"),
     [

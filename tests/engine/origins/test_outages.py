@@ -43,6 +43,7 @@ async def test_misses_get_new_connections_while_python_is_blocked(
             assert stats["connects"] == 21
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("evidence", ["request", "health check"])
 async def test_stale_responses_do_not_wait_for_a_hung_origin(
     origin: ScriptedOrigin, evidence: str

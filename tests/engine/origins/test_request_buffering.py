@@ -157,6 +157,7 @@ def test_small_body_of_a_streamed_kind_gets_a_length(header: bytes) -> None:
         assert b"Content-Length: 3" in proxy.accept()[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "header",
     [b"Content-Type: video/mp2t", b"Content-Type: application/stream+json", b"Upload-Offset: 0"],

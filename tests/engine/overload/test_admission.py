@@ -184,6 +184,7 @@ async def test_hits_bypass_the_queue_and_stale_is_served_instead_of_shedding(
     assert (await site.response_after(site.browse(b"/old"), 1)).body == b"old"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "target", "lines"),
     [
@@ -213,6 +214,7 @@ async def test_priority_requests_never_get_the_waiting_page(
         assert await site.serve_all(prioritized, pending) == [b"exempt", b"regular"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [

@@ -377,6 +377,7 @@ def test_queue_cookie_is_valid_for_a_day_on_nodes_with_its_key() -> None:
     assert there.find_age_s(ticket) is None
 
 
+@pytest.mark.slow
 def test_surge_neither_creates_nor_evicts_returning_clients() -> None:
     def respond(*clients: int, is_quiet: bool) -> None:
         records = b"".join(RECORD.pack(0, b"", each, 0, 0, 0, 200, 0, 0, 0) for each in clients)

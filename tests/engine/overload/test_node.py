@@ -78,6 +78,7 @@ async def test_node_that_starts_during_a_surge_detects_and_reports_it(
     assert any("origin overloaded" in line["event"] for line in node.log())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections_max", [8_192, 32], ids=["direct slots", "queued slots"])
 async def test_time_in_which_the_node_does_not_run_is_not_origin_latency(
     origin: ScriptedOrigin, tmp_path: Path, connections_max: int

@@ -256,6 +256,7 @@ def test_a_cancelled_request_ends_for_python_too(driver: EngineDriver) -> None:
     assert client.fetch("/a").body == b"hello"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("directive", [b"max-age=600", b"no-store"])
 @pytest.mark.parametrize("size", [0, 4, 200_000])
 def test_truncated_response_arrives_as_far_as_it_came_and_resets_its_stream_alone(

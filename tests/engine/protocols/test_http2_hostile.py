@@ -209,7 +209,6 @@ def test_a_compressed_bomb_is_rejected(driver: EngineDriver) -> None:
 FIELDS = dict(request_headers())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "headers",
     [

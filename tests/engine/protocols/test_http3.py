@@ -271,6 +271,7 @@ def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicC
     assert client.read(stream).body == b"thanks"
 
 
+@pytest.mark.slow
 def test_unread_response_blocks_python(driver: EngineDriver, client: QuicClient) -> None:
     stream = client.begin("/cache/long")
     request = next_request(driver, client)

@@ -122,6 +122,7 @@ def say_oversized(client: QuicClient, epoch: Epoch, kind: int) -> None:
     client.quic._crypto_streams[epoch].sender._buffer[:4] = bytes((kind, 0xFF, 0xFF, 0xFF))
 
 
+@pytest.mark.slow
 def test_oversized_tls_message_is_rejected_before_its_end(driver: EngineDriver) -> None:
     with closing(QuicClient(driver.engine.port)) as client:
         say_oversized(client, Epoch.HANDSHAKE, FINISHED)

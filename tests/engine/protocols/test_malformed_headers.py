@@ -253,6 +253,7 @@ TOO_MANY_ITEMS: dict[str, tuple[Request, int]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TOO_MANY_ITEMS)
 def test_too_many_items_are_rejected_by_every_protocol(driver: EngineDriver, name: str) -> None:
     request, status = TOO_MANY_ITEMS[name]

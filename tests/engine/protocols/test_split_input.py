@@ -252,6 +252,7 @@ def run_http2(driver: EngineDriver, name: str, pieces: list[bytes]) -> str:
         return "served" if response.body == b"hello" else repr(response)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HTTP2_SESSIONS)
 def test_http2_result_is_the_same_for_single_bytes(driver: EngineDriver, name: str) -> None:
     data, expected = HTTP2_SESSIONS[name]

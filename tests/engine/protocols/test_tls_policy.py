@@ -65,6 +65,7 @@ def test_certificate_follows_the_name_and_defaults_to_the_first(
         assert visit(transport, port, name=name).certificate == OTHER.chain_pem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", [Transport.TLS12, Transport.QUIC])
 @pytest.mark.parametrize("order", [1, -1])
 def test_rsa_is_used_only_for_clients_without_ecdsa(

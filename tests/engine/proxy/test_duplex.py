@@ -84,6 +84,7 @@ async def test_echo_is_streamed_incrementally(edge: Any, origin: Any, is_chunked
     assert (await edge.get(b"/next")).body == b"next"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reset", [False, True])
 @pytest.mark.parametrize("piece_count", [1, 20])
 async def test_a_client_that_leaves_ends_both_sides(
@@ -186,6 +187,7 @@ async def test_client_that_sends_before_reading_gets_the_early_response(
     assert (reply.status, reply.body) == (413, b"too large")
 
 
+@pytest.mark.slow
 async def test_final_response_instead_of_continue_is_not_aborted(
     start_edge: Any, origin: Any
 ) -> None:

@@ -21,6 +21,7 @@ WAIT_S = 30
 QUIET = replace(CALM, between_bytes_ms=100)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
 @pytest.mark.parametrize("node_count", [1, 2])
 @pytest.mark.parametrize(

@@ -239,6 +239,7 @@ async def test_dead_origin_is_a_502_while_hits_continue(edge: Any, origin: Any) 
     assert (await edge.get(b"/hit")).body == b"still here"
 
 
+@pytest.mark.slow
 async def test_large_uncacheable_body_passes_at_the_readers_pace(edge: Any, origin: Any) -> None:
     total, sent = 192 * MIB, 0
     block = b"z" * 65_536
@@ -383,6 +384,7 @@ async def test_thousand_clients_on_a_cold_url_cause_one_request(
 # -- Invalid origin headers promptly give a response or a 502, and the node keeps running.
 
 
+@pytest.mark.slow
 async def test_odd_heads_are_served_or_a_502_and_never_a_500(edge: Any, origin: Any) -> None:
     """A failure prints the response headers."""
     chance = random.Random(1)

@@ -470,6 +470,7 @@ async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any)
 # -- Without explicit freshness, a client's request for revalidation is honored.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stated", "wish", "is_requested"),
     [

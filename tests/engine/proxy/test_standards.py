@@ -31,6 +31,7 @@ async def test_9110_15_2_an_interim_response_is_passed_on_and_the_final_one_stor
     assert (second.informed, origin.counts[b"/i"]) == ([], 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "is_reused"),
     [
@@ -168,6 +169,7 @@ def digest_line(name: bytes, body: bytes, algorithm: str = "sha-256") -> bytes:
     return name + b": %b=:%b:" % (algorithm.encode(), base64.b64encode(value))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [b"Content-Digest", b"Repr-Digest"])
 @pytest.mark.parametrize("algorithm", ["sha-256", "sha-512"])
 async def test_9530_content_with_the_stated_digest_is_stored(

@@ -110,6 +110,7 @@ async def test_object_revalidated_during_a_pending_purge_is_purged(
 LONG_PATH = "/a/" + "x" * 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_revalidation", [False, True], ids=["200", "304"])
 @pytest.mark.parametrize("is_soft", [False, True], ids=["hard", "soft"])
 async def test_only_a_matching_purge_during_a_fetch_prevents_storing(

@@ -59,6 +59,7 @@ def contains(reply: Reply, text: bytes) -> bool:
     return any(text in part for part in (reply.body, *(value for _, value in reply.lines)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("condition", "matching", "other"), CONDITIONS)
 @pytest.mark.parametrize("is_negated", [False, True])
 async def test_a_condition_selects_the_same_requests_in_every_rule(
@@ -85,6 +86,7 @@ async def test_a_condition_selects_the_same_requests_in_every_rule(
                 assert contains(reply, mark) == (request is selected), (kind, request, reply)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rule",
     [

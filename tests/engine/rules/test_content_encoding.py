@@ -70,6 +70,7 @@ async def test_concurrent_browsers_share_one_origin_fetch(
     assert origin.counts[b"/page"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [(b"zstd", b"br", b"gzip"), (b"gzip", b"deflate")])
 async def test_each_client_gets_an_accepted_encoding_in_any_order(
     edge: Any, origin: Any, known: tuple[bytes, ...]

@@ -88,6 +88,7 @@ async def test_override_cannot_affect_a_cached_response(origin: ScriptedOrigin) 
         assert re.search(rb"hit; ttl=8\d{4}", (await edge.get(b"/a")).cache_status)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "status"),
     [

@@ -72,6 +72,7 @@ async def check_all_orders(*edges: Any) -> None:
                 assert (reply.get(b"accept-ranges"), reply.body) == (b"bytes", BODY), (first, lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slice_bytes", [4096, 1 << 20])
 @pytest.mark.parametrize("control", [FRESH, b"Cache-Control: no-cache", b"Cache-Control: private"])
 @pytest.mark.parametrize("encodings", [(), ("zstd",), ("gzip",)])

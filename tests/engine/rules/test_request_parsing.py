@@ -64,6 +64,7 @@ def test_redirect_target(path: str, to: str, target: bytes, expected: bytes | No
     assert find_location(path, to, target) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "target", "cookie", "count"),
     [

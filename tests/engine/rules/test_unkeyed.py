@@ -265,6 +265,7 @@ async def test_requests_with_equal_unkeyed_headers_collapse(
     assert origin.counts[b"/a"] <= 4  # two markers may be made at once, and one wins
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

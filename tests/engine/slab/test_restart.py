@@ -96,7 +96,6 @@ def test_a_second_process_is_rejected_while_the_first_lives(path: str) -> None:
     open_slab(path).close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("previous", "offset", "value"),
     [

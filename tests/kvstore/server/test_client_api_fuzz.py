@@ -165,6 +165,7 @@ async def settle(wire: Wire, count: int) -> None:
             await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize("encoding", ["msgpack", "json"])
 async def test_every_well_formed_frame_gets_one_response_or_a_stream(
@@ -190,6 +191,7 @@ async def test_every_well_formed_frame_gets_one_response_or_a_stream(
     await connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 async def test_corrupt_bytes_end_the_connection_and_no_more(
     seed: int, caplog: pytest.LogCaptureFixture

@@ -38,6 +38,7 @@ def rows_of(machine: KvStateMachine, revision: int = 0) -> dict[str, tuple[Any, 
         after = page.items[-1][0]
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(COMMANDS, max_size=40))
 def test_state_machine_matches_the_reference(commands: list[tuple[Any, ...]]) -> None:
@@ -146,6 +147,7 @@ def test_arguments_of_any_kind_are_rejected_or_obeyed(op: int, arguments: list[A
     assert list(restored.snapshot()) == list(machine.snapshot())
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(st.text(min_size=1, max_size=3), max_size=60), st.text(max_size=2), st.text(max_size=3)

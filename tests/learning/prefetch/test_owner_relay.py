@@ -122,6 +122,7 @@ async def test_malformed_messages_are_rejected(origin: ScriptedOrigin) -> None:
 _SCALARS = st.none() | st.floats() | st.integers(-1, 2**63) | st.text(max_size=3) | st.just(KEY)
 
 
+@pytest.mark.slow
 @given(st.binary() | st.recursive(_SCALARS, st.lists, max_leaves=12).map(msgpack.packb))
 def test_decoding_raises_only_value_error(data: bytes) -> None:
     with contextlib.suppress(ValueError):

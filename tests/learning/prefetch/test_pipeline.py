@@ -209,6 +209,7 @@ async def test_hand_rule_predicts_while_cpu_time_is_scarce(
     assert (state["next"]["model_share"], state["cpu"]["is_scarce"]) == (0, True)
 
 
+@pytest.mark.slow
 async def test_unused_prefetches_exhaust_only_their_visitors_budget(
     origin: Any, start_edge: Any
 ) -> None:

@@ -228,6 +228,7 @@ async def test_speculation_causes_no_errors_and_uses_no_miss_limit(
     assert [reply.status for reply in replies] == [300, 200, 429]
 
 
+@pytest.mark.slow
 async def test_each_node_of_a_cluster_hints_and_declines(origin: Any, start_edge: Any) -> None:
     origin.gives(b"/page", b"<script src=/a.js></script>", HTML, CACHED)
     async with run_cluster(
@@ -309,6 +310,7 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
         assert await get_hints(edge, 3) == hints
 
 
+@pytest.mark.slow
 async def test_flood_of_one_client_is_served_without_python(origin: Any, edge: Any) -> None:
     await cache_linked_pages(origin, edge)
     started_s, before = time.monotonic(), edge.count("slow_path")

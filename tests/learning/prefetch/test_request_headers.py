@@ -45,6 +45,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
     assert "access patterns learned from 2 of 7 requests\n  1 had a session cookie" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("coding", ["gzip", "br", "zstd"])
 async def test_subresources_of_a_compressed_page_are_prefetched_with_browser_headers(
     origin: Any, start_edge: Any, until: Any, coding: str

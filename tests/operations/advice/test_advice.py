@@ -173,6 +173,7 @@ def test_only_public_assets_get_a_rule(node: ServedNode, site: str) -> None:
     assert request(node.edge, "GET", FILES[3], headers={"Host": site})[2] == b"anonymous"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "cause"), CAUSES.items())
 def test_pages_that_cannot_be_shared_get_a_cause(node: ServedNode, path: str, cause: str) -> None:
     visit(node, cause, [path], "_ga={n}", 22)

@@ -256,6 +256,7 @@ def test_init_file_is_valid_commented_and_uncommented(tmp_path: Path) -> None:
     assert set(differing) <= {"origin.url", "log.access_file"}, "these have no default"
 
 
+@pytest.mark.slow
 def test_config_init_keeps_the_sites_of_the_running_node(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

@@ -248,6 +248,7 @@ async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
     assert hows["freshness_lifetime"] == "a TTL rule of the site"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "said", "requested"),
     [

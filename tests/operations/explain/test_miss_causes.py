@@ -32,6 +32,7 @@ async def get_logged(edge: Any, *headers: bytes) -> Any:
         return log.read_entries(1)[0] | {"combined": log.read_lines(1)[0]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "sent", "received", "cause", "setting"),
     [

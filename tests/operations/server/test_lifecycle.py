@@ -171,7 +171,6 @@ def test_a_bad_configuration_never_starts_a_node(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["neurocache.toml"]
 
 
-@pytest.mark.slow
 def test_public_listener_requires_the_insecure_flag(tmp_path: Path) -> None:
     result = run_program(tmp_path, "serve", "--edge", "0.0.0.0:0")
     assert result.returncode == 2

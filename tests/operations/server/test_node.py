@@ -92,6 +92,7 @@ def test_the_second_request_is_a_hit_that_the_metrics_count(
     assert metric(node, "neurocache_build_info", version=neuro.__version__) == 1
 
 
+@pytest.mark.slow
 def test_readiness_and_health_are_good(node: ServedNode) -> None:
     assert node.get("/healthz", admin=True)[0] == 200
     assert node.get_json("/readyz") == (200, {"ready": True, "reasons": []})

@@ -160,6 +160,7 @@ def site(shared_site: Site) -> Iterator[Site]:
 
 
 # Paths that start with a dot are served by Python.
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "chunked", ".plain", ".chunked"])
 def test_origin_is_released_before_the_client_reads(site: Site, kind: str) -> None:
     with site.send(path := f"/{kind}/{LARGE}") as client:
@@ -216,6 +217,7 @@ def test_first_reader_does_not_set_the_speed_of_a_fill(site: Site, kind: str) ->
         assert_body(read_body(first), LARGE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["cacheable-chunked", ".cacheable-chunked"])
 def test_slow_first_reader_gets_a_body_that_outgrows_the_cache(site: Site, kind: str) -> None:
     with site.send(path := f"/{kind}/{20 * MIB}") as client:
@@ -223,6 +225,7 @@ def test_slow_first_reader_gets_a_body_that_outgrows_the_cache(site: Site, kind:
         assert_body(read_body(client), 20 * MIB)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3 * MIB, BODY_BYTES_MAX + MIB])
 def test_upload_is_received_before_the_origin_is_contacted(site: Site, size: int) -> None:
     with site.send(path := f"/up/{size}", FORM, f"Content-Length: {size}", method="POST") as client:

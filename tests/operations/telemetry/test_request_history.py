@@ -132,6 +132,7 @@ def test_full_disk_pauses_the_history_and_fails_no_request(tmp_path: Path) -> No
         wait_until(lambda: read_total(node) == (5, []), "the counts in the file")
 
 
+@pytest.mark.slow
 def test_disabling_the_history_deletes_the_samples_and_keeps_counting(tmp_path: Path) -> None:
     with running_origin() as origin:
         for total, setting in enumerate(("log.history=true", "log.history=false"), 1):

@@ -88,6 +88,7 @@ def test_a_clock_that_was_far_ahead_or_behind_moves_no_other_count(tmp_path: Pat
         assert sums == [0, 3, 3, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["SITES_MAX", "UNSAVED_ROWS_MAX", "file"])
 def test_sites_that_do_not_fit_count_as_others_and_the_busiest_stay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str

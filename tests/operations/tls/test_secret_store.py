@@ -12,7 +12,7 @@ import pytest
 from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.metadata import limits
 from neuro.cluster.secrets import replicated_store
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.secrets.local_store import DIRECTORY_NAME, LocalSecretStore
 from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
 from neuro.config import load_config
 from neuro.tls.acme_challenges import AcmeFailed, ChallengeResponses
@@ -57,7 +57,7 @@ async def test_an_account_has_a_place_forevery_server(tmp_path: Path, server: st
 
 def test_only_the_owner_can_read_a_local_secret(tmp_path: Path) -> None:
     asyncio.run(LocalSecretStore(tmp_path).put(CERTIFICATE, b"key"))
-    (directory,) = tmp_path.iterdir()
+    directory = tmp_path / DIRECTORY_NAME
     modes = [path.stat().st_mode & 0o777 for path in (directory, directory / CERTIFICATE)]
     assert modes == [0o700, 0o600]
 

@@ -146,7 +146,6 @@ async def test_download_continues_when_a_slice_is_evicted(
     await poll_until(lambda: player.edge.slab.stats()["objects_live"] == 1 + len(keys))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_changed", [False, True])
 async def test_download_of_a_removed_file_continues_only_in_its_version(
     origin: ScriptedOrigin, player: Player, has_changed: bool

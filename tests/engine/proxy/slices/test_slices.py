@@ -145,6 +145,7 @@ async def test_a_changed_representation_is_never_mixed_with_the_old(origin: Any,
     assert (await edge.get(b"/clip", b"Range: bytes=0-9")).body == video.body[:10]
 
 
+@pytest.mark.slow
 async def test_a_change_on_the_way_concerns_the_next_client(origin: Any, edge: Any) -> None:
     video = Video(origin, 200 * SLICE)
     first = video.body
