@@ -6,18 +6,13 @@ import os
 import subprocess
 from pathlib import Path
 
-import zig_build
+from bench.compiler import find_c_compiler
 
 
 def build_library(source: Path, directory: Path) -> Path:
-    """Compile a C file into a shared library in `directory`, and return the library.
-
-    The compiler and its target are those of the extensions, so `make test` needs no other one.
-    """
+    """Compile a C file into a shared library in `directory`, and return the library."""
     library = directory / f"{source.stem}.so"
-    compiler = [str(zig_build.find_zig()), "cc", "-target", zig_build.zig_target()]
-    options = ["-mcpu=baseline", "-O2", "-shared", "-fPIC", "-o", str(library), str(source)]
-    subprocess.run([*compiler, *options], env=zig_build.zig_environment(), check=True)
+    subprocess.run([*find_c_compiler(), "-shared", "-fPIC", "-o", library, source], check=True)
     return library
 
 

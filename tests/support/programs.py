@@ -27,6 +27,7 @@ BASE_PROGRAMS = frozenset(
         *("prlimit", "setsid", "sh", "uname"),  # Essential packages of Debian.
         *("curl", "git", "make", "nm"),  # The README's prerequisites.
         *("etcd", "etcdctl"),  # Unpacked into the build directory.
+        "cc",  # Optional: `find_c_compiler` falls back to Zig.
     )
 )
 """The system programs that `make test` may use. Any other moves a test to `make test-all`."""
