@@ -16,7 +16,7 @@ import single_binary
 
 from tests.support.repository import ROOT
 
-LOCK, MANIFEST = ".neurocache-lock", ".neurocache-manifest"
+LOCK, MANIFEST, MARKER = ".neurocache-lock", ".neurocache-manifest", ".neurocache-unpacked"
 SCRIPT = """#!/bin/sh
 echo "$$ $NEUROCACHE_PROGRAM $*"
 [ "$1" = wait ] && exec sleep 60
@@ -179,6 +179,33 @@ def test_intact_files_are_not_written_again(program: Path, tmp_path: Path) -> No
     assert (build / "neurocache").samefile(tmp_path / "second name")
 
 
+@pytest.mark.parametrize("deleted", [(), (MARKER,), (MARKER, MANIFEST, "link")])
+def test_lost_marker_and_permission_are_restored(
+    program: Path, folder: Path, tmp_path: Path, deleted: tuple[str, ...]
+) -> None:
+    assert run(program, tmp_path)[0] == 7
+    (build,) = builds(tmp_path)
+    for name in deleted:
+        (build / name).unlink()
+    if not deleted:
+        (build / "neurocache").chmod(0o644)
+    assert run(program, tmp_path)[0] == 7
+    assert ((build / MARKER).read_text(), read_tree(build)) == (build.name, read_tree(folder))
+
+
+def test_foreign_directory_with_the_name_of_the_build_is_refused(
+    program: Path, tmp_path: Path
+) -> None:
+    assert run(program, tmp_path)[0] == 7
+    (build,) = builds(tmp_path)
+    shutil.rmtree(build)
+    build.mkdir()
+    (build / "notes").touch()
+    status, _, error = run(program, tmp_path)
+    assert (status, f"{build}: it has files that are not part" in error) == (1, True)
+    assert list(build.iterdir()) == [build / "notes"]
+
+
 def test_other_contents_of_the_cache_directory_are_kept(program: Path, tmp_path: Path) -> None:
     assert run(program, tmp_path / "other")[0] == 7
     (build,) = builds(tmp_path / "other")
@@ -249,6 +276,24 @@ def test_builds_live_side_by_side_and_old_ones_go(
 
 
 NEEDS_MOUNT = pytest.mark.root, pytest.mark.needs("mount")
+
+
+@pytest.mark.root
+@pytest.mark.needs("mount")
+def test_cleanup_does_not_cross_a_bind_mount(program: Path, tmp_path: Path) -> None:
+    (mine := tmp_path / "mine").mkdir()
+    (mine / "file").touch()
+    old = tmp_path / "cache" / ("0" * 32)
+    (old / "mounted").mkdir(parents=True)
+    (old / MARKER).write_text(old.name)
+    if subprocess.run(["mount", "--bind", mine, old / "mounted"], check=False).returncode:
+        pytest.skip("nothing can be mounted here")
+    try:
+        assert run(program, old.parent, "remove-unused")[0] == 0
+    finally:
+        subprocess.run(["umount", "-l", old / "mounted"], check=True)
+    assert run(program, old.parent, "remove-unused")[0] == 0
+    assert ((mine / "file").exists(), old.exists()) == (True, False)
 
 
 @pytest.mark.parametrize(

@@ -23,16 +23,26 @@ pub const Part = struct { fd: c_int, offset: u64, size: u64, id: [32]u8 };
 ///
 /// With `keeps_files`, entries that exist with the right size stay as they are.
 pub fn unpack(part: Part, directory: c_int, keeps_files: bool) Error!void {
+    const writer = manifest.Writer.begin(directory) orelse return Error.Unwritable;
+    var reader = Reader{ .directory = directory, .keeps_files = keeps_files, .manifest = writer };
+    try read(part, &reader);
+    if (!writer.commit()) return Error.Unwritable;
+}
+
+/// Return how many of an archive's top-level names exist in `directory`. Nothing is written.
+pub fn countPresent(part: Part, directory: c_int) Error!usize {
+    var reader: Reader = .{ .directory = directory, .keeps_files = true, .manifest = null };
+    try read(part, &reader);
+    return reader.present_count;
+}
+
+fn read(part: Part, reader: *Reader) Error!void {
     const context = c.ZSTD_createDCtx() orelse return Error.Damaged;
+    defer _ = c.ZSTD_freeDCtx(context);
     const buffer = struct {
         var packed_bytes: [256 << 10]u8 = undefined;
         /// Larger writes create larger folios, of which the kernel may map more than is used.
         var plain: [64 << 10]u8 = undefined;
-    };
-    var reader: Reader = .{
-        .directory = directory,
-        .keeps_files = keeps_files,
-        .manifest = manifest.Writer.begin(directory) orelse return Error.Unwritable,
     };
     var taken: u64 = 0;
     var hint: usize = 1; // 0 once a frame and its checksum are complete.
@@ -59,13 +69,14 @@ pub fn unpack(part: Part, directory: c_int, keeps_files: bool) Error!void {
         }
     }
     if (hint != 0 or !reader.has_ended) return Error.Damaged;
-    if (!reader.manifest.commit()) return Error.Unwritable;
 }
 
 const Reader = struct {
     directory: c_int,
     keeps_files: bool,
-    manifest: manifest.Writer,
+    /// Null if the reader only counts.
+    manifest: ?manifest.Writer,
+    present_count: usize = 0,
     header: [block_bytes]u8 = undefined,
     header_bytes: usize = 0,
     path: libc.Path = undefined,
@@ -114,11 +125,18 @@ const Reader = struct {
         const entry: manifest.Entry = .{
             .kind = std.enums.fromInt(@FieldType(manifest.Entry, "kind"), self.header[156]) orelse
                 return Error.Damaged,
+            .mode = @intCast(try octal(self.header[100..108]) & 0o755),
             .size = try octal(self.header[124..136]),
             .path = libc.join(&self.path, "{s}{s}{s}", .{ prefix, between, relative }),
         };
-        if (!self.manifest.add(entry)) return Error.Unwritable;
         self.skipped_bytes = (block_bytes - entry.size % block_bytes) % block_bytes;
+        const writer = self.manifest orelse {
+            const is_top = std.mem.indexOfScalar(u8, entry.path, '/') == null;
+            if (is_top and libc.stat(self.directory, entry.path) != null) self.present_count += 1;
+            self.skipped_bytes += entry.size;
+            return;
+        };
+        if (!writer.add(entry)) return Error.Unwritable;
         if ((self.keeps_files or entry.kind == .directory) and entry.isIntact(self.directory)) {
             self.skipped_bytes += entry.size;
         } else {
@@ -140,8 +158,7 @@ const Reader = struct {
                 try self.rename();
             },
             .file => {
-                const mode: c_uint = @intCast(try octal(self.header[100..108]) & 0o755);
-                self.file = libc.createFile(self.directory, partial_name, mode) orelse
+                self.file = libc.createFile(self.directory, partial_name, entry.mode) orelse
                     return Error.Unwritable;
                 self.file_bytes = entry.size;
                 if (entry.size == 0) try self.endFile();

@@ -1,7 +1,7 @@
 //! The list of an unpacked part's files, against which every start checks the directory.
 //!
 //! Cleaners of ~/.cache and /var/tmp delete single files. The manifest is written last, so a
-//! directory without one is incomplete too. Each record is `KIND SIZE PATH`, followed by a NUL.
+//! directory without one is incomplete too. Each record is `KIND MODE SIZE PATH` and a NUL.
 
 const std = @import("std");
 const c = @import("c");
@@ -17,15 +17,18 @@ const end_record = "end\x00";
 pub const Entry = struct {
     /// The values are ustar's type flags.
     kind: enum(u8) { file = '0', link = '2', directory = '5' },
+    mode: u16,
     size: u64,
     path: [:0]const u8,
 
-    /// Whether `directory` has the entry, with the right type and size. Content is not compared.
+    /// Whether `directory` has the entry, with the right type and size. A file must also have kept
+    /// its owner's permissions to read and execute. Content is not compared.
     pub fn isIntact(self: Entry, directory: c_int) bool {
         const info = libc.stat(directory, self.path) orelse return false;
         const format = info.mode & linux.S.IFMT;
         return switch (self.kind) {
-            .file => format == linux.S.IFREG and info.size == self.size,
+            .file => format == linux.S.IFREG and info.size == self.size and
+                self.mode & 0o500 & ~info.mode == 0,
             .link => format == linux.S.IFLNK,
             .directory => format == linux.S.IFDIR,
         };
@@ -59,10 +62,12 @@ pub fn check(directory: c_int) State {
 
 fn parse(record: [:0]const u8) ?Entry {
     if (record.len < 2) return null;
-    const space = std.mem.indexOfScalarPos(u8, record, 2, ' ') orelse return null;
+    const mode_end = std.mem.indexOfScalarPos(u8, record, 2, ' ') orelse return null;
+    const space = std.mem.indexOfScalarPos(u8, record, mode_end + 1, ' ') orelse return null;
     return .{
         .kind = std.enums.fromInt(@FieldType(Entry, "kind"), record[0]) orelse return null,
-        .size = std.fmt.parseInt(u64, record[2..space], 10) catch return null,
+        .mode = std.fmt.parseInt(u16, record[2..mode_end], 8) catch return null,
+        .size = std.fmt.parseInt(u64, record[mode_end + 1 .. space], 10) catch return null,
         .path = record[space + 1 ..],
     };
 }
@@ -86,8 +91,8 @@ pub const Writer = struct {
 
     pub fn add(self: Writer, entry: Entry) bool {
         var buffer: libc.Path = undefined;
-        const fields = .{ @backingInt(entry.kind), entry.size, entry.path };
-        const record = libc.join(&buffer, "{c} {d} {s}", fields);
+        const fields = .{ @backingInt(entry.kind), entry.mode, entry.size, entry.path };
+        const record = libc.join(&buffer, "{c} {o} {d} {s}", fields);
         return libc.writeAll(self.fd, buffer[0 .. record.len + 1]);
     }
 

@@ -88,7 +88,7 @@ fn failRoot(root: [:0]const u8, problem: dir_ownership.Error) noreturn {
 pub fn holdComplete(root: [:0]const u8, part: archive.Part) ?c_int {
     var buffer: libc.Path = undefined;
     const fd = hold(locate(&buffer, root, &part.id)) orelse return null;
-    if (manifest.check(fd) == .complete) return fd;
+    if (isMarked(fd, &part.id) and manifest.check(fd) == .complete) return fd;
     _ = c.close(fd);
     return null;
 }
@@ -141,6 +141,10 @@ pub fn unpack(root: [:0]const u8, part: archive.Part) c_int {
     const path = locate(&buffer, root, &part.id);
     const existing = hold(path);
     const state = if (existing) |fd| manifest.check(fd) else .unknown;
+    if (existing) |fd| if (!isMarked(fd, &part.id)) {
+        if (state == .unknown) requireNoForeignEntries(fd, path, part);
+        mark(fd, part) catch failUnpack(root, libc.errno());
+    };
     checkFreeSpace(root, switch (state) {
         .complete => return existing.?,
         .missing_bytes => |bytes| bytes,
@@ -156,7 +160,7 @@ pub fn unpack(root: [:0]const u8, part: archive.Part) c_int {
         const code = libc.errno();
         removeIfUnused(fd, path);
         switch (problem) {
-            error.Damaged => libc.fail("this file is damaged", .{}, "Download it again"),
+            error.Damaged => failDamaged(),
             error.Unwritable => failUnpack(root, code),
         }
     };
@@ -164,9 +168,39 @@ pub fn unpack(root: [:0]const u8, part: archive.Part) c_int {
 }
 
 fn fill(directory: c_int, part: archive.Part, keeps_files: bool) archive.Error!void {
+    if (!isMarked(directory, &part.id)) try mark(directory, part);
+    try archive.unpack(part, directory, keeps_files);
+}
+
+fn mark(directory: c_int, part: archive.Part) error{Unwritable}!void {
     const marker = libc.createFile(directory, marker_name, 0o644) orelse return error.Unwritable;
     if (!libc.writeAll(marker, &part.id) or c.close(marker) != 0) return error.Unwritable;
-    try archive.unpack(part, directory, keeps_files);
+}
+
+fn isMarked(directory: c_int, name: []const u8) bool {
+    var buffer: [64]u8 = undefined;
+    const marker = libc.readFile(directory, marker_name, &buffer) orelse return false;
+    return std.mem.eql(u8, marker, name);
+}
+
+/// Exit unless a directory without a marker and a manifest could be what a cleaner left of `part`.
+fn requireNoForeignEntries(directory: c_int, path: [:0]const u8, part: archive.Part) void {
+    const listing = c.opendir(path) orelse failUnpack(path, libc.errno());
+    defer _ = c.closedir(listing);
+    var count: usize = 0;
+    while (nextName(listing)) |name| {
+        if (!std.mem.startsWith(u8, name, ".neurocache-")) count += 1;
+    }
+    if (count == 0 or count == archive.countPresent(part, directory) catch failDamaged()) return;
+    libc.fail(
+        "cannot unpack into {s}: it has files that are not part of this program",
+        .{path},
+        "Move that folder away, or name another parent: NEUROCACHE_CACHE_DIR=/path neurocache ...",
+    );
+}
+
+fn failDamaged() noreturn {
+    libc.fail("this file is damaged", .{}, "Download it again");
 }
 
 /// Exit instead of filling a file system, on which a running node may have its Raft log.
@@ -193,8 +227,7 @@ pub fn removeUnused(root: [:0]const u8, kept: []const archive.Part) void {
     defer _ = c.close(lock);
     const directory = c.opendir(root) orelse return;
     defer _ = c.closedir(directory);
-    entries: while (c.readdir(directory)) |entry| {
-        const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.*.d_name)), 0);
+    entries: while (nextName(directory)) |name| {
         if (name.len != @sizeOf(@FieldType(archive.Part, "id"))) continue;
         for (kept) |part| if (std.mem.eql(u8, name, &part.id)) continue :entries;
         var buffer: libc.Path = undefined;
@@ -210,27 +243,40 @@ pub fn removeUnused(root: [:0]const u8, kept: []const archive.Part) void {
 fn isOwn(directory: c_int, name: []const u8) bool {
     const info = libc.stat(directory, "") orelse return false;
     dir_ownership.check(info, .ours) catch return false;
-    var buffer: [64]u8 = undefined;
-    const marker = libc.readFile(directory, marker_name, &buffer) orelse return false;
-    return info.uid == c.geteuid() and std.mem.eql(u8, marker, name);
+    return info.uid == c.geteuid() and isMarked(directory, name);
 }
 
 /// The marker goes last, so that the next cleanup continues an interrupted one.
 fn removeIfUnused(directory: c_int, path: [:0]const u8) void {
     if (c.flock(directory, c.LOCK_EX | c.LOCK_NB) != 0) return;
     manifest.remove(directory);
-    if (c.nftw(path, removeContent, 16, c.FTW_DEPTH | c.FTW_PHYS) != 0) return;
+    if (!removeContent(directory, ".")) return;
     _ = c.unlinkat(directory, marker_name, 0);
     _ = c.rmdir(path);
 }
 
-fn removeContent(
-    path: [*c]const u8,
-    _: ?*const c.struct_stat,
-    _: c_int,
-    position: ?*c.struct_FTW,
-) callconv(.c) c_int {
-    const name = std.mem.span(path + @as(usize, @intCast(position.?.base)));
-    if (position.?.level == 0 or std.mem.eql(u8, name, marker_name)) return 0;
-    return c.remove(path);
+/// Empty a directory, except for the marker. Returns false at the first entry that remains.
+///
+/// A mount point is never entered, because removing it fails with `EBUSY` instead of `ENOTEMPTY`.
+/// Device numbers would not reveal a bind mount of the same file system.
+fn removeContent(parent: c_int, path: [*:0]const u8) bool {
+    const fd = c.openat(parent, path, c.O_RDONLY | c.O_DIRECTORY | c.O_NOFOLLOW | c.O_CLOEXEC);
+    const listing = c.fdopendir(fd) orelse return false;
+    defer _ = c.closedir(listing);
+    while (nextName(listing)) |name| {
+        if (std.mem.eql(u8, name, marker_name) or c.unlinkat(fd, name, 0) == 0) continue;
+        if (c.unlinkat(fd, name, c.AT_REMOVEDIR) == 0) continue;
+        if (libc.errno() != c.ENOTEMPTY or !removeContent(fd, name)) return false;
+        if (c.unlinkat(fd, name, c.AT_REMOVEDIR) != 0) return false;
+    }
+    return true;
+}
+
+/// Return the next name in a directory other than `.` and `..`.
+fn nextName(listing: *c.DIR) ?[:0]const u8 {
+    while (c.readdir(listing)) |entry| {
+        const name = std.mem.span(@as([*:0]const u8, @ptrCast(&entry.*.d_name)));
+        if (!std.mem.eql(u8, name, ".") and !std.mem.eql(u8, name, "..")) return name;
+    }
+    return null;
 }
