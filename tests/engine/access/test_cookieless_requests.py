@@ -28,6 +28,8 @@ FILES = {
     b"/app.webmanifest?v=1.2": b"application/octet-stream",
     b"/static/manifest.json": b"application/json; charset=utf-8",
     b"/img/192.png": b"image/png",
+    b"/img/converted.png": b"image/avif",
+    b"/apple-icon": b"image/jpeg",
     b"/favicon.ico": b"image/x-icon",
     b"/icon?3f9a": b"image/svg+xml",
     b"/opensearch.xml": b"application/opensearchdescription+xml",
@@ -59,6 +61,9 @@ async def test_other_requests_do_not_reach_the_origin(
             (b"GET", b"/api.php/manifest.json?v=1&title=Page", b"Sec-Fetch-Dest: manifest"),
             (b"GET", b"/manifesto.txt", b"Sec-Fetch-Dest: manifest"),
             (b"GET", b"/api/page;manifest.json", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/api/7-manifest.json", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/api/7%3F.webmanifest", b"Sec-Fetch-Dest: manifest"),
+            (b"GET", b"/api/manifest?Main_Page", b"Sec-Fetch-Dest: manifest"),
             (b"GET", b"/.well-known/page", b"Accept: */*"),
             (b"GET", b"/wiki/File:A.png", b"Sec-Fetch-Mode: navigate"),
             (b"POST", b"/site.webmanifest", b"Sec-Fetch-Dest: manifest"),
@@ -86,6 +91,21 @@ async def test_page_under_the_name_of_an_icon_is_withheld(
             client.close()
             replies.append((await get_over_http2(edge, target))[1])
             assert {(reply.status, reply.body) for reply in replies} == {(403, b"")}
+
+
+async def test_page_of_a_respond_rule_is_withheld(origin: ScriptedOrigin, tmp_path: Path) -> None:
+    rules = f"""{RULES}
+    respond = [
+        {{ path = ["/page/*"], status = 200, body = "page", content_type = "text/html" }},
+        {{ path = ["/manifest.json"], body = "1", content_type = "application/json" }},
+    ]"""
+    async with open_edge(tmp_path, origin.url, rules) as edge:
+        replies = (
+            await edge.get(b"/page/a.png"),
+            await edge.request(b"OPTIONS", b"/page/a", *PREFLIGHT),
+            await edge.get(b"/manifest.json"),
+        )
+    assert [(each.status, each.body) for each in replies] == [(403, b""), (200, b""), (200, b"1")]
 
 
 async def test_sliced_file_under_the_name_of_an_icon_is_withheld(

@@ -87,7 +87,7 @@ pub const Action = union(enum) {
             .error_page,
             => {},
             .cors => |*policy| evaluation.decision.allowed_origin = policy.allowedOrigin(request),
-            .respond => |*template| evaluation.respond(template),
+            .respond => |*template| evaluation.respond(withholdContent(template, evaluation)),
             .redirect_to_https => |*template| {
                 // The port stays, because every listener speaks both protocols.
                 try evaluation.lines.print("Location: https://{s}{s}\r\n", .{
@@ -262,6 +262,18 @@ const Signature = struct {
         return true;
     }
 };
+
+/// Return `template`, or its replacement if the client lacks the pass that its content requires.
+fn withholdContent(template: *const Template, evaluation: *Evaluation) *const Template {
+    const admitted = evaluation.decision.cookieless orelse return template;
+    const content = template.content;
+    if (content.body.len == 0 or admitted.kind.permitsType(content.media_type)) return template;
+    const empty = &evaluation.scratch.response;
+    const keeps_head = admitted.kind.needsOnlyHead(template.status);
+    empty.* = if (keeps_head) template.* else admitted.challenge.pages[0];
+    empty.content, empty.accepts_page = .{ .{ .media_type = "", .body = "" }, false };
+    return empty;
+}
 
 /// Admits clients that have a pass, and sends a puzzle to the others; see challenge.zig.
 pub const Challenge = struct {

@@ -16,6 +16,7 @@ const Lines = @import("../../http/response_parser.zig").Lines;
 const Request = @import("../../http/request_semantics.zig").Request;
 
 const icon_extensions = [_][]const u8{ ".ico", ".png", ".svg", ".webp" };
+const manifest_names = [_][]const u8{ "manifest", "manifest.json" };
 /// Next.js serves icons without an extension.
 const icon_names = [_][]const u8{ "icon", "apple-icon" };
 /// The files under /.well-known/ that browsers and their operating systems read.
@@ -28,8 +29,10 @@ const manifest_types = [_][]const u8{
     "application/json", "application/manifest+json", "application/trafficadvice+json",
     "text/plain",       "application/octet-stream",
 };
+/// The node or the origin may convert an icon to another format than that of its extension.
 const icon_types = [_][]const u8{
-    "image/png", "image/svg+xml", "image/vnd.microsoft.icon", "image/webp", "image/x-icon",
+    "image/avif",    "image/gif",                "image/jpeg", "image/png",
+    "image/svg+xml", "image/vnd.microsoft.icon", "image/webp", "image/x-icon",
 };
 
 pub const Kind = enum {
@@ -50,11 +53,13 @@ pub const Kind = enum {
         // Some servers ignore the rest of a path after one of these.
         if (std.mem.indexOfAny(u8, path, "#;") != null) return null;
         const name = path[1 + (std.mem.lastIndexOfScalar(u8, path, '/') orelse return null) ..];
+        // Others decode the name first, and may then find a delimiter in it.
+        if (std.mem.indexOfScalar(u8, name, '%') != null) return null;
         for (icon_extensions) |extension| {
             if (std.ascii.endsWithIgnoreCase(name, extension)) return .icon;
         }
         if (http_headers.indexOf(&icon_names, name) != null) return .icon;
-        if (isManifestName(name)) return .manifest;
+        if (isManifestName(name)) return if (isWord(query orelse "")) null else .manifest;
         if (std.ascii.findIgnoreCase(name, "opensearch") != null) return .search;
         const file = std.mem.cutPrefix(u8, path, "/.well-known/") orelse "";
         return if (http_headers.indexOf(&well_known_names, file) != null) .manifest else null;
@@ -63,7 +68,12 @@ pub const Kind = enum {
     /// Whether a client without a pass may get a response with a body and these header lines.
     pub fn permitsBody(self: Kind, lines: []const u8) bool {
         const content_type = Lines.find(lines, "content-type") orelse return false;
-        const media_type = char_scan.trim(std.mem.sliceTo(content_type.value, ';'));
+        return self.permitsType(content_type.value);
+    }
+
+    /// Like `permitsBody`, for the value of `Content-Type`.
+    pub fn permitsType(self: Kind, content_type: []const u8) bool {
+        const media_type = char_scan.trim(std.mem.sliceTo(content_type, ';'));
         const permitted: []const []const u8 = switch (self) {
             .manifest => &manifest_types,
             .icon => &icon_types,
@@ -83,8 +93,14 @@ pub const Kind = enum {
 };
 
 fn isManifestName(name: []const u8) bool {
-    if (std.mem.endsWith(u8, name, ".json")) return std.mem.indexOf(u8, name, "manifest") != null;
-    return std.mem.eql(u8, name, "manifest") or std.mem.endsWith(u8, name, ".webmanifest");
+    return http_headers.indexOf(&manifest_names, name) != null or
+        std.mem.endsWith(u8, name, ".webmanifest");
+}
+
+/// Whether a query has no `=`, and is neither a number nor a hash. It may be the title of a page.
+fn isWord(query: []const u8) bool {
+    return std.mem.indexOfScalar(u8, query, '=') == null and
+        std.mem.indexOfNone(u8, query, "0123456789abcdef.") != null;
 }
 
 /// Whether a query only names a version, such as `v=1.2` or `3f9a`. Any other could select the
