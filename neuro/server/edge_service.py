@@ -100,9 +100,14 @@ def _make_engine(
     engine = native.Engine(store.slab, listen, inherited.get(listen.bind, ()))
     for address in listen.extra_binds:
         engine.listen(*address, inherited.get(address, ()))
-    # This key is in use until the node has stored keys, or has received those of its cluster.
-    engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([secrets.token_bytes()]))
     return engine
+
+
+def _install_startup_key(engine: native.Engine) -> bytes:
+    """Return the key that signs until the node has stored keys, or has those of its cluster."""
+    key = secrets.token_bytes()
+    engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([key]))
+    return key
 
 
 class EdgeService:
@@ -129,6 +134,7 @@ class EdgeService:
         self._clock = clock
         self._store = store
         self._engine = _make_engine(store, settings.listen, inherited or {})
+        self._startup_key, self._first_key = _install_startup_key(self._engine), b""
         self._background = BackgroundTasks()
         self.costs = OriginCosts(clock)
         self.decisions = DecisionLog(clock)
@@ -200,9 +206,14 @@ class EdgeService:
         return self._engine
 
     def set_cookie_keys(self, keys: Sequence[bytes]) -> None:
-        """Replace the secrets, newest first, that sign queue cookies and proof-of-work passes."""
+        """Replace the secrets, newest first, that sign queue cookies, passes and peer redirects.
+
+        What the startup key has signed stays valid with the first secret, if the engine has room.
+        """
         self.overload.clients.cookies.set_keys(keys)
-        self._engine.control(Control.SET_CHALLENGE_KEYS, derive_keys(keys))
+        self._first_key = self._first_key or keys[0]
+        kept = [self._startup_key] if self._first_key in keys else []
+        self._engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([*keys, *kept]))
 
     def serve_acme_challenges(self, by_token: Mapping[bytes, bytes]) -> None:
         """Replace the key authorizations that are served for ACME HTTP-01 challenges."""

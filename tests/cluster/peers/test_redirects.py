@@ -28,6 +28,7 @@ MARKER = rb"neurocache-redirected=[0-9a-f]{42}\.site\.test"
 BROWSER = b"User-Agent: Mozilla/5.0"
 VIDEO = (b"Sec-Fetch-Mode: no-cors", b"Sec-Fetch-Dest: video", b"Sec-Fetch-Site: same-origin")
 NAVIGATION = (b"Sec-Fetch-Mode: navigate", b"Sec-Fetch-Dest: document")
+PLAYER = (b"Range: bytes=0-", b"Accept-Encoding: identity")
 HTML = b"Content-Type: text/html"
 
 
@@ -115,6 +116,16 @@ async def test_redirect_leads_to_the_cached_object_and_is_not_repeated(
         assert sum(origin.counts.values()) == 1
 
 
+async def test_redirect_from_before_the_first_keys_stays_valid(
+    start_edge: Any, origin: Any
+) -> None:
+    async with run_pair(start_edge, origin) as cluster:
+        location = (await cluster[1].edge.get(b"/file")).get(b"location")
+        for keys in ([b"first"], [b"second", b"first"]):
+            cluster[2].edge.service.set_cookie_keys(keys)
+            assert (await get_at(cluster[2], location)).body == BODY
+
+
 async def test_sliced_file_is_redirected_but_a_short_range_is_not(
     start_edge: Any, origin: Any
 ) -> None:
@@ -133,7 +144,7 @@ async def test_only_known_requests_are_redirected(start_edge: Any, origin: Any) 
         (b"Cookie: _ga=1",),
         (*NAVIGATION, b"Sec-Fetch-Site: cross-site", b"Referer: http://other.test/"),
         (*VIDEO, b"Range: bytes=0-", b'Sec-CH-UA-Platform: "Linux"'),
-        (BROWSER, b"Referer: http://site.test/page"),
+        (BROWSER, *PLAYER, b"Referer: http://site.test/page"),
     )
     proxied = (
         (b"Cookie: session=1",),
@@ -149,7 +160,11 @@ async def test_only_known_requests_are_redirected(start_edge: Any, origin: Any) 
         (*VIDEO[:2], b"Sec-Fetch-Site: cross-site"),
         (*VIDEO, b"Range: bytes=1-"),
         (*NAVIGATION, b"Referer: https://site.test/"),
-        (BROWSER, b"Referer: http://other.test/"),
+        (BROWSER, *PLAYER, b"Referer: http://other.test/"),
+        # Scripts of a page, over plain HTTP.
+        (BROWSER, b"Referer: http://site.test/page"),
+        (BROWSER, b"Range: bytes=0-99999999", b"Accept-Encoding: identity"),
+        (BROWSER, b"Accept: text/html"),
     )
     origin.gives(b"/page", b"page", FRESH, HTML)
     async with run_pair(start_edge, origin) as cluster:
@@ -240,8 +255,8 @@ async def test_requests_of_pages_are_proxied_until_the_node_has_sent_a_page(
     dependent = (
         (BROWSER, *VIDEO),
         (b"Accept: */*", *VIDEO),
-        (BROWSER, b"Referer: http://site.test/page"),
-        (BROWSER, b"Accept: text/html"),
+        (BROWSER, *PLAYER, b"Referer: http://site.test/page"),
+        (BROWSER, b"Accept: text/html", b"Upgrade-Insecure-Requests: 1"),
         (BROWSER, *NAVIGATION, b"Sec-Fetch-Site: same-origin"),
         (BROWSER, *NAVIGATION, b"Sec-Fetch-Site: same-site"),
     )
@@ -345,6 +360,7 @@ async def test_only_a_valid_signature_selects_the_host(start_edge: Any, origin: 
             await get_at(cluster[2], each, b"Cookie: session=1")
         hosts = [request.get(b"x-forwarded-host") for request in origin.requests]
         assert hosts == [each.split(b"/")[2] for each in forged]
+        cluster[2].edge.service.set_cookie_keys([b"the cluster's first secret"])
         cluster[2].edge.service.set_cookie_keys([b"after the removal of a member"])
         await get_at(cluster[2], url, b"Cookie: session=1")
         assert origin.requests[-1].get(b"x-forwarded-host") == b"node2.test"

@@ -111,7 +111,8 @@ fn permitsBrowser(client: Client, scheme: Scheme) bool {
     const is_navigation = if (headers.first("sec-fetch-mode")) |mode|
         std.mem.eql(u8, mode, "navigate")
     else
-        std.mem.startsWith(u8, headers.first("accept") orelse "", "text/html");
+        headers.has("upgrade-insecure-requests") and
+            std.mem.startsWith(u8, headers.first("accept") orelse "", "text/html");
     // A link with the attribute `download` has the destination `empty`, and needs its own origin.
     if (is_navigation) return isAbsentOr(headers, "sec-fetch-dest", &.{"document"});
     // The node does not see the policies of the pages of other origins.
@@ -119,9 +120,18 @@ fn permitsBrowser(client: Client, scheme: Scheme) bool {
         const rest = (std.mem.cut(u8, page, "://") orelse return false)[1];
         if (!std.mem.eql(u8, std.mem.sliceTo(rest, '/'), client.authority)) return false;
     }
-    return isAbsentOr(headers, "sec-fetch-mode", &.{"no-cors"}) and
-        isAbsentOr(headers, "sec-fetch-dest", &.{ "audio", "video" }) and
+    return isFromPlayer(headers) and isAbsentOr(headers, "sec-fetch-mode", &.{"no-cors"}) and
         isAbsentOr(headers, "sec-fetch-site", &.{"same-origin"});
+}
+
+/// Whether a media element has sent the request. Over plain HTTP, a script's request with
+/// `Range: bytes=0-` has the same headers as that of Chromium's player.
+fn isFromPlayer(headers: Headers) bool {
+    if (headers.first("sec-fetch-dest")) |destination| {
+        return http_headers.indexOf(&.{ "audio", "video" }, destination) != null;
+    }
+    return headers.has("range") and
+        std.mem.startsWith(u8, headers.first("accept-encoding") orelse "", "identity");
 }
 
 fn isAbsentOr(headers: Headers, name: []const u8, values: []const []const u8) bool {
@@ -313,7 +323,7 @@ test "a peer redirect keeps the scheme, leaves the host, and never repeats" {
         .scheme = .https,
         .authority = "site.example",
         .target = "/file?a=1",
-        .headers = &.{.{ .name = "Sec-Fetch-Mode", .value = "no-cors" }},
+        .headers = &.{.{ .name = "Sec-Fetch-Mode", .value = "navigate" }},
         .has_session_cookie = false,
         .is_relayed = false,
         .is_object_api = false,
