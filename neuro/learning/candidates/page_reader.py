@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgpack
+
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.sensitive_urls import find_secret
@@ -25,7 +27,7 @@ from neuro.learning.candidates.sequences import (
 )
 from neuro.learning.sessions.object_reader import is_html
 from neuro.learning.sessions.variants import is_public_variant
-from neuro.parsing.references import DOCUMENT_BYTES_MAX, Document
+from neuro.parsing.references import DOCUMENT_BYTES_MAX, URL_LENGTH_MAX, Document
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
 
 NEW_SUBRESOURCES_MAX: Final = 512
 KNOWN_VISITS: Final = 4
+COUNTED_LINKS_MAX: Final = 128
+"""The links of a page that `UrlTable.set_links` uses."""
 LINK_MEMORY_SHARE: Final = 1 / 6
 """Memory for the links of recent pages as text, relative to that of the counts."""
 _PAGE_OVERHEAD_BYTES: Final = 400
@@ -63,10 +67,14 @@ class _Job:
 class Links:
     """The cache keys that one version of a page links to, in document order."""
 
-    __slots__ = ("_origin", "_targets", "version")
+    __slots__ = ("_origin", "_targets", "others", "version")
 
-    def __init__(self, page_key: bytes, keys: list[bytes], version: _Version) -> None:
+    def __init__(
+        self, page_key: bytes, keys: list[bytes], version: _Version, others: bytes
+    ) -> None:
         self.version = version
+        self.others = others
+        """The page's subresources and chains in MessagePack, so that it is not parsed again."""
         self._origin = page_key[: page_key.index(b"/", len(b"https://"))]
         self._targets = b" %b " % b" ".join(key.removeprefix(self._origin) for key in keys)
 
@@ -77,7 +85,7 @@ class Links:
     @property
     def size_bytes(self) -> int:
         """The memory that the links take, including their entry in a table."""
-        return len(self._targets) + _PAGE_OVERHEAD_BYTES
+        return len(self._targets) + len(self.others) + _PAGE_OVERHEAD_BYTES
 
     def list_first(self, count: int) -> list[bytes]:
         """Return the first `count` keys."""
@@ -106,6 +114,7 @@ class PageReader:
         self._links: OrderedDict[bytes, Links] = OrderedDict()
         """By the cache key of the variant, least recently used first."""
         self._link_bytes = 0
+        self._packer = msgpack.Packer(buf_size=URL_LENGTH_MAX)
 
     def classify(self, url: Url, header_lines: bytes) -> None:
         """Mark what a newly cached object of a URL needs, before the URL is updated from it."""
@@ -128,9 +137,13 @@ class PageReader:
         key, version = self._find_key(handle), _Version(hash(document), handle, was_served)
         if (links := self._links.get(key)) and links.version.digest == version.digest:
             links.version.handle = handle
+            if not url.link_count:  # The table of counts may have evicted the URL in between.
+                self._count_links(url, links)
             # The counts know the subresources of a popular page that has not changed.
-            if links.version.was_served and url.visits >= KNOWN_VISITS:
-                return
+            if not (links.version.was_served and url.visits >= KNOWN_VISITS):
+                links.version.was_served |= was_served
+                self._use_references(url, *msgpack.unpackb(links.others), was_served=was_served)
+            return
         previous = self._jobs.get(key)
         if previous is not None and previous.version.digest == version.digest:
             previous.version.handle = handle
@@ -206,15 +219,18 @@ class PageReader:
             url.needs_parsing = True
         elif self._objects.find(url.key) is url:  # It may have been erased.
             if is_html:
-                self._set_links(url, found.links, job)
-                self._add_subresources(url, found.subresources, was_served=job.version.was_served)
-            for chain in found.chains if job.version.was_served else ():
-                self.sequences.add_chain(chain)
-                url.has_successor = True
+                self._set_links(url, found, job)
+            was_served = job.version.was_served
+            self._use_references(url, found.subresources, found.chains, was_served=was_served)
         for callback in job.callbacks:
             callback()
 
-    def _add_subresources(self, page: Url, subresources: list[str], *, was_served: bool) -> None:
+    def _use_references(
+        self, page: Url, subresources: list[str], chains: list[list[str]], *, was_served: bool
+    ) -> None:
+        for chain in chains if was_served else ():
+            self.sequences.add_chain(chain)
+            page.has_successor = True
         for subresource in subresources[: NEW_SUBRESOURCES_MAX - len(self._new_subresources)]:
             key = subresource.encode("latin-1")
             is_known = (known := self._objects.find(key)) is not None and known.is_shared
@@ -222,15 +238,20 @@ class PageReader:
             if is_allowed and key != page.key:
                 self._new_subresources.append(subresource)
 
-    def _set_links(self, page: Url, urls: list[str], job: _Job) -> None:
+    def _set_links(self, page: Url, found: References, job: _Job) -> None:
         # A link is used as it is written. An ignored parameter might make it an action.
-        keys = [key for url in urls if (key := url.encode("latin-1")) != page.key]
-        self._urls.set_links(page, [self._slab.hash(key)[0] for key in keys])
+        keys = [key for url in found.links if (key := url.encode("latin-1")) != page.key]
         self._drop_links(job.key)
-        self._links[job.key] = links = Links(page.key, keys, job.version)
+        others = self._packer.pack((found.subresources, found.chains))
+        self._links[job.key] = links = Links(page.key, keys, job.version, others)
+        self._count_links(page, links)
         self._link_bytes += len(job.key) + links.size_bytes
         while self._link_bytes > LINK_MEMORY_SHARE * self._urls.bytes_max:
             self._drop_links(next(iter(self._links)))
+
+    def _count_links(self, page: Url, links: Links) -> None:
+        hashes = [self._slab.hash(key)[0] for key in links.list_first(COUNTED_LINKS_MAX)]
+        self._urls.set_links(page, hashes)
 
     def _drop_links(self, key: bytes) -> None:
         if (links := self._links.pop(key, None)) is not None:

@@ -369,4 +369,5 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
         pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=True)
         assert await edge.service.prediction.parser.wait_until_idle(60)
         assert pop_new() == ["http://site.test/b.png"]
+        assert edge.service.prediction.describe()["parsing"]["results"]["parsed"] == 1
         stored.release()
