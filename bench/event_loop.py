@@ -137,9 +137,14 @@ async def send(flood: Flood, port: int, client: int, statuses: Counter[int]) -> 
 
 
 def probe(node: ServedNode, is_done: Callable[[], bool]) -> Iterator[float]:
-    """Yield the CPU time of the loop's thread during each `/healthz`, in seconds."""
+    """Yield the CPU time of the loop's thread during each `/healthz`, in seconds.
+
+    The first value only reports that it has connected. A flood could fill the listen queue.
+    """
     file = Path(f"/proc/{node.process.worker_pid}/task/{node.process.worker_pid}/schedstat")
     with contextlib.closing(http.client.HTTPConnection(*node.admin, timeout=60)) as connection:
+        connection.connect()
+        yield 0.0
         while not is_done():
             before_ns = int(file.read_text().split()[0])
             connection.request("GET", "/healthz")
@@ -162,7 +167,8 @@ async def measure(flood: Flood, program: Sequence[str], settle_s: float) -> floa
         args = "--config", str(file), "--cache-size", "1GiB", "--set", "objects.hosts=localhost"
         with served(Path(name), *args, program=program) as node, ThreadPoolExecutor(1) as pool:
             done, statuses = asyncio.Event(), Counter[int]()
-            longest = pool.submit(max, itertools.chain([0.0], probe(node, done.is_set)))
+            samples = probe(node, done.is_set)
+            longest = pool.submit(max, itertools.chain([next(samples)], samples))
             port = (node.admin if flood.is_for_admin else node.edge).port
             try:
                 clients = range(flood.client_count)

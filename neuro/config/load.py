@@ -412,7 +412,7 @@ def _finish(
             collect_directories(config).values(), collect_sockets(config)
         )
     ):
-        raise ConfigError("the directory or socket of an origin is not usable", faults=tuple(errors))
+        raise ConfigError("an origin's directory or socket is not usable", faults=tuple(errors))
     return LoadedConfig(
         config, effective, file, local, shared, state.sites_text, file_state, overridden
     )
