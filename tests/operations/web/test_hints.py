@@ -45,8 +45,9 @@ DELIVERY = "performance.getEntriesByType('navigation')[0].deliveryType"
 def origin() -> Any:
     def respond_slowly(requested: RecordedRequest) -> None:
         time.sleep(THINKS_S)  # Simulate origin think time, during which the hinted resources load.
+        # The page must not expire before its rules are requested, because they need its links.
         requested.send(
-            build_response(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=1")
+            build_response(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=600")
         )
 
     with RecordingOrigin() as running:
@@ -63,9 +64,9 @@ def origin() -> Any:
 async def _open_hinted(browser: Browser, node: ServedNode, url: str, headers: Any) -> Page:
     """Return a page that fetched a hinted subresource while waiting for the document."""
     while True:
-        # Refresh-ahead would keep such a popular page fresh, leaving no wait for hints.
-        assert request(node.edge, "PURGE", "/page", headers=headers)[0] == HTTPStatus.OK
         page = await browser.new_page()  # Start with an empty browser cache.
+        # Hints need a miss. The purge comes last, because the node soon fetches the page again.
+        assert request(node.edge, "PURGE", "/page", headers=headers)[0] == HTTPStatus.OK
         await page.goto(url)
         if await page.evaluate(EARLY):
             return page
