@@ -15,7 +15,7 @@ import secrets
 from dataclasses import dataclass, replace
 from typing import Final
 
-from neuro.engine.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
+from neuro.engine.http.proxying import OWN_COOKIE_PREFIX
 
 CODE_TTL_S: Final = 300.0
 """Lifetime of a login code: long enough to open a link that was just printed."""

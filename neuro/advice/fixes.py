@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.advice.evidence import EQUAL, UNEQUAL, select_compared, sum_origin_s
 from neuro.config.option_declaration import subtables_of
-from neuro.engine.http.proxying.cookie_header_wildcards import NamePatterns
+from neuro.engine.http.proxying import NamePatterns
 from neuro.native import call_caching_rule
 from neuro.sites.condition_encoding import ANY_PATH
 

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.advice.evidence import Cause, Comparison, Kind, Observation
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.cache.sensitive_urls import find_secret
-from neuro.engine.http.caching.cache_control import response_directives
+from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.ignored_cookies import parse_cookies
+from neuro.engine.http.proxying import parse_cookies
 from neuro.native import call_caching_rule
 from neuro.telemetry.miss_causes import list_causes
 

@@ -31,13 +31,11 @@ from neuro.engine.cache.http_messages import TIME_MAX_S, CacheRequest, StoredRes
 from neuro.engine.cache.key import is_blob_key
 from neuro.engine.cache.reply import Reply, build_reply
 from neuro.engine.http.bearer_auth import Tokens
-from neuro.engine.http.caching.cache_control import response_directives
-from neuro.engine.http.caching.cache_status import CacheStatus
-from neuro.engine.http.caching.freshness import explicit_lifetime_s
+from neuro.engine.http.caching import CacheStatus, explicit_lifetime_s, response_directives
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers, split_list
 from neuro.engine.http.hostname_classification import is_direct
-from neuro.engine.http.proxying.forwarding_headers import is_client_claim
+from neuro.engine.http.proxying import is_client_claim
 from neuro.engine.storage.object_head import SECONDS_MAX as TIME_NEVER
 from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError

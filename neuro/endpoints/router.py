@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import OBJECT_PATH, is_blob_key
-from neuro.engine.http.caching.cache_status import CacheStatus
+from neuro.engine.http.caching import CacheStatus
 from neuro.engine.http.headers import Headers
 from neuro.engine.synthetic_responses import send_text, text_headers
 

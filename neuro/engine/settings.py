@@ -203,7 +203,7 @@ class SiteSettings:
     adaptive_ttl: bool = False  # Derive the heuristic TTL from the request rate.
     outdated_one_in: int = 0  # Default staleness budget, as 1 in N responses; 0 disables it.
     stale_when_disconnected_s: int = 86_400
-    checks_content_type: bool = False  # See neuro.engine.http.caching.cache_deception.
+    checks_content_type: bool = False  # See .
     object_bytes_max: int = 100 * MIB  # Larger responses are not stored as one object.
     slice_bytes: int = 0  # Slice size for large responses and range requests; 0 disables slicing.
     ignore_request_cache_control: bool = True  # Clients cannot force origin requests.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.http.caching.cache_control import RULE_FIELD, response_directives
+from neuro.engine.http.caching import RULE_FIELD, response_directives
 from neuro.telemetry.miss_causes import Suggestion, suggest_for_causes
 
 if TYPE_CHECKING:

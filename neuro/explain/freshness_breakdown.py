@@ -1,6 +1,6 @@
 """Step-by-step breakdown of a cached response's age and TTL, for display.
 
-The totals are computed by `neuro.engine.http.caching.freshness` and
+The totals are computed by `neuro.engine.http.caching` and
 `neuro.engine.cache.http_messages`. This module only reconstructs their terms, and a test checks
 that the terms add up. The Age header is not stored, so its value is derived when it affected the
 result.
@@ -12,8 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.http.caching.cache_control import RULE_FIELD
-from neuro.engine.http.caching.freshness import BY_REQUESTS, single_date_s
+from neuro.engine.http.caching import BY_REQUESTS, RULE_FIELD, single_date_s
 
 if TYPE_CHECKING:
     from neuro.engine.cache.http_messages import StoredResponse

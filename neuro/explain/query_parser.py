@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import SITE_PREFIX, target_of_key
 from neuro.engine.cache.purge_rule import PurgeInvalid, parse_selector
-from neuro.engine.http.caching.vary import AS_BROWSERS, ENCODING
+from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers, is_token
 from neuro.errors import InvalidHeaderError, NeuroCacheError
 

@@ -21,7 +21,7 @@ from neuro.engine.cache.key import (
 )
 from neuro.engine.cache.reply import build_reply
 from neuro.engine.dry_run import Action, DryRun, Lookup, Plan, dry_run
-from neuro.engine.http.caching.vary import selecting_values
+from neuro.engine.http.caching import selecting_values
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.cache_inspector import SLICES_MAX

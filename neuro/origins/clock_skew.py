@@ -1,6 +1,6 @@
 """Detection of clock skew between this node and an origin or peer.
 
-Skew is logged once. Age calculations do not depend on it (`neuro.engine.http.caching.freshness`).
+Skew is logged once. Age calculations do not depend on it (`neuro.engine.http.caching`).
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.http.caching.freshness import CLOCKS_APART_S, parse_age_s, single_date_s
+from neuro.engine.http.caching import CLOCKS_APART_S, parse_age_s, single_date_s
 
 if TYPE_CHECKING:
     from neuro.engine.http.headers import Headers

@@ -17,7 +17,7 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from neuro.engine.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
+from neuro.engine.http.proxying import OWN_COOKIE_PREFIX
 from neuro.origins.client_networks import networks_of
 from neuro.util.record_table import RecordTable
 

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.conditions import Conditions
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.ignored_cookies import parse_cookies
-from neuro.engine.http.proxying.implicit_vary import GROUPS
+from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS, parse_cookies
 from neuro.engine.internal_request_info import is_background_request
 from neuro.overload.admission import Admission
 from neuro.overload.client_history import (
@@ -52,7 +51,7 @@ SUBRESOURCE_WEIGHT: Final = 0.25
 _OPEN_PATHS: Final = ("/.well-known/*", "/robots.txt", "/favicon.ico")
 _BROWSERS: Final = (b"mozilla/", b"opera/", b"lynx/", b"w3m/", b"links ", b"elinks/", b"dillo/")
 _BOT_PATTERN: Final = re.compile(rb"compatible;|bot\b|crawl|spider|https?:")
-_PURPOSES: Final = frozenset(GROUPS[b"sec-purpose"])
+_PURPOSES: Final = frozenset(IMPLICIT_VARY_GROUPS[b"sec-purpose"])
 
 
 # The names that `ctl explain` shows.

@@ -12,8 +12,8 @@ from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, Purge
 from neuro.config.sites.conditions import Conditions
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.purge_rule import PurgeInvalid
-from neuro.engine.http.caching.cache_status import CacheStatus
-from neuro.engine.http.proxying.request_header_classification import is_proxy_header
+from neuro.engine.http.caching import CacheStatus
+from neuro.engine.http.proxying import is_proxy_header
 from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
 from neuro.purge.request_parser import parse_method

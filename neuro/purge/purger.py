@@ -142,11 +142,6 @@ class Purger:
         self.is_disk_failing = False
         """Whether purge log writes are failing. They are retried until they succeed."""
 
-    @property
-    def is_sweeping(self) -> bool:
-        """Whether a purge is in effect whose objects have not all been removed yet."""
-        return bool(self._unswept)
-
     def start(self) -> None:
         """Reapply purges left unfinished by the previous process, and start the workers."""
         self._unswept = self._find_unfinished()

@@ -13,7 +13,7 @@ from neuro.engine.cache.purge_rule import (
     SelectorKind,
     parse_selector,
 )
-from neuro.engine.http.caching.surrogate_headers import parse_tags
+from neuro.engine.http.caching import parse_tags
 from neuro.sites.application_tags import make_all_tag, make_overflow_tag
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from neuro.config.rule_sources import RuleLocator
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.ignored_cookies import parse_cookies
+from neuro.engine.http.proxying import parse_cookies
 from neuro.engine.http.semantics import CACHEABLE_METHODS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.sites.host_routing import HostTable

@@ -28,7 +28,7 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.engine.cache_locks import CacheLocks
 from neuro.engine.event_dispatcher import Dispatcher
-from neuro.engine.http.caching.cache_status import CacheStatus
+from neuro.engine.http.caching import CacheStatus
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.synthetic_responses import text_headers
 from neuro.errors import ConfigError

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING, Final
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache import SharedCachePolicy
-from neuro.engine.http.caching.cache_control import RULE_FIELD
-from neuro.engine.http.caching.freshness import HeuristicRule
-from neuro.engine.http.proxying.implicit_vary import GROUPS
+from neuro.engine.http.caching import RULE_FIELD, HeuristicRule
+from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS
 from neuro.sites.cache_rules_hash import digest_rules
 from neuro.sites.site_rules import SiteRules
 
@@ -64,7 +63,9 @@ def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
         variants_max=cache.variants_max,
         selecting_names=rules.selecting_names,
         handled_vary=rules.handled_vary,
-        implicit_vary_names=frozenset(name for group in rules.vary_names for name in GROUPS[group]),
+        implicit_vary_names=frozenset(
+            name for group in rules.vary_names for name in IMPLICIT_VARY_GROUPS[group]
+        ),
         rules_digest=digest_rules(site, rules.config),
         targets=(RULE_FIELD, *SharedCachePolicy().targets),
     )

@@ -9,9 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.conditions import find_geo_conditions
-from neuro.engine.http.proxying.cookie_header_wildcards import NamePatterns
-from neuro.engine.http.proxying.ignored_cookies import IgnoredCookies
-from neuro.engine.http.proxying.implicit_vary import GROUPS
+from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS, IgnoredCookies, NamePatterns
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.sites.application_tags import make_all_tag, make_overflow_tag
 from neuro.sites.compiler import Tag, compile_rules
@@ -104,7 +102,7 @@ class SiteRules:
         ignored = NamePatterns(name.lower() for name in config.key.ignored_headers)
         self.vary_names = [
             group
-            for group, members in GROUPS.items()
+            for group, members in IMPLICIT_VARY_GROUPS.items()
             if group not in ignored and not all(name in removed for name in members)
         ]
         """The groups of request headers that implicit Vary applies to."""

@@ -22,7 +22,7 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache.key import site_key, target_of_key
 from neuro.engine.dry_run import dry_run
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.implicit_vary import GROUPS
+from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import InvalidArgument
 from neuro.native import ANY_COOKIE
@@ -143,10 +143,12 @@ IMPLICIT_VARY: list[tuple[str, str, str | None]] = [
     ("Content-Type", "application/json", "content-type"),
     ("X-Other", "application/json", None),
 ]
-"""Request headers, each with the group of `GROUPS` that gives it a separate key."""
+"""Request headers, each with the group of `IMPLICIT_VARY_GROUPS` that gives it a separate key."""
 
 
-@pytest.mark.parametrize("ignored", ["x-other", "sec-*", *(name.decode() for name in GROUPS)])
+@pytest.mark.parametrize(
+    "ignored", ["x-other", "sec-*", *(name.decode() for name in IMPLICIT_VARY_GROUPS)]
+)
 def test_implicit_vary_selects_a_separate_key_unless_its_header_is_ignored(ignored: str) -> None:
     with EngineDriver(sites=[site_rules(key=KeyConfig(ignored_headers=(ignored,)))]) as driver:
         for (name, value, group), method in product(IMPLICIT_VARY, (b"GET", b"HEAD", b"OPTIONS")):

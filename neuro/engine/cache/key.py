@@ -38,7 +38,7 @@ def site_key(
         authority: Host and optional port, already normalized by the HTTP parser.
         target: Path and query.
         has_implicit_vary: Whether this is an XHR, JSON or prefetch request, which gets a separate
-            key (`neuro.engine.http.proxying.implicit_vary`).
+            key (`neuro.engine.http.proxying`).
     """
     url = scheme + b"://" + authority + native.remove_dot_segments(target)
     return with_implicit_vary(url) if has_implicit_vary else url

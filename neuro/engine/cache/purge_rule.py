@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import msgpack
 
 from neuro.engine.cache.key import KEY_BYTES_MAX, SITE_PREFIX, SITE_PREFIXES, all_keys, both_schemes
-from neuro.engine.http.caching.surrogate_headers import TAG_BYTES_MAX, is_tag
+from neuro.engine.http.caching import TAG_BYTES_MAX, is_tag
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:

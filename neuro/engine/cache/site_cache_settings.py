@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from neuro.engine.http.caching.cache_control import DEFAULT_TARGETS
-from neuro.engine.http.caching.freshness import DEFAULT_HEURISTIC, HeuristicRule
-from neuro.engine.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
+from neuro.engine.http.caching import DEFAULT_HEURISTIC, DEFAULT_TARGETS, HeuristicRule
+from neuro.engine.http.proxying import IMPLICIT_VARY_NAMES
 
 NATIVE_MEMBERS = (
     "default_ttl_s",

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from neuro.engine.http.caching.conditional_requests import not_modified_fields, stored_etag
+from neuro.engine.http.caching import not_modified_fields, stored_etag
 from neuro.engine.http.headers import Header, Headers
 from neuro.errors import InvalidArgument
 from neuro.native import NO_DIRECT_HIT

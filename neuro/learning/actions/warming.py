@@ -13,7 +13,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
-from neuro.engine.http.caching.vary import AS_BROWSERS, ENCODING
+from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.learning.sessions.variants import NAVIGATION_HEADERS
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from collections import OrderedDict
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.http.caching.vary import AS_BROWSERS, ENCODING
+from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.request_header_classification import identifies_client
+from neuro.engine.http.proxying import identifies_client
 from neuro.sites.rule_table import COOKIE_HEADER_PREFIX, DEVICE_HEADER
 
 if TYPE_CHECKING:

@@ -36,7 +36,7 @@ CONSTANTS = {
     "peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
     "peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
     "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
-    "engine.http.caching.cache_control:RULE_FIELD": b"neurocache-control",
+    "engine.http.caching:RULE_FIELD": b"neurocache-control",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache join response\x00",
     "cluster.join.join_token:PREFIX": "nc1_",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.engine.http.caching.cache_control import response_directives
+from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers
 from neuro.sites.rule_table import Decision, RuleTable
 from tests.engine.http.caching_rules import Freshness, compute_freshness, evaluate_storability

@@ -8,7 +8,7 @@ from neuro.engine.cache import (
     SharedCachePolicy,
 )
 from neuro.engine.cache.http_messages import ANY_COOKIE
-from neuro.engine.http.caching.cache_control import RULE_FIELD
+from neuro.engine.http.caching import RULE_FIELD
 from tests.engine.cache.decisions import store
 
 POLICY = SharedCachePolicy(default_ttl_s=60, targets=(RULE_FIELD, *SharedCachePolicy().targets))

@@ -6,7 +6,7 @@ import re
 from dataclasses import fields
 
 from neuro.engine.cache.site_cache_settings import NATIVE_MEMBERS
-from neuro.engine.http.caching.freshness import HeuristicRule
+from neuro.engine.http.caching import HeuristicRule
 from neuro.peers.settings import SharingRules
 from neuro.server.engine_fetches import build_fetch_settings
 from tests.support.edge import Edge

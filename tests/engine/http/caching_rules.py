@@ -5,10 +5,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple, cast
 
 from neuro.engine.cache import SharedCachePolicy
-from neuro.engine.http.caching.cache_control import (
+from neuro.engine.http.caching import (
     DEFAULT_TARGETS,
-)
-from neuro.engine.http.caching.vary import (
     SelectingValues,
 )
 from neuro.engine.http.headers import Header, Headers

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.forwarding_headers import is_client_claim
+from neuro.engine.http.proxying import is_client_claim
 from tests.engine.http.caching_rules import (
     Hop,
     client_response_fields,

@@ -7,9 +7,12 @@ from __future__ import annotations
 import pytest
 
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.forwarding_headers import is_client_claim
-from neuro.engine.http.proxying.ignored_cookies import IgnoredCookies, parse_cookies
-from neuro.engine.http.proxying.request_header_classification import is_proxy_header
+from neuro.engine.http.proxying import (
+    IgnoredCookies,
+    is_client_claim,
+    is_proxy_header,
+    parse_cookies,
+)
 from tests.engine.http.caching_rules import is_ignored_header, is_internal, unkeyed_names
 
 CLIENTS = {

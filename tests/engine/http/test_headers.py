@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.engine.http.caching.cache_control import response_directives
+from neuro.engine.http.caching import response_directives
 from neuro.engine.http.headers import Headers, is_token, split_list
 from neuro.errors import InvalidHeaderError
 from neuro.native import call_caching_rule

@@ -8,9 +8,7 @@ from hypothesis import strategies as st
 from neuro.engine.cache import CacheRequest, EntryMalformed, EntryMeta, SharedCachePolicy
 from neuro.engine.cache.reply import build_reply
 from neuro.engine.dry_run import Action
-from neuro.engine.http.caching.cache_control import response_directives
-from neuro.engine.http.caching.freshness import HeuristicRule
-from neuro.engine.http.caching.vary import selecting_values
+from neuro.engine.http.caching import HeuristicRule, response_directives, selecting_values
 from neuro.engine.http.dates import format_date, parse_date_s
 from neuro.engine.http.headers import Headers, is_token, split_list
 from neuro.errors import InvalidHeaderError

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from neuro.engine.cache import EntryMeta, StoredResponse
-from neuro.engine.http.caching.freshness import HeuristicRule, parse_age_s
+from neuro.engine.http.caching import HeuristicRule, parse_age_s
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers
 from tests.engine.http.caching_rules import Freshness, compute_freshness

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.engine.http.caching.conditional_requests import not_modified_fields
-from neuro.engine.http.caching.vary import selecting_values
+from neuro.engine.http.caching import not_modified_fields, selecting_values
 from neuro.engine.http.dates import format_date
 from neuro.engine.http.headers import Headers
 from tests.engine.http.caching_rules import (

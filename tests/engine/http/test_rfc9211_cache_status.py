@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.engine.http.caching.cache_status import CacheStatus
+from neuro.engine.http.caching import CacheStatus
 from tests.engine.http.structured_values import Item, Token, parse_list
 from tests.support.edge import Edge
 from tests.support.scripted_origin import ScriptedOrigin

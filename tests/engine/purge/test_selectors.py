@@ -9,7 +9,7 @@ import pytest
 from neuro.cli.ctl.purge import _print_result
 from neuro.engine.cache.key import primary_of, variant_key
 from neuro.engine.cache.purge_rule import PurgeInvalid, parse_selector
-from neuro.engine.http.caching.surrogate_headers import parse_tags
+from neuro.engine.http.caching import parse_tags
 from neuro.engine.http.headers import Headers
 from neuro.purge.request_parser import parse_method, parse_selectors
 from tests.engine.cache.decisions import variant_suffix

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.engine.http.caching.freshness import CLOCKS_APART_S
+from neuro.engine.http.caching import CLOCKS_APART_S
 from neuro.engine.http.dates import format_date
 from neuro.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime

@@ -2,7 +2,7 @@
 //!
 //! Most browser hits run this check, so it makes a single pass.
 //! proxy/credentialed_request_check.zig uses the result. The list is in
-//! neuro/engine/http/proxying/ignored_cookies.py.
+//! neuro/engine/http/proxying.py.
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");

@@ -1,17 +1,11 @@
-"""Cookie parsing, and the list of cookies that are known not to affect a response.
+"""The request headers and cookies that a proxy removes or ignores, or that can affect a response.
 
-Analytics scripts, consent banners and load balancers set cookies in every browser, but responses do
-not depend on them. Any other cookie is treated as a session cookie, because a list of session
-cookie names would never be complete. zig/src/http/caching/sharing.zig decides what that means for
-caching.
-
-zig/src/rules/ignored_cookies.zig matches cookies against this list.
-
-Source: each product's documentation of its cookie names.
+The engine applies these rules. Each section below names its source in zig/src.
 """
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.native import call_caching_rule
@@ -20,6 +14,61 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.engine.http.headers import Headers
+
+
+# -- Classes of request header names (http/proxying).
+
+
+def is_client_claim(name: bytes) -> bool:
+    """Whether a client must not send this header, at least in a request that uses the cache."""
+    return cast("bool", call_caching_rule("is_client_claim", name))
+
+
+def is_proxy_header(name: bytes) -> bool:
+    """Whether a request header may only be set by a trusted proxy, such as `X-Forwarded-For`."""
+    return cast("bool", call_caching_rule("is_proxy_header", name))
+
+
+def identifies_client(name: bytes) -> bool:
+    """Whether a request header identifies the client by address, user name or credentials."""
+    return cast("bool", call_caching_rule("identifies_client", name))
+
+
+# -- The headers of XHR, JSON and prefetch requests (rules/implicit_vary.zig).
+
+_PURPOSES: Final = (b"sec-purpose", b"purpose", b"x-moz", b"x-purpose")
+IMPLICIT_VARY_GROUPS: Final = {
+    b"accept": (b"accept",),
+    b"content-type": (b"content-type",),
+    b"x-requested-with": (b"x-requested-with",),
+    b"sec-purpose": _PURPOSES,
+}
+"""Lower-case names of fields, by the one that stands for those of the same meaning."""
+IMPLICIT_VARY_NAMES: Final = frozenset(chain.from_iterable(IMPLICIT_VARY_GROUPS.values()))
+
+
+# -- Patterns for the names of cookies and headers (rules/wildcard.zig).
+
+
+class NamePatterns:
+    """The set of names that match any of the patterns, with case. `*` matches any bytes."""
+
+    __slots__ = ("_patterns",)
+
+    def __init__(self, patterns: Iterable[str]) -> None:
+        self._patterns = [pattern.encode("ascii") for pattern in patterns]
+
+    def __contains__(self, name: object) -> bool:
+        return bool(self._patterns and call_caching_rule("matches_wildcard", name, self._patterns))
+
+
+# -- Cookies that are known not to affect a response (rules/ignored_cookies.zig).
+#
+# Analytics scripts, consent banners and load balancers set cookies in every browser, but responses
+# do not depend on them. Any other cookie is treated as a session cookie, because a list of session
+# cookie names would never be complete. http/caching/sharing.zig decides how that affects caching.
+#
+# Source: each product's documentation of its cookie names.
 
 # A trailing `*` matches any suffix. The prefix must not be one that a session cookie could have:
 # frameworks derive those from the application's name (`_shop_session`).
