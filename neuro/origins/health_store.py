@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.origins.health_check import HealthSnapshot
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import finish_in_thread, keep_running
 
 if TYPE_CHECKING:
@@ -153,10 +154,8 @@ def _find_keys(sites: Sequence[SiteSettings]) -> set[_Key]:
 
 def _write(file: Path, states: dict[_Key, HealthSnapshot]) -> None:
     """Replace the file atomically, without fsync."""
-    temporary = file.with_suffix(".new")
     try:
-        temporary.write_text(json.dumps(list(states.items())), encoding="utf-8")
-        temporary.replace(file)
+        replace_file(file, json.dumps(list(states.items())).encode(), is_durable=False)
     except OSError as error:
         _log.warning(
             "cannot save origin health", extra={"file": str(file), "reason": error.strerror}

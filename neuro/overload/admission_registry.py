@@ -21,6 +21,7 @@ from neuro.overload.priority_classifier import PriorityClassifier
 from neuro.overload.verified_bots import BotVerifier
 from neuro.telemetry.schemas.overload import OverloadCounts
 from neuro.telemetry.stat_declarations import copy_stats
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -189,10 +190,8 @@ class AdmissionRegistry:
         """Replace the file atomically, without fsync."""
         if self._file is None or not known or known == self._saved:
             return
-        temporary = self._file.with_suffix(".new")
         try:
-            temporary.write_text(json.dumps(known), encoding="utf-8")
-            temporary.replace(self._file)
+            replace_file(self._file, json.dumps(known).encode(), is_durable=False)
         except OSError as error:
             _log.warning(
                 "cannot save baseline latencies",

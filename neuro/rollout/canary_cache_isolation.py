@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 from neuro.config.option_declaration import CacheEffect, select_by_effect
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.sites.cache_rules_hash import digest_rules
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

@@ -26,12 +26,12 @@ from neuro.config.file_import import (
 from neuro.config.file_snapshot import config_files
 from neuro.config.revision import Revision
 from neuro.config.shared_sections import digest_settings, extract_shared
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError
 from neuro.rollout import state_machine
 from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
 from neuro.tls.service import is_cluster_traffic_private
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.config import revision as revisions
 from neuro.config.file_import import FileState
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary_cache_isolation, state_machine
 from neuro.rollout.canary_response_counts import (
@@ -31,6 +30,7 @@ from neuro.rollout.file_importer import FileImporter
 from neuro.rollout.origin_connectivity_check import check_new_origins
 from neuro.rollout.revision_store import RevisionStore, write_files
 from neuro.rollout.state_machine import Counts, Report
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable

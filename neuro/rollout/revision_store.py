@@ -19,7 +19,6 @@ from neuro.cluster.backends.replicated_log import CommandRejected, LogUnavailabl
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.config.revision import Revision, hash_bytes, make_config_error
 from neuro.config.shared_sections import digest_settings
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.rollout import state_machine
 from neuro.rollout.state_machine import (
@@ -30,6 +29,7 @@ from neuro.rollout.state_machine import (
     SiteResponseCounts,
     State,
 )
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -6,7 +6,6 @@ The operator can then purge and write without any setup, while other local users
 
 from __future__ import annotations
 
-import os
 import secrets
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.config.secret import read_secret
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import StartError
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -67,14 +67,7 @@ def _make_token(file: Path) -> None:
     """Create the token file unless it exists. Atomic, so that a crash leaves no empty file."""
     try:
         if not file.exists():
-            partial = file.with_suffix(".partial")
-            partial.unlink(missing_ok=True)
-            descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-            with os.fdopen(descriptor, "w", encoding="ascii") as stream:
-                stream.write(secrets.token_urlsafe(_TOKEN_BYTES) + "\n")
-                stream.flush()
-                os.fsync(stream.fileno())
-            partial.replace(file)
+            replace_file(file, f"{secrets.token_urlsafe(_TOKEN_BYTES)}\n".encode(), mode=0o600)
         if file.stat().st_mode & 0o777 != 0o600:
             file.chmod(0o600)
     except OSError as error:

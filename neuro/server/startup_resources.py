@@ -31,7 +31,6 @@ from neuro.config.cache_sizing import (
 )
 from neuro.config.sections.https import ACME, AUTO, OFF, certificate_names
 from neuro.engine.storage import ObjectStore
-from neuro.engine.storage.atomic_files import check_free_space
 from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.errors import SlabError, SlabFull, StartError
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
@@ -39,6 +38,7 @@ from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.supervisor.channel import Channel, Kind
 from neuro.tls.certificate_store import PreparedCertificates, preload_certificates
+from neuro.util.atomic_files import check_free_space, replace_file
 from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.util.listener import bind_listener, describe_bind_error
 from neuro.util.tasks import wait_until
@@ -153,9 +153,7 @@ class DataDirectory:
             name = file.read_text("ascii", "replace").strip() if file.exists() else ""
             if re.fullmatch(r"neurocache-[0-9a-f]{16}", name) is None:
                 name = f"neurocache-{secrets.token_hex(8)}"
-                new = file.with_suffix(".new")
-                new.write_text(f"{name}\n", "ascii")
-                new.replace(file)
+                replace_file(file, f"{name}\n".encode(), is_durable=False)
         except OSError as error:
             raise StartError(
                 f"cannot store the node's name in `{file}`: {error.strerror}",

@@ -20,8 +20,8 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.sites.conditions import Conditions
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.sites.cache_rules_hash import list_non_default_settings
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

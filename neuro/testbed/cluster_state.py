@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.detached_processes import NO_PROCESS, ProcessId
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -194,9 +195,7 @@ class ClusterLocation:
 
     def save(self, state: ClusterState) -> None:
         """Write the cluster's state file atomically."""
-        temporary = self.directory / f"{_FILE_NAME}.new"
-        temporary.write_text(state.to_json(), encoding="utf-8")
-        temporary.replace(self.directory / _FILE_NAME)
+        replace_file(self.directory / _FILE_NAME, state.to_json().encode(), is_durable=False)
 
     def clear(self) -> None:
         """Delete everything in the cluster's directory except the lock, which the caller holds."""

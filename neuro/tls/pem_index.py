@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 import neuro
-from neuro.engine.storage.atomic_files import replace_file
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -25,6 +25,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.client_protocol.json_bytes import parse_bytes
+from neuro.util.atomic_files import replacing_file
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
@@ -104,19 +105,11 @@ def _save(cluster: ClusterOptions, file: str) -> tuple[int, dict[str, Any]]:
     """Download a backup to a private file or stdout. Return its size and its summary."""
     if file == "-":
         return _download(cluster, sys.stdout.buffer)
-    partial = Path(f"{file}.partial")
     try:
-        partial.unlink(missing_ok=True)  # An existing file would keep its permissions.
-        with open(partial, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
-            result = _download(cluster, stream)
-            stream.flush()
-            os.fsync(stream.fileno())
-        partial.replace(file)
+        with replacing_file(Path(file), mode=0o600) as stream:
+            return _download(cluster, stream)
     except OSError as error:
         raise ClientError(f"cannot write `{file}`: {error.strerror}") from error
-    finally:
-        partial.unlink(missing_ok=True)
-    return result
 
 
 def _download(cluster: ClusterOptions, stream: BinaryIO) -> tuple[int, dict[str, Any]]:

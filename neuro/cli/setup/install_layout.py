@@ -31,6 +31,7 @@ from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
 from neuro.kvstore.mtls.certificates import TlsFiles
 from neuro.server.startup_resources import probe_address
+from neuro.util.atomic_files import replace_file
 from neuro.util.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
 from neuro.util.units import Address, format_address, parse_address
 
@@ -334,13 +335,7 @@ def write_file(file: Path, data: bytes, mode: int) -> None:
         file.parent.mkdir(parents=True, exist_ok=True)
     finally:
         os.umask(umask)
-    handle, temporary = tempfile.mkstemp(dir=file.parent, prefix=".")
-    with os.fdopen(handle, "wb") as stream:
-        os.fchmod(handle, mode)
-        stream.write(data)
-        stream.flush()
-        os.fsync(handle)
-    Path(temporary).replace(file)
+    replace_file(file, data, mode=mode, is_shared=True)
 
 
 @contextlib.contextmanager

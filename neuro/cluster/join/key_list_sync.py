@@ -29,12 +29,12 @@ from neuro.cluster.pki.key_list import (
     hash_public_key,
 )
 from neuro.cluster.pki.revocation_list import read_certificate
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import UnitError
 from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.kvstore.transport import DialState
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import Watcher, finish_in_thread
 from neuro.util.units import parse_address
 

@@ -30,6 +30,7 @@ from neuro.cluster.pki.key_list import (
 from neuro.kvstore.client_protocol.errors import InvalidRequest
 from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import Identity, IdentityKind, make_client_identity
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -117,12 +118,10 @@ class ManagedCa:
             return
         if not file.exists() or ca.read_key(file).public_key() == state.key.public_key():
             return
-        original, new = file.with_name("ca.key.original"), file.with_name(".ca.key")
+        original = file.with_name("ca.key.original")
         if not original.exists():  # It may be the operator's only copy.
             original.hardlink_to(file)
-        new.unlink(missing_ok=True)
-        ca.write_new(new, ca.encode_key(state.key), 0o600)
-        new.replace(file)
+        replace_file(file, ca.encode_key(state.key), mode=0o600)
 
     async def add_key(self, urn: str, key: ListedKey) -> bool:
         """List `key` unless the identity already has a key. Return whether `key` is listed."""

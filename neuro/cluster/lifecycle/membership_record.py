@@ -11,7 +11,7 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.storage.atomic_files import replace_file
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,7 +8,6 @@ Source: RFC 5280 sections 4.1.2.5 (validity), 4.2.1.1 (the issuer is found by it
 
 from __future__ import annotations
 
-import os
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -29,6 +28,7 @@ from neuro.cluster.pki.ca import (
 from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.kvstore.mtls.certificates import CertificateError, read_identity
 from neuro.kvstore.mtls.trust_store import REVOKED_NAME, has_signed, read_revoked
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -145,12 +145,7 @@ def reissue(
 
 def replace_certificates(file: Path, *certificates: x509.Certificate) -> None:
     """Replace a PEM file atomically, because a node may read it at any time."""
-    temporary = file.with_name(f".{file.name}")
     try:
-        with temporary.open("wb") as stream:
-            stream.write(b"".join(each.public_bytes(Encoding.PEM) for each in certificates))
-            stream.flush()
-            os.fsync(stream.fileno())
-        temporary.replace(file)
+        replace_file(file, b"".join(each.public_bytes(Encoding.PEM) for each in certificates))
     except OSError as error:
         raise CertificateError(f"cannot write `{file}`: {error}", path=str(file)) from error

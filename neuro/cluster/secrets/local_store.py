@@ -7,12 +7,11 @@ one file that only the node's user can read.
 from __future__ import annotations
 
 import errno
-import os
 import re
-import time
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cluster.backends.callback_list import Signal
+from neuro.util.atomic_files import replace_file
 from neuro.util.invariants import check
 
 if TYPE_CHECKING:
@@ -108,7 +107,8 @@ class LocalSecretStore:
             file.unlink(missing_ok=True)
             self._values.pop(name, None)
         else:
-            _write(file, value)
+            file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            replace_file(file, value, mode=0o600, is_shared=True)
             self._values[name] = value
         self._on_change()
 
@@ -125,20 +125,3 @@ class LocalSecretStore:
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever a secret changes; return an unsubscribe function."""
         return self._on_change.watch(listener)
-
-
-def _write(file: Path, value: bytes) -> None:
-    """Write a file atomically and durably, readable only by its owner."""
-    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = file.with_name(f"{_TEMPORARY_PREFIX}{time.monotonic_ns()}")
-    handle = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(handle, "wb") as stream:
-        stream.write(value)
-        stream.flush()
-        os.fsync(stream.fileno())
-    new.replace(file)
-    directory = os.open(file.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

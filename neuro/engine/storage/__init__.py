@@ -1,8 +1,8 @@
 """Python interface to the slab, the native store that holds cached objects.
 
 `object_store` stores and finds objects by key, `object_head` serializes their headers, and
-`async_slab_io` transfers bodies without blocking the event loop. `purge_journal` and `atomic_files`
-provide durability, and `restore_status` reports the recovery after a restart. Caching decisions are
+`async_slab_io` transfers bodies without blocking the event loop. `purge_journal` makes purges
+durable, and `restore_status` reports the recovery after a restart. Caching decisions are
 made in `neuro.engine.cache`.
 """
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import StartError
+from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from pathlib import Path

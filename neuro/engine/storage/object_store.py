@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import Begin, Transfers
-from neuro.engine.storage.atomic_files import check_free_space
 from neuro.engine.storage.object_head import ObjectHead
 from neuro.engine.storage.restore_status import RestoreStatus, claim_arena
 from neuro.errors import SlabBusy
+from neuro.util.atomic_files import check_free_space
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

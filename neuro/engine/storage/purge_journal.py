@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.storage.atomic_files import replace_file, sync_directory
 from neuro.errors import InvalidArgument, SlabFull
+from neuro.util.atomic_files import replace_file, sync_directory
 
 if TYPE_CHECKING:
     from typing import Self

@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import InvalidArgument
+from neuro.util.atomic_files import replace_file
 
 IDENTITY_SUFFIX = ".identity"
 IDENTITY_BYTES_MAX = 4096

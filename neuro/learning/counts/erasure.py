@@ -15,8 +15,8 @@ import time
 from os.path import commonprefix
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import NeuroCacheError
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from neuro.engine.storage.atomic_files import replacing_file
+from neuro.util.atomic_files import replacing_file
 from neuro.util.tasks import finish_in_thread, run_in_slices
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import InvalidArgument
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:

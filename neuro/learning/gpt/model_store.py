@@ -6,9 +6,7 @@ are atomic. `neuro.learning.train.model_sync` keeps the directory consistent wit
 
 from __future__ import annotations
 
-import os
 import re
-import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +17,7 @@ from neuro.learning.gpt.model_file import (
     decode_model,
     hash_model,
 )
+from neuro.util.atomic_files import replace_file
 
 DIRECTORY_NAME: Final = "models"
 """Name of the model directory inside a node's data directory."""
@@ -104,19 +103,5 @@ class ModelStore:
     def _write(self, name: str, data: bytes) -> None:
         """Write a file atomically and durably."""
         self.directory.mkdir(parents=True, exist_ok=True)
-        with tempfile.NamedTemporaryFile(dir=self.directory, prefix=".", delete=False) as file:
-            partial = Path(file.name)
-            try:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-                partial.chmod(0o644)  # The node may run as another user.
-                partial.replace(self.directory / name)
-            except BaseException:
-                partial.unlink(missing_ok=True)
-                raise
-        descriptor = os.open(self.directory, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        # A command also writes here, and the node may run as another user.
+        replace_file(self.directory / name, data, mode=0o644, is_shared=True)

@@ -13,8 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.engine.cpu_budget import CpuBudget
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.learning.ppo.learner import Learner
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import finish_in_thread, keep_running
 
 if TYPE_CHECKING:

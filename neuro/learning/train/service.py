@@ -17,9 +17,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 from neuro.config.cache_sizing import read_available_memory_bytes
-from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import NeuroCacheError
 from neuro.learning.train.job_process import NICE_MAX, JobProcess
+from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import finish_in_thread, keep_running, sleep_until_tick
 from neuro.util.units import format_size_rounded
 

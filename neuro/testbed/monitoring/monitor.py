@@ -26,6 +26,7 @@ from neuro.testbed.monitoring.prometheus_grafana import (
     choose_tool_ports,
     run_tools,
 )
+from neuro.util.atomic_files import replace_file
 from neuro.util.linux_process import find_worker_pid
 
 if TYPE_CHECKING:
@@ -131,9 +132,8 @@ def _write(location: ClusterLocation, rows: Sequence[dict[str, Any]], summary: S
         is_full = file.tell() > SAMPLES_BYTES_MAX
     if is_full:
         samples.replace(samples.with_suffix(".old.jsonl"))
-    temporary = location.directory / f"{_SUMMARY_NAME}.new"
-    temporary.write_text(json.dumps(summary.to_document()), encoding="utf-8")
-    temporary.replace(location.directory / _SUMMARY_NAME)
+    content = json.dumps(summary.to_document()).encode()
+    replace_file(location.directory / _SUMMARY_NAME, content, is_durable=False)
 
 
 def _read_resident(pid: int | None) -> int:

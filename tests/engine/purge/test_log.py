@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, SelectorKind, parse_selector
-from neuro.engine.storage import atomic_files, purge_journal
+from neuro.engine.storage import purge_journal
 from neuro.engine.storage.purge_journal import PAYLOAD_BYTES_MAX, PurgeJournal, PurgeRecord
 from neuro.errors import InvalidArgument, SlabFull
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
+from neuro.util import atomic_files
 
 RULES = [(1, b"tag:blog"), (2, b"http://a/"), (3, b""), (1, b"tag:" + bytes(40))]
 

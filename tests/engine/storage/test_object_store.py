@@ -11,8 +11,8 @@ import pytest
 
 from neuro.engine.http.headers import Header, Headers
 from neuro.engine.storage import ObjectHead, ObjectStore
-from neuro.engine.storage.atomic_files import check_free_space
 from neuro.errors import InvalidArgument, InvalidHeaderError, SlabBusy
+from neuro.util.atomic_files import check_free_space
 
 LINES = ((b"Content-Type", b"text/plain"), (b"ETag", b'"v1"'))
 
