@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.explain.query_parser import ExplainQuery
     from neuro.learning.actions.fetcher import PrefetchFetcher
-    from neuro.learning.ppo.agent import Agent
+    from neuro.learning.ppo.agent import OnlineAgent
     from neuro.native import Url
     from neuro.telemetry.schemas.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.util.clock import Clock
@@ -65,7 +65,7 @@ class Pipeline:
         fetcher: PrefetchFetcher,
         clock: Clock,
         learned: LearnedValues,
-        agent: Agent,
+        agent: OnlineAgent,
     ) -> None:
         self.fetcher = fetcher
         self.parser = parser = Parser(feed.cpu)

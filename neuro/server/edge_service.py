@@ -38,7 +38,7 @@ from neuro.images.image_queries import ImageQueries
 from neuro.learning.actions import early_hints, speculation_rules
 from neuro.learning.actions.fetcher import PrefetchFetcher
 from neuro.learning.pipeline import Pipeline
-from neuro.learning.ppo.agent import Agent
+from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.origins.health_store import HealthStore
 from neuro.origins.origin_set import OriginSet
@@ -184,7 +184,7 @@ class EdgeService:
         self._text_every = settings.access_text_every
         self._checked, self.compiled_site_count = self._handler.sites, 0
         self.access = AccessFeed(self._engine.poll_access)
-        self.agent = Agent(data_dir, self.access.cpu)
+        self.agent = OnlineAgent(data_dir, self.access.cpu)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.stale_budget = self._make_stale_registry()
         self.prediction = self._make_prediction()

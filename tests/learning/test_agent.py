@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.learning.ppo.agent import FILE_NAME, Agent, encode_weights
+from neuro.learning.ppo.agent import FILE_NAME, OnlineAgent, encode_weights
 from neuro.learning.ppo.learner import CURVE_POINTS_MAX, Decision, Learner
 
 if TYPE_CHECKING:
@@ -77,11 +77,11 @@ def test_extreme_inputs_leave_the_weights_finite() -> None:
 
 
 async def test_weights_and_the_policy_in_effect_survive_a_restart(tmp_path: Path) -> None:
-    agent = Agent(tmp_path)
+    agent = OnlineAgent(tmp_path)
     agent.start()
     run(agent.learner(DECISION), 1_000)
     await agent.stop()
-    restarted = Agent(tmp_path).learner(DECISION)
+    restarted = OnlineAgent(tmp_path).learner(DECISION)
     assert restarted.export() == agent.learner(DECISION).export()
     assert restarted.is_learned_active
 
@@ -96,7 +96,7 @@ def test_unusable_weights_are_ignored(
     trained = Learner(DECISION)
     run(trained, 64)
     (tmp_path / FILE_NAME).write_bytes(encode_weights({"test": trained.export() | damage}))
-    assert Agent(tmp_path).learner(DECISION).export() == Learner(DECISION).export()
+    assert OnlineAgent(tmp_path).learner(DECISION).export() == Learner(DECISION).export()
     assert caplog.messages == ["saved policy weights ignored"]
 
 
@@ -105,5 +105,5 @@ def test_unusable_file_is_ignored(
     text: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / FILE_NAME).write_text(text)
-    assert Agent(tmp_path).learner(DECISION).network.updates == 0
+    assert OnlineAgent(tmp_path).learner(DECISION).network.updates == 0
     assert caplog.messages == ["saved policy weights ignored"]

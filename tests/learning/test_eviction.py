@@ -175,7 +175,7 @@ def test_weights_survive_loading_into_torch() -> None:
     from neuro.learning.eviction import training
     from neuro.learning.ppo import ppo
 
-    agent = ppo.Agent(training.FEATURE_COUNT, training.HIDDEN_COUNT, training.ACTION_COUNT)
+    agent = ppo.ActorCritic(training.FEATURE_COUNT, training.HIDDEN_COUNT, training.ACTION_COUNT)
     training.load_weights(agent, weights := native.pretrained_eviction_weights())
     assert training.export_weights(agent) == weights
 
@@ -188,7 +188,7 @@ def test_engine_samples_actions_with_the_probabilities_that_torch_computes() -> 
     from neuro.learning.ppo import ppo
 
     torch.manual_seed(0)
-    agent = ppo.Agent(training.FEATURE_COUNT, training.HIDDEN_COUNT, training.ACTION_COUNT)
+    agent = ppo.ActorCritic(training.FEATURE_COUNT, training.HIDDEN_COUNT, training.ACTION_COUNT)
     scenario = generated_traffic.draw_scenario(np.random.default_rng(0))
     rollout = training.explore(scenario, training.export_weights(agent), 1)
     expected = agent.actor(rollout.observation).softmax(-1).mean(0).tolist()

@@ -53,7 +53,7 @@ def train_actor(
     torch.set_num_threads(1)
     torch.manual_seed(seed)
     random = np.random.default_rng(seed)
-    agent = ppo.Agent(FEATURE_COUNT, HIDDEN_COUNT, ACTION_COUNT)
+    agent = ppo.ActorCritic(FEATURE_COUNT, HIDDEN_COUNT, ACTION_COUNT)
     if weights is not None:
         load_weights(agent, weights)
 
@@ -82,12 +82,12 @@ def explore(scenario: Scenario, weights: bytes, seed: int) -> ppo.Rollout:
     )
 
 
-def export_weights(agent: ppo.Agent) -> bytes:
+def export_weights(agent: ppo.ActorCritic) -> bytes:
     """Return the actor's weights in the layout of `Actor` in zig/src/eviction/actor.zig."""
     return b"".join(part.detach().numpy().astype("<f4").tobytes() for part in _list_parts(agent))
 
 
-def load_weights(agent: ppo.Agent, weights: bytes) -> None:
+def load_weights(agent: ppo.ActorCritic, weights: bytes) -> None:
     """Set the actor's weights to what `export_weights` has returned."""
     parts = _list_parts(agent)
     values = torch.from_numpy(np.frombuffer(weights, "<f4").copy())
@@ -95,6 +95,6 @@ def load_weights(agent: ppo.Agent, weights: bytes) -> None:
         part.detach().copy_(own.view(part.shape))
 
 
-def _list_parts(agent: ppo.Agent) -> list[torch.Tensor]:
+def _list_parts(agent: ppo.ActorCritic) -> list[torch.Tensor]:
     hidden_weights, hidden_bias, output_weights, output_bias = agent.actor.parameters()
     return [hidden_weights.T, hidden_bias, output_weights, output_bias]

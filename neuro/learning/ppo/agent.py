@@ -59,7 +59,7 @@ def decode_weights(data: bytes) -> dict[str, Any]:
     return states
 
 
-class Agent:
+class OnlineAgent:
     """The learners of a node. Without a data directory, nothing is saved."""
 
     def __init__(self, data_dir: Path | None, cpu: CpuBudget | None = None) -> None:

@@ -38,7 +38,7 @@ class Schedule(NamedTuple):
     """Iterations at the start that train only the critic, for an actor that is already trained."""
 
 
-class Agent(nn.Module):
+class ActorCritic(nn.Module):
     """The actor and the critic, which share no parameters."""
 
     def __init__(self, feature_count: int, hidden_count: int, action_count: int) -> None:
@@ -84,7 +84,7 @@ def estimate_advantages(reward: Tensor, value: Tensor, following: Tensor) -> Ten
 
 
 @torch.no_grad()
-def make_batch(agent: Agent, rollout: Rollout) -> Batch:
+def make_batch(agent: ActorCritic, rollout: Rollout) -> Batch:
     """Compute the targets of a rollout, and return a random sample of its steps."""
     value = agent.critic(rollout.observation)[:, 0]
     advantage = estimate_advantages(rollout.reward, value, rollout.following)
@@ -94,13 +94,13 @@ def make_batch(agent: Agent, rollout: Rollout) -> Batch:
     return Batch(observation, action, log_probability, advantage[kept], (advantage + value)[kept])
 
 
-def compute_value_loss(agent: Agent, batch: Batch) -> Tensor:
+def compute_value_loss(agent: ActorCritic, batch: Batch) -> Tensor:
     """Return the critic's mean squared error."""
     loss: Tensor = (agent.critic(batch.observation)[:, 0] - batch.value_target).square().mean()
     return loss
 
 
-def compute_policy_loss(agent: Agent, batch: Batch, entropy_coefficient: float) -> Tensor:
+def compute_policy_loss(agent: ActorCritic, batch: Batch, entropy_coefficient: float) -> Tensor:
     """Return the negated sum of the clipped objective (equation 7) and the entropy bonus."""
     log_probabilities = agent.actor(batch.observation).log_softmax(-1)
     taken = log_probabilities.gather(1, batch.action[:, None])[:, 0]
@@ -113,7 +113,7 @@ def compute_policy_loss(agent: Agent, batch: Batch, entropy_coefficient: float) 
 
 
 def train(
-    agent: Agent,
+    agent: ActorCritic,
     collect: Callable[[], Iterable[Rollout]],
     schedule: Schedule,
     report: Callable[[float], None],

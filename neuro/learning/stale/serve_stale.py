@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
-    from neuro.learning.ppo.agent import Agent
+    from neuro.learning.ppo.agent import OnlineAgent
     from neuro.native import Object, Slab
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
@@ -128,7 +128,7 @@ class StaleRegistry:
     def __init__(
         self,
         slab: Slab,
-        agent: Agent,
+        agent: OnlineAgent,
         feed: AccessFeed,
         clock: Clock,
         get_sites: Callable[[], SiteTable],

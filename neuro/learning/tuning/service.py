@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.engine.storage import ObjectStore
     from neuro.learning.pipeline import Pipeline
-    from neuro.learning.ppo.agent import Agent
+    from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.stale.serve_stale import StaleRegistry
     from neuro.telemetry.schemas.counters import EdgeStats
     from neuro.telemetry.schemas.tuning import Policy
@@ -37,7 +37,7 @@ class TuningEdge(Protocol):
     """The parts of the edge service that the tuning policy observes and adjusts."""
 
     @property
-    def agent(self) -> Agent: ...
+    def agent(self) -> OnlineAgent: ...
 
     @property
     def prediction(self) -> Pipeline | None: ...

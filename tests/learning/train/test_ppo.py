@@ -20,7 +20,7 @@ def test_advantages_follow_equation_11_along_interleaved_episodes() -> None:
 
 @pytest.mark.parametrize(("change", "is_clipped"), [(0.1, False), (0.3, True), (-0.3, False)])
 def test_equation_7_clips_only_large_improvements(change: float, is_clipped: bool) -> None:
-    agent, observation = ppo.Agent(4, 8, 3), torch.ones(2, 4)
+    agent, observation = ppo.ActorCritic(4, 8, 3), torch.ones(2, 4)
     action, advantage = torch.tensor([0, 1]), torch.tensor([1.0, -1.0])
     old = agent.actor(observation).log_softmax(-1)[0, :2].detach() - change * advantage
     batch = ppo.Batch(observation, action, old, advantage, advantage)
@@ -33,7 +33,7 @@ def test_equation_7_clips_only_large_improvements(change: float, is_clipped: boo
 def test_critic_learns_the_return() -> None:
     """Episodes have one step, and the reward is 2 in one state and -1 in the other."""
     torch.manual_seed(0)
-    agent, states, rewards = ppo.Agent(2, 8, 2), torch.eye(2), torch.tensor([2.0, -1.0])
+    agent, states, rewards = ppo.ActorCritic(2, 8, 2), torch.eye(2), torch.tensor([2.0, -1.0])
     action, following = torch.zeros(32, dtype=torch.int64), torch.full((32,), -1)
     rollout = ppo.Rollout(states.repeat(16, 1), action, rewards.repeat(16), following)
     ppo.train(
@@ -43,7 +43,7 @@ def test_critic_learns_the_return() -> None:
 
 
 def test_entropy_bonus_lowers_the_loss_as_in_equation_9() -> None:
-    agent, zeros = ppo.Agent(4, 8, 3), torch.zeros(2)
+    agent, zeros = ppo.ActorCritic(4, 8, 3), torch.zeros(2)
     batch = ppo.Batch(torch.ones(2, 4), torch.tensor([0, 1]), zeros, zeros, zeros)
     entropy = torch.distributions.Categorical(logits=agent.actor(torch.ones(4))).entropy()
     loss = ppo.compute_policy_loss(agent, batch, entropy_coefficient=0.5)
@@ -53,7 +53,7 @@ def test_entropy_bonus_lowers_the_loss_as_in_equation_9() -> None:
 def test_policy_accepts_a_cost_for_a_later_reward() -> None:
     """Action 1 costs 1 in an episode's first step, and earns 3 in its second step."""
     torch.manual_seed(0)
-    agent, states, count = ppo.Agent(3, 8, 2), torch.eye(3), 256
+    agent, states, count = ppo.ActorCritic(3, 8, 2), torch.eye(3), 256
 
     def act(observation: torch.Tensor) -> torch.Tensor:
         return torch.multinomial(agent.actor(observation).softmax(-1), 1)[:, 0]

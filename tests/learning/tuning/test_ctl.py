@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from neuro.cli.ctl.tuning_report import describe
 from neuro.learning.metrics import learning_metrics
-from neuro.learning.ppo.agent import Agent
+from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.ppo.learner import Choice, Decision
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
 from neuro.learning.tuning.core.knobs import OFF
@@ -23,7 +23,7 @@ def test_output_shows_who_set_each_knob_and_why() -> None:
 
 
 def test_status_and_metrics_compare_the_learned_policy_with_the_baseline() -> None:
-    agent = Agent(None)
+    agent = OnlineAgent(None)
     learner = agent.learner(Decision("prefetch", 1, 0.1, 10))
     for learned_acts in (True, False):  # The baseline always acts, and every other action fails.
         for _ in range(32):

@@ -15,7 +15,7 @@ from neuro.engine.work_budget import WorkBudget
 from neuro.learning.actions.prefetch_budget import Outcomes
 from neuro.learning.actions.prefetch_queue import PrefetchQueue
 from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
-from neuro.learning.ppo.agent import Agent
+from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.stale.budget import Tally
 from neuro.learning.stale.change_history import DURATION
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
@@ -225,7 +225,7 @@ def collect_all() -> list[Metric]:
     registry.register(PurgeCollector(PurgeStats))
     view = ClusterView(own=1, roles={1: "leader"}, reports={})
     registry.register(MemberCollector(lambda: evaluate_members(view)))
-    agent = Agent(None)
+    agent = OnlineAgent(None)
     agent.learner(DURATION)
     parts: Any = {"stale": {"active": Tally().describe()}, "learning": agent.describe()}
     registry.register(
