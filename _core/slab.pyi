@@ -5,7 +5,7 @@ from typing import Final, Literal, TypedDict, final
 
 from neuro.telemetry.schemas.counters import RecoveryStats, SlabStats
 
-ABI_VERSION: Final[int]
+ABI_VERSION: int
 PAGE_BYTES: Final[int]
 KEY_BYTES_MAX: Final[int]
 TIME_NEVER: Final[int]

@@ -15,111 +15,23 @@ from typing import TYPE_CHECKING
 from neuro.errors import NativeMismatch, NativeMissing
 
 if TYPE_CHECKING:
-    from neuro._core.caching import call_caching_rule
-    from neuro._core.engine import (
-        ACCESS_RECORD_BYTES,
-        OUTCOME_BYPASS,
-        OUTCOME_COLLAPSED,
-        OUTCOME_ERROR,
-        OUTCOME_HIT,
-        OUTCOME_MISS,
-        OUTCOME_OBJECT_API,
-        OUTCOME_PREFETCHED,
-        OUTCOME_REVALIDATED,
-        OUTCOME_STALE,
-        WRITE_HIGH_BYTES,
-        BodyEvent,
-        ClientQuota,
-        ClosedEvent,
-        Engine,
-        Event,
-        FetchEvent,
-        Origin,
-        OriginSet,
-        RequestCountTable,
-        RequestEvent,
-        WritableEvent,
-    )
-    from neuro._core.frame import (
-        DEPTH_MAX,
-        FRAME_BYTES_MAX,
-        HEADER_BYTES,
-        ITEM_COUNT_MAX,
-        JSON,
-        MSGPACK,
-        FrameDecoder,
-        FrameEncoder,
-    )
-    from neuro._core.navigation import (
-        CANDIDATES_MAX,
-        FEATURE_COUNT,
-        HISTORY_MAX,
-        INPUT_VERSION,
-        SESSION_GAP_S,
-        TOKEN_SIZE,
-        Candidate,
-        Navigation,
-        NextPages,
-        Session,
-        Url,
-        UrlTable,
-        pack_inputs,
-        set_probabilities,
-    )
-    from neuro._core.object_location_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
-    from neuro._core.policy_network import PolicyNetwork
-    from neuro._core.raft_entries import encode_entries, pack_entries, read_entries
-    from neuro._core.slab import (
-        ANY_COOKIE,
-        AUTHORIZED_OK,
-        BODILESS,
-        CACHE_REQUEST_BYTES,
-        CHANGE_REFRESHED,
-        CHANGE_REMOVED,
-        CHANGE_STORED,
-        KEY_BYTES_MAX,
-        NO_DIRECT_HIT,
-        PAGE_BYTES,
-        PREFETCHED,
-        SAMPLE_REQUESTS_MAX,
-        SOFT_PURGED,
-        TAGGED,
-        TIME_NEVER,
-        VARIANTS,
-        CompiledSite,
-        Fill,
-        GeoDatabase,
-        Object,
-        Simulator,
-        Slab,
-        crc32c,
-        enable_crash_reports,
-        filter_changes,
-        poll_changes,
-        pretrained_eviction_weights,
-        purge_enforce,
-        purge_sweep,
-        remove_dot_segments,
-        slice_key,
-        slice_nonce,
-        watch_changes,
-    )
-    from neuro._core.wal_fsync_thread import SyncThread
+    from neuro._core.caching import *
+    from neuro._core.engine import *
+    from neuro._core.frame import *
+    from neuro._core.navigation import *
+    from neuro._core.object_location_table import *
+    from neuro._core.policy_network import *
+    from neuro._core.raft_entries import *
+    from neuro._core.slab import *
+    from neuro._core.wal_fsync_thread import *
 
 ABI_VERSION = 25
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
-_UNLINKED_MODULES = (
-    "neuro._core.wal_fsync_thread",
-    "neuro._core.raft_entries",
-    "neuro._core.frame",
-    "neuro._core.navigation",
-    "neuro._core.object_location_table",
-    "neuro._core.policy_network",
-)
-"""Cython modules that do not link the native library, so that clients need not load it."""
-_MODULE_OF_NAME = {
+_LIBRARY_MODULES = (_LINKED_MODULE, "neuro._core.engine", "neuro._core.caching")
+"""The modules that call the native library. Clients use only the others, and do not load it."""
+_NAMES_BY_MODULE = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NO_DIRECT_HIT PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
@@ -133,8 +45,7 @@ _MODULE_OF_NAME = {
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
-        "WritableEvent "
-        "FetchEvent Origin OriginSet ClientQuota"
+        "WritableEvent FetchEvent Origin OriginSet ClientQuota"
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
@@ -149,8 +60,7 @@ _MODULE_OF_NAME = {
     "neuro._core.object_location_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
     "neuro._core.policy_network": "PolicyNetwork",
 }
-_MODULES = {name: module for module, names in _MODULE_OF_NAME.items() for name in names.split()}
-# Event is a union that exists for type checkers only.
+_MODULES = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names.split()}
 
 
 def __getattr__(name: str) -> object:
@@ -169,14 +79,14 @@ def load(module_name: str) -> object:
         NativeMissing: The module is not built, or cannot be loaded on this host.
         NativeMismatch: The library was built for another ABI version.
     """
-    if module_name not in _UNLINKED_MODULES:
+    if module_name in _LIBRARY_MODULES:
         check_abi_version()
     return _import(module_name)
 
 
 def load_all() -> None:
     """Import every compiled module now, with the errors of `load`."""
-    for module_name in _MODULE_OF_NAME:
+    for module_name in _NAMES_BY_MODULE:
         load(module_name)
 
 

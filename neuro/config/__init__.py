@@ -4,10 +4,10 @@
 `Config`. This package only describes and parses settings; `neuro.server` applies them. A `Config`
 contains the paths of secret files, never their contents.
 
-Options are declared with `option.option`: node sections in `schema` and `sections`, `[[site]]`
-tables in `sites`. `value_types` parses single values, `load` merges the sources, and `validation`
-checks combinations. `revision` packages the cluster configuration, and `reference_docs` generates
-the reference page.
+Options are declared with `option_declaration.option`: node sections in `schema` and `sections`,
+`[[site]]` tables in `sites`. `value_types` parses single values, `load` merges the sources, and
+`validation` checks combinations. `revision` packages the cluster configuration, and
+`reference_docs` generates the reference page.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import inspect
 import re
 import subprocess
@@ -35,16 +34,20 @@ def test_importing_the_loader_loads_no_extension() -> None:
     assert result.stdout.strip() == ""
 
 
-def test_every_exported_name_exists_and_types_agree() -> None:
-    tree = ast.parse(Path(native.__file__).read_text(encoding="utf-8"))
-    declared = {
-        alias.name
-        for node in ast.walk(tree)
-        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("neuro._core")
-        for alias in node.names
-    }
+def test_every_name_that_the_product_uses_is_exported() -> None:
+    """Type checkers accept every name of the stubs, even if the loader does not list it."""
+    used = set()
+    for file in Path(native.__file__).parent.rglob("*.py"):
+        text = file.read_text(encoding="utf-8")
+        if re.search(r"from neuro import .*\bnative\b", text):
+            used.update(re.findall(r"(?<![.\w])native\.(\w+)", text))
+        for names in re.findall(r"from neuro\.native import (\([^)]*|[\w, ]+)", text):
+            used.update(re.findall(r"(\w+)(?: as \w+)?", names))
     for_types_only = {"Event"}
-    assert declared - for_types_only == set(native._MODULES)
+    assert {name for name in used if not hasattr(native, name)} == for_types_only
+
+
+def test_every_exported_name_exists() -> None:
     for name in sorted(native._MODULES):
         assert getattr(native, name) is not None
 
