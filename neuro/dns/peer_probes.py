@@ -11,6 +11,7 @@ import contextlib
 import socket
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.listener import is_local_address
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
@@ -120,16 +121,6 @@ def _get_local_address(host: str) -> str:
         with contextlib.suppress(OSError):
             return _get_default_source_address(socket.AF_INET)
     return host
-
-
-def is_local_address(host: str) -> bool:
-    """Whether the IP address is assigned to this host."""
-    try:
-        with socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
-            probe.bind((host, 0))
-    except OSError:
-        return False
-    return True
 
 
 def _get_default_source_address(family: socket.AddressFamily) -> str:

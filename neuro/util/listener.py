@@ -211,3 +211,14 @@ def describe_bind_error(error: OSError, address: Address, option: str) -> StartE
     else:
         hint = f"choose another address with `{prefix}HOST:PORT`"
     return StartError(f"cannot listen on `{text}`: {os.strerror(error.errno or 0)}", hint=hint)
+
+
+def is_local_address(host: str) -> bool:
+    """Whether the IP address is assigned to this host."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0))
+    except OSError:
+        return False
+    return True

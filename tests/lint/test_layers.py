@@ -24,7 +24,7 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 ALLOWED_IMPORTERS = {
     "neuro._core": {"native.py", "framing.py"},
-    "dns": {"tls/dns_challenge_worker.py"},
+    "dns": {"cli/local/dns_delegation.py", "tls/dns_challenge_worker.py"},
     "fastapi": {"admin"},
     "lexicon": {"tls/dns_challenge_worker.py"},
     "onnx": {"learning/gpt/pretraining.py"},

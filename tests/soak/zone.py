@@ -67,7 +67,7 @@ def begin(machines: Machines, origin: str, authority: dict[str, str]) -> None:
 
 def visit(world: World, trusted: ssl.SSLContext, name: str = WWW) -> bytes | None:
     """As a client that tries each address of the name; the certificate that it got."""
-    query = messages.pack_query(1, name, messages.A, recurses=True)
+    query = pack_query(name, messages.A, recurses=True)
     response = next(
         filter(None, (send_query(world.dns(UNBOUND), query, 2) for _ in range(3))), None
     )

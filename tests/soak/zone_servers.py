@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro.dns.zone import messages
-from tests.cluster.dns.dns_client import WWW, ZONE, send_query
+from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, send_query
 from tests.support.node_process import wait_until
 
 if TYPE_CHECKING:
@@ -170,5 +170,5 @@ class World:
         return process.pid
 
     def _wait_for(self, space: int) -> None:
-        query = messages.pack_query(1, "test", messages.NS, recurses=True)
+        query = pack_query("test", messages.NS, recurses=True)
         wait_until(lambda: send_query(self.dns(space), query), f"the server in namespace {space}")

@@ -22,15 +22,14 @@ from urllib.parse import urlsplit
 from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import AdminClient, fetch_document
 from neuro.cli.local.config_loading import TIMEOUT_MS
-from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
 from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.sites.bucket import read_credentials
 from neuro.config.value_types import directory_of
-from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, AdminTimeout, AdminUnreachable, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import RESERVED_FDS
+from neuro.util.listener import is_local_address
 from neuro.util.units import format_age, format_size_rounded
 
 if TYPE_CHECKING:
@@ -193,7 +192,7 @@ def check_node(config: Config) -> CheckResult | None:
             "fail",
             "node",
             f"another program is listening on {address}",
-            "stop that program, or choose another address with `--admin HOST:PORT`",
+            "stop that program, or choose another address with `--admin HOST:dns_delegation.PORT`",
         )
     if not reasons and not warnings:
         return CheckResult("ok", "node", f"ready at {address}")
@@ -465,6 +464,8 @@ def check_zone(config: Config) -> Iterator[CheckResult]:
         zone, nodes = dns["zone"], dns["nodes"]
     except (AdminError, ValueError, KeyError, TypeError):
         return
+    from neuro.cli.local import dns_delegation  # noqa: PLC0415  (dnspython is slow to import)
+
     if dns["error"]:
         yield CheckResult("fail", "zone", dns["error"])
     own = [node["addresses"][0] for node in nodes if node["node"] == config.node.id]
@@ -477,7 +478,7 @@ def check_zone(config: Config) -> Iterator[CheckResult]:
         if (
             node["is_server"]
             and node["state"] != "silent"
-            and not is_authoritative((host, PORT), zone)
+            and not dns_delegation.is_authoritative((host, dns_delegation.PORT), zone)
         ):
             yield report_unresponsive_server(node["name"], host, own)
     regions = {node["region"] or "none" for node in nodes}
@@ -488,7 +489,9 @@ def check_zone(config: Config) -> Iterator[CheckResult]:
             "warn", "zone", f"`[zone]` refers to region `{region}`, which has no nodes", fix
         )
     try:
-        changes = find_changes(dns, read_resolvers()) if nodes else None
+        changes = (
+            dns_delegation.find_changes(dns, dns_delegation.read_resolvers()) if nodes else None
+        )
     except OSError as error:
         text = f"cannot check the delegation of {zone}: {error}"
         yield CheckResult("warn", "zone", text, f"check it manually with `dig +trace NS {zone}`")
@@ -502,7 +505,7 @@ def check_zone(config: Config) -> Iterator[CheckResult]:
 def report_unresponsive_server(name: str, host: str, own: Sequence[str]) -> CheckResult:
     """Report a name server that does not respond. `own` lists this host's public addresses."""
     text = f"name server {name} at {host} does not respond to queries from this host"
-    ports = f"port {PORT} (UDP and TCP)"
+    ports = "port 53 (UDP and TCP)"
     if host not in own or ":" in host or is_local_address(host):  # IPv6 does not use NAT.
         return CheckResult("warn", "zone", text, f"open {ports} on that server")
     text += "; the address belongs to this host's router, which may not support hairpin NAT"

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import fetch_document
 from neuro.cli.error_output import print_warnings
-from neuro.cli.local.dns_delegation import list_records
 from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service_user import configure_user, give_data_to
 from neuro.config.load import load_values
@@ -154,7 +153,10 @@ class Service:
             f"open port 53 (UDP and TCP), and delegate {dns['zone']} in its parent zone "
             "with exactly these records:"
         )
-        print("".join(f"  {line}\n" for line in list_records(dns)), end="")
+        for server in (node for node in dns["nodes"] if node["is_server"]):
+            print(f"  {dns['zone']}. NS {server['name']}.")
+            for address in server["addresses"]:
+                print(f"  {server['name']}. {'AAAA' if ':' in address else 'A'} {address}")
         print_warnings([dns["error"]] if dns["error"] else [])
         own = (node for node in dns["nodes"] if node["node"] == self.values["node.id"])
         for host in (host for node in own for host in node["addresses"]):

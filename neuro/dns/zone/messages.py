@@ -1,4 +1,4 @@
-"""DNS wire format: constants, names, EDNS, and parsing of a parent zone's response.
+"""DNS wire format: constants, names and EDNS.
 
 Messages are packed by hand, because a library takes 25 to 70 times as long per response.
 
@@ -7,7 +7,6 @@ Source: RFC 1035; RFC 6891 (EDNS); RFC 7871 (client subnet).
 
 from __future__ import annotations
 
-import ipaddress
 import struct
 from typing import Final, NamedTuple
 
@@ -37,17 +36,6 @@ class Edns(NamedTuple):
     """`BADVERS`, `FORMERR` for a malformed option, or 0."""
     flags: int
     subnet: bytes
-
-
-class Record(NamedTuple):
-    """Resource record from another server's response.
-
-    `value` is a name for NS, an address for A and AAAA, and empty for other types.
-    """
-
-    name: str
-    kind: int
-    value: str
 
 
 def pack_name(name: str) -> bytes:
@@ -109,55 +97,3 @@ def _find_subnet(options: bytes) -> bytes:
 def unpack_subnet_address(subnet: bytes) -> bytes:
     """Return the packed network address of an EDNS Client Subnet option, padded with zeros."""
     return subnet[4:].ljust(_ADDRESS_BYTES[subnet[1]], b"\0")
-
-
-# -- Client side, used by `doctor` to query the parent zone for the delegation.
-
-
-def pack_query(query_id: int, name: str, kind: int, *, recurses: bool) -> bytes:
-    """Encode a DNS query without EDNS for `name` and the record type `kind`.
-
-    `recurses` sets the Recursion Desired flag.
-    """
-    header = HEADER.pack(query_id, RECURSE if recurses else 0, 1, 0, 0, 0)
-    return header + pack_name(name) + TYPE_AND_CLASS.pack(kind, INTERNET)
-
-
-def read_records(response: bytes) -> list[Record]:
-    """Parse the answer, authority and additional records of a DNS response.
-
-    Raises:
-        ValueError: The response is malformed.
-    """
-    try:
-        _, _, questions, *counts = HEADER.unpack_from(response)
-        at, records = HEADER.size, []
-        for _ in range(questions):
-            at = _read_name(response, at)[1] + TYPE_AND_CLASS.size
-        for _ in range(sum(counts)):
-            name, at = _read_name(response, at)
-            kind, _, _, length = RECORD.unpack_from(response, at)
-            at += RECORD.size
-            value = _read_name(response, at)[0] if kind == NS else ""
-            if kind in (A, AAAA):
-                value = str(ipaddress.ip_address(response[at : at + length]))
-            records.append(Record(name, kind, value))
-            at += length
-    except (IndexError, struct.error) as error:
-        raise ValueError("truncated DNS response") from error
-    return records
-
-
-def _read_name(message: bytes, at: int) -> tuple[str, int]:
-    """Decode a possibly compressed name. Return it escaped and in lowercase, and its end offset."""
-    labels, end = list[str](), 0
-    for _ in range(NAME_BYTES_MAX):
-        length = message[at]
-        if not length:
-            return ".".join(labels), end or at + 1
-        if length > LABEL_BYTES_MAX:
-            end, at = end or at + 2, int.from_bytes(message[at : at + 2]) & ~POINTER
-        else:
-            labels.append(repr(message[at + 1 : at + 1 + length].lower())[2:-1])
-            at += length + 1
-    raise ValueError("compression pointer loop in a DNS name")

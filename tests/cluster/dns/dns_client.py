@@ -6,6 +6,8 @@ import ipaddress
 import socket
 import struct
 
+import dns.message
+
 from neuro.dns.zone import messages
 
 ZONE = "cdn.test"
@@ -19,11 +21,13 @@ def pack_query(
     subnet: str = "",
     options: bytes | None = None,
     ttl: int = 0,
+    recurses: bool = False,
 ) -> bytes:
     """Build a query, with EDNS if there is a subnet or `options`. `ttl` holds the EDNS version and
     flags.
     """
-    query = messages.pack_query(7, name, kind, recurses=False)
+    query = messages.HEADER.pack(7, messages.RECURSE if recurses else 0, 1, 0, 0, 0)
+    query += messages.pack_name(name) + messages.TYPE_AND_CLASS.pack(kind, messages.INTERNET)
     if subnet:
         network = ipaddress.ip_network(subnet)
         data = struct.pack("!HBB", network.version // 2 - 1, network.prefixlen, 0)
@@ -43,7 +47,12 @@ def pack_query(
 def read_values(response: bytes | None) -> list[str]:
     """Return the addresses and name servers in a response."""
     assert response is not None
-    return [record.value for record in messages.read_records(response) if record.value]
+    message = dns.message.from_wire(response, one_rr_per_rrset=True)
+    return [
+        record[0].to_text().lower().removesuffix(".")
+        for record in (*message.answer, *message.authority, *message.additional)
+        if record.rdtype in (messages.A, messages.AAAA, messages.NS)
+    ]
 
 
 def send_query(server: tuple[str, int], query: bytes, timeout_s: float = 1.0) -> bytes | None:

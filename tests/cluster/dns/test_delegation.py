@@ -40,10 +40,11 @@ def advise(nodes: dict[int, str], servers: dict[str, list[str]]) -> list[tuple[b
 
     class Handler(socketserver.StreamRequestHandler):
         def handle(self) -> None:
-            query = self.rfile.read(int.from_bytes(self.rfile.read(2)))[m.HEADER.size :]
+            message = self.rfile.read(int.from_bytes(self.rfile.read(2)))
+            query_id, query = int.from_bytes(message[:2]), message[m.HEADER.size :]
             found = responses.get(query, [])
             status = m.SERVFAIL if query.startswith(m.pack_name(BROKEN)) else 0
-            response = m.HEADER.pack(0, m.RESPONSE | status, 1, len(found), 0, 0)
+            response = m.HEADER.pack(query_id, m.RESPONSE | status, 1, len(found), 0, 0)
             response += query + b"".join(found)
             self.wfile.write(len(response).to_bytes(2) + response)
 

@@ -153,13 +153,15 @@ def test_a_network_is_limited_for_a_second_and_no_other_with_it() -> None:
 
 
 def test_no_datagram_raises_or_exceeds_the_amplification_limit() -> None:
-    responses, statuses = make_answers(), set()
+    responses, statuses, distinct = make_answers(), set(), set()
     for query in break_queries(40_000):
         found = responses.respond(query, RESOLVER)
         assert (found is None) == (len(query) < 12 or query[2] >= 0x80)
         if found is not None:
             assert len(found) + HEADERS_BYTES <= AMPLIFICATION_MAX * (len(query) + HEADERS_BYTES)
             assert found[:2] == query[:2]
-            m.read_records(found)
             statuses.add(read_head(found)[0])
+            distinct.add(found[4:])
+    for rest in distinct:
+        read_values(bytes(4) + rest)  # Without the flags, so that it is not parsed as an UPDATE.
     assert statuses == {m.NOERROR, m.FORMERR, m.NOTIMP, m.REFUSED}
