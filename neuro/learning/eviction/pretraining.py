@@ -11,7 +11,7 @@ from typing import Final
 
 from neuro.learning.eviction.generated_traffic import draw_scenario
 from neuro.learning.eviction.training import train_actor
-from neuro.learning.ppo.ppo import Schedule
+from neuro.learning.ppo.ppo import Schedule, Statistics
 
 WEIGHTS_FILE: Final = Path(__file__).parents[3] / "zig/src/eviction/pretrained_actor.f32"
 SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficient=0.02)
@@ -19,8 +19,12 @@ SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficie
 
 def main() -> None:
     """Pretrain the actor, and replace the shipped weights."""
-    WEIGHTS_FILE.write_bytes(train_actor(draw_scenario, SCHEDULE, lambda _: None))
+    WEIGHTS_FILE.write_bytes(train_actor(draw_scenario, SCHEDULE, _report))
     sys.stdout.write(f"models: wrote {WEIGHTS_FILE.name}\n")
+
+
+def _report(share: float, statistics: Statistics) -> None:
+    sys.stdout.write(f"models: PPO {share:.1%} {statistics}\n")
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ _STEP: Final = np.dtype(
 def train_actor(
     draw_scenario: Callable[[Generator], Scenario],
     schedule: ppo.Schedule,
-    report: Callable[[float], None],
+    report: Callable[[float, ppo.Statistics], None],
     *,
     weights: bytes | None = None,
     rollout_count: int = 8,
@@ -46,7 +46,7 @@ def train_actor(
     """Train an actor on random scenarios, and return its weights in the engine's format.
 
     Args:
-        report: Receives the completed share after each iteration.
+        report: Receives the completed share and the statistics after each iteration.
         weights: The actor to start from, if any.
         rollout_count: Scenarios per iteration.
     """

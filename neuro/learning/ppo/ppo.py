@@ -73,6 +73,24 @@ class Batch(NamedTuple):
     value_target: Tensor
 
 
+class Statistics(NamedTuple):
+    """The means over an iteration's minibatches of what CleanRL's `ppo.py` logs as `losses/*`."""
+
+    policy_loss: float
+    """The negated clipped objective, without the entropy bonus."""
+    value_loss: float
+    """The critic's mean squared error. CleanRL reports half of it."""
+    entropy: float
+    """The policy's entropy, in nats."""
+    approximate_kl: float
+    """Estimate of KL(old policy, new policy) (Schulman, "Approximating KL Divergence", 2020)."""
+    clip_fraction: float
+    """Share of the steps whose probability ratio is outside the clipping range."""
+
+    def __str__(self) -> str:
+        return " ".join(f"{name}={value:.3g}" for name, value in self._asdict().items())
+
+
 def estimate_advantages(reward: Tensor, value: Tensor, following: Tensor) -> Tensor:
     """Return the generalized advantage estimates (GAE; equations 11 and 12) of a rollout."""
     after_end = torch.zeros(1)  # Index -1 selects it.
@@ -94,35 +112,39 @@ def make_batch(agent: ActorCritic, rollout: Rollout) -> Batch:
     return Batch(observation, action, log_probability, advantage[kept], (advantage + value)[kept])
 
 
-def compute_value_loss(agent: ActorCritic, batch: Batch) -> Tensor:
-    """Return the critic's mean squared error."""
-    loss: Tensor = (agent.critic(batch.observation)[:, 0] - batch.value_target).square().mean()
-    return loss
-
-
-def compute_policy_loss(agent: ActorCritic, batch: Batch, entropy_coefficient: float) -> Tensor:
-    """Return the negated sum of the clipped objective (equation 7) and the entropy bonus."""
+def compute_losses(
+    agent: ActorCritic, batch: Batch, entropy_coefficient: float
+) -> tuple[Tensor, Tensor, Statistics]:
+    """Return the actor's loss, the critic's loss and their statistics (equations 7 and 9)."""
     log_probabilities = agent.actor(batch.observation).log_softmax(-1)
-    taken = log_probabilities.gather(1, batch.action[:, None])[:, 0]
-    ratio = (taken - batch.log_probability).exp()
+    log_ratio = log_probabilities.gather(1, batch.action[:, None])[:, 0] - batch.log_probability
+    ratio = log_ratio.exp()
     clipped = ratio.clamp(1 - CLIP_COEFFICIENT, 1 + CLIP_COEFFICIENT)
     surrogate = torch.minimum(ratio * batch.advantage, clipped * batch.advantage)
     entropy = -(log_probabilities.exp() * log_probabilities).sum(-1)
-    loss: Tensor = -(surrogate + entropy_coefficient * entropy).mean()
-    return loss
+    actor_loss = -(surrogate + entropy_coefficient * entropy).mean()
+    value_loss = (agent.critic(batch.observation)[:, 0] - batch.value_target).square().mean()
+    statistics = Statistics(
+        policy_loss=-surrogate.mean().item(),
+        value_loss=value_loss.item(),
+        entropy=entropy.mean().item(),
+        approximate_kl=(ratio - 1 - log_ratio).mean().item(),
+        clip_fraction=(ratio != clipped).float().mean().item(),
+    )
+    return actor_loss, value_loss, statistics
 
 
 def train(
     agent: ActorCritic,
     collect: Callable[[], Iterable[Rollout]],
     schedule: Schedule,
-    report: Callable[[float], None],
+    report: Callable[[float, Statistics], None],
 ) -> None:
     """Train an agent in place.
 
     Args:
         collect: Returns rollouts in which the agent's current actor has sampled the actions.
-        report: Receives the completed share after each iteration.
+        report: Receives the completed share and the statistics after each iteration.
     """
     optimizer = torch.optim.Adam(agent.parameters(), fused=True)
     for iteration in range(schedule.iterations):
@@ -132,12 +154,14 @@ def train(
         batches = [make_batch(agent, rollout) for rollout in collect()]
         batch = Batch(*map(torch.cat, zip(*batches, strict=True)))
         batch = batch._replace(advantage=batch.advantage / (batch.advantage.std() + 1e-8))
+        statistics = []
         for rows in torch.randperm(len(batch.action)).chunk(MINIBATCHES):
             minibatch = Batch(*(column[rows] for column in batch))
-            loss = compute_value_loss(agent, minibatch)
-            if iteration >= schedule.critic_iterations:
-                loss = loss + compute_policy_loss(agent, minibatch, entropy_coefficient)
+            actor_loss, value_loss, measured = compute_losses(agent, minibatch, entropy_coefficient)
+            statistics.append(measured)
+            loss = value_loss if iteration < schedule.critic_iterations else value_loss + actor_loss
             optimizer.zero_grad()
             loss.backward()
             optimizer.step()
-        report(1 - left + 1 / schedule.iterations)
+        means = Statistics(*torch.tensor(statistics).mean(0).tolist())
+        report((iteration + 1) / schedule.iterations, means)

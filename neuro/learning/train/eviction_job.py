@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     weights = training.train_actor(
         draw_scenario,
         Schedule(ITERATIONS, learning_rate=0.005, entropy_coefficient=0.005, critic_iterations=4),
-        lambda share: progress.step("PPO", share),
+        lambda share, statistics: progress.step("PPO", share, str(statistics)),
         weights=active or native.pretrained_eviction_weights(),
         rollout_count=3,
     )

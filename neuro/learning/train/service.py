@@ -252,6 +252,8 @@ class TrainingService:
     def _record_progress(self, message: dict[str, Any]) -> None:
         if "step" in message:
             self._progress = f"{message['step']} {message['share']:.0%}"
+            fields = {"progress": self._progress, "detail": message.get("note", "")}
+            _log.debug("training progress", extra=fields)
 
     async def _record(
         self, task: TrainingTask, last: _LastJob, result: _Result, detail: str
