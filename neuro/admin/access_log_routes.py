@@ -65,7 +65,7 @@ async def stream_log(
         parse_filter(filters, services.edge.sites.is_host_of)  # Fail before contacting a member.
         if cluster:
             members = services.monitors.members.list_members()
-            nodes = {own, *(row["node"] for row in members if row["role"] != "witness")}
+            nodes = {own, *(row["node"] for row in members)}
             events = merge_streams({each: _follow(services, filters, each) for each in nodes}, own)
         else:
             events = _follow(services, filters, node or own)
@@ -82,4 +82,4 @@ def _follow(
         return services.access_log.follow(filters)
     from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
 
-    return follow_peer_log(services.cluster.control, services.identity.id, node, filters)
+    return follow_peer_log(services.edge.peers, node, filters)

@@ -313,7 +313,7 @@ def _use_revisions(services: NodeServices) -> Iterator["RevisionCommands"]:
     """Provide the revision commands, and convert their errors to responses."""
     if services.cluster.revisions is None:
         text = (
-            "this node has no revisions, because it is a witness, runs with `--no-cluster` or has "
+            "this node has no revisions, because it runs with `--no-cluster` or has "
             "a read-only disk; edit its file and reload it"
         )
         raise ApiError(404, text, "no_revisions")

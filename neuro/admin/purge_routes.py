@@ -38,10 +38,7 @@ class PurgeRequest(RequestModel):
 async def purge(body: PurgeRequest, services: Services, by: Actor) -> Json[PurgeReport]:
     """Purge cached objects on all nodes by URL, prefix, host or tag."""
     purger = services.edge.purger
-    if purger is None or services.identity.is_witness:
-        raise ApiError(
-            400, "a witness has no purge log: send the purge to a member that stores data"
-        )
+    assert purger is not None
     try:
         selectors = parse_selectors(
             body.urls, body.prefixes, body.hosts, body.tags, is_all=body.all

@@ -261,7 +261,7 @@ def load_config(
     complete = _copy(state)
     _fill_defaults(complete)
     values = complete.values
-    if state.errors or values["cluster.witness"]:
+    if state.errors:
         return _finish(state, file, None)
     data_dir = values["node.data_dir"]
     saved, record = load_saved_revision(data_dir), read_import_record(data_dir)

@@ -71,11 +71,11 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
     if 0 < (lag_ms := values["cluster.purge_lag_max"]) < _PURGE_LAG_MS_MIN:
         yield format_error("cluster.purge_lag_max", f"expected 0 or at least 1s, got {lag_ms}ms")
     has_no_vote = values["cluster.control_plane"] or values["cluster.join"]
-    can_leave = values["cluster.enabled"] and has_no_vote and not values["cluster.witness"]
+    can_leave = values["cluster.enabled"] and has_no_vote
     if values["cluster.leave_on_shutdown"] and not can_leave:
         yield format_error(
             "cluster.leave_on_shutdown",
-            "requires etcd, or a learner started with `cluster.join`: voters and witnesses count "
+            "requires etcd, or a learner started with `cluster.join`: voters count "
             "toward the quorum even while they are stopped",
         )
     if values["cluster.enabled"]:
@@ -148,10 +148,6 @@ def _find_cluster_errors(values: Values, *, format_error: Any) -> Iterator[str]:
         yield format_error("cluster.transport", f"`quic` requires {_TLS_KEYS}")
     if values["cluster.managed_ca"] and not tls:
         yield format_error("cluster.managed_ca", f"requires {_TLS_KEYS}")
-    if values["cluster.witness"] and not values["cluster.join"]:
-        yield format_error(
-            "cluster.witness", "requires `cluster.join`: a witness cannot bootstrap a cluster"
-        )
     peers = values["cluster.peers"]
     if values["cluster.join"] and not peers:
         yield format_error(

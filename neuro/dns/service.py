@@ -110,11 +110,10 @@ class DnsService:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Start the background tasks. Does nothing on a witness."""
-        if not self._get_config().cluster.witness:
-            self.on_config_change(self._get_config())
-            work = (self._serve_forever, self._report, self._probe_peers)
-            self._tasks = [keep_running(run, f"dns {run.__name__}") for run in work]
+        """Start the background tasks."""
+        self.on_config_change(self._get_config())
+        work = (self._serve_forever, self._report, self._probe_peers)
+        self._tasks = [keep_running(run, f"dns {run.__name__}") for run in work]
 
     def on_config_change(self, config: Config) -> None:
         """Wake the service if a newly activated configuration has a DNS zone."""

@@ -9,26 +9,25 @@ The request history uses the same exchange at another path.
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing, closing
-from typing import TYPE_CHECKING, Final, cast
+from contextlib import aclosing, closing, suppress
+from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, urlencode
 
-from neuro.peers.connections import PeerRejected
-from neuro.peers.listener import identify_node
-from neuro.peers.node_requests import ACCESS_LOG_PATH, PEER_HEADER, format_peer_header
-from neuro.telemetry.access_log_tail import HEARTBEAT_INTERVAL_S, TapInvalid
-from neuro.util.units import parse_address
+from neuro.errors import UpstreamError
+from neuro.peers.connections import TIMEOUTS
+from neuro.peers.node_requests import ACCESS_LOG_PATH
+from neuro.telemetry.access_log_tail import TapInvalid
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
 
-    from neuro.cluster.lifecycle.membership_admin import Control
+    from neuro.peers.service import PeerService
 
     FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str, None]]
 
-CONNECT_TIMEOUT_S: Final = 4.0
-"""Shorter than the default timeout of `ctl`, so that the operator sees this error."""
-_READ_BYTES: Final = 65_536
+KEEPALIVE_S: Final = TIMEOUTS.between_bytes_ms / 3_000
+"""Silence after which a padding byte is sent, because the engine closes a silent connection."""
+_PADDING: Final = b"\0"
 
 
 async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes, None]:
@@ -40,63 +39,43 @@ async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes
         except TapInvalid as error:
             yield error.message.replace("\n", " ").encode() + b"\n"
             return
-        yield b"\n"
-        async for text in events:
+        text: str | None = "\n"
+        while text is not None:
             yield text.encode("ascii")
+            read = asyncio.ensure_future(anext(events, None))
+            try:
+                while not (await asyncio.wait([read], timeout=KEEPALIVE_S))[0]:
+                    yield _PADDING
+            finally:
+                if read.cancel():
+                    await asyncio.wait([read])
+            text = read.result()
 
 
 async def follow_peer_log(
-    control: Control | None,
-    own: int,
-    node: int,
-    filters: Mapping[str, str],
-    path: bytes = ACCESS_LOG_PATH,
+    peers: PeerService | None, node: int, filters: Mapping[str, str], path: bytes = ACCESS_LOG_PATH
 ) -> AsyncGenerator[str, None]:
     """Yield an empty string once connected, then a peer's events until the connection ends.
 
     Raises:
         TapInvalid: The peer is down or unreachable, or has rejected the request.
     """
-    lease = (
-        None if control is None or control.plane is None else control.plane.list_leases().get(node)
-    )
-    if control is None or lease is None or not lease.address:
+    if peers is None or node not in peers.list_peers():
         raise TapInvalid(f"node {node} is down or is not a member")
-    tls, writer = control.content_tls, None
-    try:
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            host, port = parse_address(lease.address)
-            reader, writer = await asyncio.open_connection(host, port, ssl=tls and tls.client)
-            transport = cast("asyncio.Transport", writer.transport)
-            if tls is not None and identify_node(tls.trust, transport) != node:
-                raise PeerRejected("its certificate belongs to another node")
-            # HTTP/1.0 has no chunked coding to decode. A witness has no engine to send this.
-            target = path + b"?" + urlencode(filters).encode("ascii")
-            header = PEER_HEADER + b": " + format_peer_header("control", own)
-            writer.write(b"GET %b HTTP/1.0\r\n%b\r\n\r\n" % (target, header))
-            while (await reader.readline()).strip():
-                pass
-            reply = await reader.readline()
-        if reply != b"\n":
-            text = reply.decode("utf-8", "replace").strip()
-            raise PeerRejected(text or "it closed the connection")
-    except BaseException as error:
-        if writer is not None:
-            writer.close()
-        if not isinstance(error, OSError | ValueError):
-            raise
-        reason = str(error) or "timed out"
-        raise TapInvalid(f"cannot follow the log of node {node}: {reason}") from error
-    with closing(writer):
+    response = await peers.request(node, "control", path + b"?" + urlencode(filters).encode())
+    if response is None:
+        raise TapInvalid(f"cannot follow the log of node {node}: it does not respond")
+    with closing(response):
+        block = b""
+        with suppress(UpstreamError):
+            block = await response.read()
+        if not block.startswith(b"\n"):
+            reason = block.decode("utf-8", "replace").strip() or "it closed the connection"
+            raise TapInvalid(f"cannot follow the log of node {node}: {reason}")
         yield ""
-        while block := await _read_block(reader):
-            yield block.decode("ascii", "replace")
-
-
-async def _read_block(reader: asyncio.StreamReader) -> bytes:
-    """Return the next bytes, or none if the peer has disconnected or missed its heartbeats."""
-    try:
-        async with asyncio.timeout(2 * HEARTBEAT_INTERVAL_S):
-            return await reader.read(_READ_BYTES)
-    except OSError:
-        return b""
+        block = block[1:]
+        with suppress(UpstreamError):
+            while block := block or await response.read():
+                if text := block.replace(_PADDING, b"").decode("ascii", "replace"):
+                    yield text
+                block = b""

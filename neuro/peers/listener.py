@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from neuro.errors import StartError
-from neuro.kvstore.mtls.certificates import CertificateError, is_witness, read_identity
+from neuro.kvstore.mtls.certificates import CertificateError, read_identity
 from neuro.peers.connections import PeerRejected
 from neuro.peers.service import PeerServiceParts
 from neuro.peers.settings import LEARNED_BYTES_MAX, SharingRules
@@ -95,13 +95,12 @@ def identify_node(trust: TrustStore | None, transport: asyncio.Transport) -> int
     """Return the node ID in a peer's TLS certificate, or 0 for a plaintext connection.
 
     Raises:
-        PeerRejected: The certificate is untrusted, or belongs to a client or witness.
+        PeerRejected: The certificate is untrusted, or belongs to a client.
     """
     if trust is None:
         return 0
     try:
-        der = trust.admit(transport)
-        node, has_no_data = read_identity(der).node, is_witness(der)
+        node = read_identity(trust.admit(transport)).node
     except CertificateError as error:
         _log.warning("peer cache connection rejected", extra={"reason": error.message})
         raise PeerRejected(error.message) from error
@@ -109,6 +108,4 @@ def identify_node(trust: TrustStore | None, transport: asyncio.Transport) -> int
         raise PeerRejected(
             "peer cache requests require a node certificate, got a client certificate"
         )
-    if has_no_data:
-        raise PeerRejected("peer cache requests are not allowed with a witness certificate")
     return node

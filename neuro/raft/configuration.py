@@ -31,9 +31,8 @@ class ChangeKind(IntEnum):
 
     ADD_VOTER = 0
     ADD_LEARNER = 1
-    ADD_WITNESS = 2
-    REMOVE = 3
-    DEMOTE = 4
+    REMOVE = 2
+    DEMOTE = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +56,6 @@ class Configuration:
         outgoing: Voters of the old configuration. Empty unless the configuration is joint.
         learners_next: Outgoing voters that become learners when the joint configuration ends.
         promotable: Learners that become voters once they have caught up.
-        witnesses: Voters, including outgoing ones, that store no data and never lead. Every quorum
-            contains a voter that is not a witness.
         removed: IDs of former members, which cannot be reused.
         bootstrap_id: Set at cluster creation. Distinguishes clusters with the same name.
     """
@@ -68,7 +65,6 @@ class Configuration:
     learners: IdSet = ()
     learners_next: IdSet = ()
     promotable: IdSet = ()
-    witnesses: IdSet = ()
     removed: IdSet = ()
     addresses: tuple[tuple[int, str], ...] = ()
     bootstrap_id: str = ""
@@ -81,10 +77,6 @@ class Configuration:
     def is_voter(self, node: int) -> bool:
         """Whether the node is a voter in the incoming or the outgoing voter set."""
         return node in self.voters or node in self.outgoing
-
-    def may_lead(self, node: int) -> bool:
-        """Whether the node can become leader: it is a voter and not a witness."""
-        return self.is_voter(node) and node not in self.witnesses
 
     def members(self) -> IdSet:
         """Return the sorted IDs of all voters and learners."""
@@ -158,7 +150,6 @@ def leave_joint(base: Configuration) -> Configuration:
         outgoing=(),
         learners=_sorted({*base.learners, *base.learners_next}),
         learners_next=(),
-        witnesses=_sorted({*base.witnesses}.intersection(base.voters)),
     )
 
 
@@ -170,7 +161,6 @@ class _ConfigurationBuilder:
         self.voters = set(base.voters)
         self.learners = set(base.learners)
         self.promotable = set(base.promotable)
-        self.witnesses = set(base.witnesses)
         self.removed = set(base.removed)
         self.addresses = dict(base.addresses)
 
@@ -184,20 +174,9 @@ class _ConfigurationBuilder:
         known = node in self.voters or node in self.learners
         if change.kind in (ChangeKind.REMOVE, ChangeKind.DEMOTE) and not known:
             raise InvalidChange(f"node {node} is not a member")
-        is_witness = change.kind is ChangeKind.ADD_WITNESS
-        if (
-            known
-            and change.kind is not ChangeKind.REMOVE
-            and is_witness != (node in self.witnesses)
-        ):
-            raise InvalidChange(
-                f"node {node} cannot be converted to or from a witness: remove it and add a new "
-                "node"
-            )
         self.voters.discard(node)
         self.learners.discard(node)
         self.promotable.discard(node)
-        self.witnesses.discard(node)
         self._add_or_remove(change)
 
     def _add_or_remove(self, change: Change) -> None:
@@ -210,9 +189,6 @@ class _ConfigurationBuilder:
             self.addresses[node] = change.address
         if change.kind is ChangeKind.ADD_VOTER:
             self.voters.add(node)
-        elif change.kind is ChangeKind.ADD_WITNESS:
-            self.voters.add(node)
-            self.witnesses.add(node)
         else:
             self.learners.add(node)
             if change.promote:
@@ -220,24 +196,19 @@ class _ConfigurationBuilder:
 
     def finish(self) -> Configuration:
         """Validate the resulting membership and return it as a configuration."""
-        if not self.voters - self.witnesses:
+        if not self.voters:
             raise InvalidChange("the change would leave no voter that can be the leader")
-        if len(self.witnesses) > len(self.voters) // 2:
-            raise InvalidChange("witnesses, which store no data, would form a quorum on their own")
         if len(self.voters | self.learners) > MEMBER_COUNT_MAX:
             raise InvalidChange(f"too many members: the limit is {MEMBER_COUNT_MAX}")
         before = set(self.base.voters)
         simple = len(before ^ self.voters) <= 1
         demoted = set() if simple else self.learners & before
-        # A removed witness still votes, and still has no data, until the joint state ends.
-        witnesses = self.witnesses if simple else self.witnesses.union(self.base.witnesses)
         return Configuration(
             voters=_sorted(self.voters),
             outgoing=() if simple else _sorted(before),
             learners=_sorted(self.learners - demoted),
             learners_next=_sorted(demoted),
             promotable=_sorted(self.promotable),
-            witnesses=_sorted(witnesses),
             removed=_sorted(self.removed),
             addresses=tuple(sorted(self.addresses.items())),
             bootstrap_id=self.base.bootstrap_id,

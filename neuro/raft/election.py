@@ -111,10 +111,8 @@ def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
 
     The reply may also report that this member was removed from the cluster, which is recorded.
     """
-    # A removal notice takes the node out of service, so it is not accepted from a witness. A member
-    # that has a leader has requested no pre-vote, so it ignores the notice too.
-    is_credible = core.leader == NO_NODE and message.sender not in core.log.configuration.witnesses
-    if message.removed and is_credible:
+    # A member that has a leader has requested no pre-vote, so it ignores a removal notice.
+    if message.removed and core.leader == NO_NODE:
         core.is_removed = True
     if core.role is not Role.PRE_CANDIDATE:
         return
@@ -131,7 +129,7 @@ def on_request_vote(core: Core, message: RequestVote) -> None:
     """
     is_free = core.vote == message.sender or (core.vote == NO_NODE and core.leader == NO_NODE)
     # Check stickiness here as well as in `dispatch`: this member may have learned the term from
-    # another node, while the leader it heard from still relies on its lease.
+    # another node, while it still hears from a working leader.
     may_vote = message.transfer or not core.has_fresh_leader()
     is_up_to_date = core.log.is_up_to_date(message.last_index, message.last_term)
     granted = is_free and may_vote and is_up_to_date
@@ -228,7 +226,6 @@ def _become_leader(core: Core) -> None:
     core.became_leader_ms = core.now
     core.heartbeat_due_ms = core.now
     core.commit_due_ms = None
-    core.may_use_lease = True
     core.transfer_target = NO_NODE
     core.progress.clear()
     sync_progress(core)
@@ -252,10 +249,8 @@ def sync_progress(core: Core) -> None:
 
 def _leave_leadership(core: Core) -> None:
     core.progress.clear()
-    core.round_started_ms.clear()
     core.is_round_due = False
     core.transfer_target = NO_NODE
-    core.may_use_lease = False
     read_index.fail_pending(core)
 
 

@@ -82,7 +82,7 @@ class InvalidChange(RaftError):
 
 
 class InvalidTransfer(RaftError):
-    """The transfer target is unknown, a learner, a witness, or already the leader."""
+    """The transfer target is unknown, a learner, or already the leader."""
 
     code = "transfer_invalid"
     target: int = 0

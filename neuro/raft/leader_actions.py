@@ -28,7 +28,6 @@ def start_round(core: Core) -> None:
     Source: dissertation sections 6.4 step 3, and 3.4 for heartbeats.
     """
     core.round += 1
-    core.round_started_ms[core.round] = core.now
     core.heartbeat_due_ms = core.now + core.options.heartbeat_ms
     for peer, progress in core.progress.items():
         commit = min(core.log.commit_index, progress.match_index)

@@ -38,10 +38,6 @@ def start_transfer(core: Core, target: NodeId) -> None:
             "leader",
             target=target,
         )
-    if not configuration.may_lead(target):
-        raise InvalidTransfer(
-            f"cannot transfer leadership to node {target}: it is a witness", target=target
-        )
     if core.transfer_target not in (NO_NODE, target):
         raise Transferring(target=core.transfer_target)
     if core.transfer_target == NO_NODE:
@@ -54,9 +50,6 @@ def start_transfer(core: Core, target: NodeId) -> None:
 def on_match(core: Core, peer: NodeId, progress: Progress) -> None:
     """Send `TimeoutNow` to `peer` if it is the transfer target and has caught up."""
     if peer == core.transfer_target and progress.match_index == core.log.last_index:
-        # The target may campaign even after the transfer is aborted, and its vote requests bypass
-        # leader stickiness. The lease is therefore unsafe for the rest of this term.
-        core.may_use_lease = False
         core.send(TimeoutNow(core.id, peer, core.term))
 
 
@@ -116,7 +109,7 @@ def _find_transferee(core: Core, lost: NodeId = NO_NODE) -> NodeId:
     best_match = -1
     configuration = core.log.configuration
     for peer, progress in core.progress.items():
-        if peer != lost and peer in configuration.voters and configuration.may_lead(peer):
+        if peer != lost and peer in configuration.voters:
             is_alive = core.now - progress.heard_ms <= core.options.election_timeout_ms_min
             if is_alive and progress.match_index > best_match:
                 best, best_match = peer, progress.match_index

@@ -35,13 +35,12 @@ class RaftLog:
         self.applied_index = applied
         self.stable_index = store.last_index
         self.snapshot: SnapshotMeta | None = None
-        self.has_withheld = False
         self._taken_index = store.last_index
         self._writes: deque[tuple[int, LogIndex]] = deque()
         self._configurations: list[tuple[LogIndex, Configuration]] = [(store.base_index, base)]
         if store.last_index > store.base_index:
             held = store.entries(store.base_index + 1, store.last_index, 1 << 62)
-            self._track_special_entries(held)
+            self._track_configurations(held)
 
     @property
     def last_index(self) -> LogIndex:
@@ -86,7 +85,7 @@ class RaftLog:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries to the log, activating any membership configuration among them."""
         self.store.append(entries)
-        self._track_special_entries(entries)
+        self._track_configurations(entries)
 
     def merge(self, entries: Sequence[Entry]) -> LogIndex:
         """Merge the leader's entries into the log, and return the last one's index (0 if empty).
@@ -199,10 +198,8 @@ class RaftLog:
         """Return the total size of the uncommitted entries, in bytes."""
         return self.store.size_bytes(self.commit_index + 1, self.last_index)
 
-    def _track_special_entries(self, entries: Sequence[Entry]) -> None:
+    def _track_configurations(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
             if entry.kind is EntryKind.CONFIGURATION:
                 decoded = Configuration.from_bytes(entry.data)
                 self._configurations.append((entry.index, decoded))
-            elif entry.kind is EntryKind.WITHHELD:
-                self.has_withheld = True

@@ -30,7 +30,7 @@ class RandomSource(Protocol):
 
 
 class Role(IntEnum):
-    """Raft role of a member. Learners and witnesses are followers that cannot campaign."""
+    """Raft role of a member. Learners are followers that cannot campaign."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
@@ -87,7 +87,7 @@ class Core:
         self.is_removed = False
         self.is_campaign_blocked = False
         # A restarted member acts as if it had just heard from a leader, because that leader may
-        # still rely on its lease (dissertation section 6.4.1).
+        # still be working (dissertation section 4.2.3).
         self.leader_heard_ms = now
         self.acknowledged: tuple[Term, LogIndex, int] = (0, 0, 0)
         """Term, match index and round of the last successful append reply."""
@@ -101,12 +101,10 @@ class Core:
         """When to send peers a commit index that no append has carried yet; None if all have it."""
         self.became_leader_ms = 0
         self.round = 0
-        self.round_started_ms: dict[int, int] = {}
         self.is_round_due = False
         self.term_start_index: LogIndex = 0
         self.transfer_target: NodeId = NO_NODE
         self.transfer_deadline_ms = 0
-        self.may_use_lease = False
         self.reads_waiting: list[PendingRead] = []
         self.reads_pending: deque[PendingRead] = deque()
         self.read_count = 0
@@ -160,12 +158,12 @@ class Core:
         if self.is_campaign_blocked:
             return False
         log = self.log
-        if not log.configuration.may_lead(self.id) and (
+        if not log.configuration.is_voter(self.id) and (
             log.configuration_index <= log.commit_index
-            or not log.configuration_at(log.commit_index).may_lead(self.id)
+            or not log.configuration_at(log.commit_index).is_voter(self.id)
         ):
             return False
-        if self.is_removed or self.log.has_withheld:
+        if self.is_removed:
             return False
         return not self.is_installing and not self.is_disk_stalled()
 

@@ -73,7 +73,7 @@ def on_commit(core: Core) -> None:
         _append(core, leave_joint(log.configuration))
         if log.configuration_index <= log.commit_index:
             return
-    elif not log.configuration.may_lead(core.id):
+    elif not log.configuration.is_voter(core.id):
         leadership_transfer.resign(core)
 
 

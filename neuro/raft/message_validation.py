@@ -55,10 +55,8 @@ def _check_acknowledgment(core: Core, message: m.AppendReply | m.HeartbeatReply)
 def _check_leader_message(core: Core, message: m.Message) -> str:
     if message.term == core.term and core.leader not in (NO_NODE, message.sender):
         return "another node is the leader of this term"
-    if message.sender in _committed_configuration(core).witnesses:
-        return "a witness cannot be the leader"
     if isinstance(message, m.Append):
-        return _check_append(core, message)
+        return _check_append(message)
     if isinstance(message, m.InstallSnapshot):
         return _check_snapshot(core, message)
     if isinstance(message, m.Heartbeat) and message.commit > core.log.last_index:
@@ -66,7 +64,7 @@ def _check_leader_message(core: Core, message: m.Message) -> str:
     return ""
 
 
-def _check_append(core: Core, message: m.Append) -> str:
+def _check_append(message: m.Append) -> str:
     # A `prev_term` above the leader's term matches no entry, so the core rejects it as usual.
     index, term = message.prev_index, min(message.prev_term, message.term)
     for entry in message.entries:
@@ -76,8 +74,6 @@ def _check_append(core: Core, message: m.Append) -> str:
         term = entry.term
         if entry.kind is EntryKind.CONFIGURATION and not _is_valid_encoding(entry.data):
             return "configuration is invalid"
-        if entry.kind is EntryKind.WITHHELD and _stores_data(core):
-            return "entry for a witness was sent to a member that stores data"
     return "entry term is higher than the leader's term" if term > message.term else ""
 
 
@@ -91,19 +87,7 @@ def _check_snapshot(core: Core, message: m.InstallSnapshot) -> str:
         return ""
     if snapshot.term < (log.store.term_at(log.commit_index) or 0):
         return "snapshot term is lower than the term of a committed entry"
-    if message.witness and _stores_data(core):
-        return "snapshot for a witness was sent to a member that stores data"
     return "" if _is_valid(snapshot.configuration) else "configuration is invalid"
-
-
-def _committed_configuration(core: Core) -> Configuration:
-    return core.log.configuration_at(core.log.commit_index)
-
-
-def _stores_data(core: Core) -> bool:
-    """Whether this member is known not to be a witness. A member never becomes one later."""
-    configuration = _committed_configuration(core)
-    return core.id in configuration.members() and core.id not in configuration.witnesses
 
 
 def _is_valid_encoding(data: bytes) -> bool:
@@ -116,7 +100,7 @@ def _is_valid_encoding(data: bytes) -> bool:
 def _is_valid(configuration: Configuration) -> bool:
     """Whether a sequence of membership changes can produce this configuration."""
     voters, outgoing = set(configuration.voters), set(configuration.outgoing)
-    demoted, witnesses = set(configuration.learners_next), set(configuration.witnesses)
+    demoted = set(configuration.learners_next)
     # A node is in at most one of these four sets, and only once.
     current = (*configuration.voters, *configuration.learners, *configuration.learners_next)
     nodes = (*current, *configuration.removed)
@@ -125,8 +109,7 @@ def _is_valid(configuration: Configuration) -> bool:
         and all(0 < node <= NODE_ID_MAX for node in (*nodes, *outgoing))
         and len(outgoing) == len(configuration.outgoing)
         and len(current) <= MEMBER_COUNT_MAX
-        and 2 * len(witnesses & voters) <= len(voters) > 0
-        and witnesses <= (voters | outgoing) - demoted
+        and bool(voters)
         and demoted <= outgoing
         and outgoing.isdisjoint(configuration.learners)
         and set(configuration.promotable) <= demoted.union(configuration.learners)

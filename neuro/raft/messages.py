@@ -116,13 +116,11 @@ class HeartbeatReply(Message):
 class InstallSnapshot(Message):
     """Request to replace the receiver's state with the leader's snapshot.
 
-    The transport carries the data, and steps this message once all of it has arrived. `witness`
-    means that the receiver needs only the metadata.
+    The transport carries the data, and steps this message once all of it has arrived.
     """
 
     snapshot: SnapshotMeta
     round: int
-    witness: bool = False
 
 
 @dataclass(frozen=True, slots=True)

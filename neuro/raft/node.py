@@ -72,7 +72,6 @@ class Node:
         store: LogStore | None = None,
         hard_state: HardState | None = None,
         snapshot: SnapshotMeta | None = None,
-        has_withheld: bool = False,
     ) -> None:
         """Create a member, or restore one from its durable state.
 
@@ -81,8 +80,6 @@ class Node:
             store: Durable entries after `base`. The node takes ownership.
             hard_state: Last persisted term, vote and commit index.
             snapshot: Latest durable snapshot. The state machine must be in exactly that state.
-            has_withheld: Whether that snapshot is a witness's, without data. If so, this member
-                never leads.
         """
         check(node_id > 0, "node ids are positive")
         store = store or LogStore((), base.index, base.term)
@@ -96,7 +93,6 @@ class Node:
         hard_state = hard_state or HardState()
         applied = snapshot.index if snapshot else 0
         log = RaftLog(store, base.configuration, max(hard_state.commit, applied), applied)
-        log.has_withheld = log.has_withheld or has_withheld
         hard_state = non_member_message_filter.restore_term(hard_state, log.last_term)
         self._core = Core(node_id, options or Options(), log, hard_state, snapshot, random, now)
         self._number = 0
@@ -249,8 +245,7 @@ class Node:
     def read_index(self, now: int) -> RequestId:
         """Start a linearizable read, and return the ID under which a Ready reports its read index.
 
-        `now` must be sampled after the client's request arrived, because the leader lease is
-        checked against it. See `read_index.request_read` for errors.
+        See `read_index.request_read` for errors.
         """
         self._set_time(now)
         return reading.request_read(self._core)
@@ -268,7 +263,7 @@ class Node:
             election.on_tick(self._core)
 
     def allow_first_election(self) -> None:
-        """Grant votes at once, instead of protecting the lease of a leader from before the start.
+        """Grant votes at once, instead of protecting a leader from before the start.
 
         Call this only if all initial members are known to be at the bootstrap position, so that
         there has been no such leader. It does nothing once this member has seen an election.

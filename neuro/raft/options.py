@@ -22,10 +22,6 @@ class Options:
     9.1).
     """
     pre_vote: bool = True
-    lease_reads: bool = False
-    """Whether to serve reads under the leader lease, which relies on bounded clock drift."""
-    lease_drift_percent: int = 20
-    """Margin for clock drift: how much shorter the lease is than the minimum election timeout."""
     commit_delay_ms: int = 0
     """How long a new commit index waits to be piggybacked on an append. It is sent immediately to a
     peer whose client is waiting for it.
@@ -54,17 +50,9 @@ class Options:
     def __post_init__(self) -> None:
         check(0 < self.heartbeat_ms < self.election_timeout_ms_min, "heartbeat below timeout")
         check(self.election_timeout_ms_min < self.election_timeout_ms_max, "timeouts spread")
-        check(0 <= self.lease_drift_percent < 100, "drift is a share")
         check(0 <= self.commit_delay_ms <= self.heartbeat_ms, "heartbeats tell of commits anyway")
         check(self.append_bytes_max > 0, "appends carry something")
         check(self.inflight_count_max > 0, "something may be in flight")
         check(self.inflight_bytes_max > 0, "something may be in flight")
         check(self.voter_count_max > 0, "voter limit is positive")
         check(self.entry_bytes_max <= self.uncommitted_bytes_max, "one entry fits the tail")
-
-    @property
-    def lease_ms(self) -> int:
-        """Duration of the leader lease, from the start of a heartbeat round that a quorum
-        acknowledged.
-        """
-        return self.election_timeout_ms_min * (100 - self.lease_drift_percent) // 100

@@ -1,6 +1,6 @@
 """Quorum arithmetic for simple and joint configurations.
 
-Used for votes, match indexes, heartbeat rounds and lease times.
+Used for votes, match indexes and heartbeat rounds.
 
 Source: dissertation sections 3.4, 3.6.2 and 4.3.
 """

@@ -1,4 +1,4 @@
-"""Linearizable reads without a log entry: ReadIndex, and the optional leader lease.
+"""Linearizable reads without a log entry (ReadIndex).
 
 The leader records its commit index as the read index, then confirms that it still leads: a quorum
 must acknowledge a heartbeat round that began after the read arrived. Reads that arrive between two
@@ -6,12 +6,10 @@ Readies share one round. Reads wait until the leader has committed an entry of i
 its commit index may lag until then. Followers and learners get the read index from the leader and
 serve the read locally.
 
-Source: dissertation section 6.4; lease 6.4.1.
+Source: dissertation section 6.4.
 """
 
 from __future__ import annotations
-
-from typing import Final
 
 from neuro.raft import leader_actions, quorum
 from neuro.raft.errors import Busy, Code, NotLeader
@@ -20,9 +18,6 @@ from neuro.raft.messages import ReadReply, ReadRequest
 from neuro.raft.ready import ReadState
 from neuro.raft.types import NO_NODE, NodeId, RequestId
 from neuro.util.invariants import check
-
-_ROUND_COUNT_KEPT: Final = 16
-"""Number of stored round start times at which they are pruned even without a pending read."""
 
 
 def request_read(core: Core) -> RequestId:
@@ -64,15 +59,11 @@ def confirm(core: Core) -> None:
 
     A read is confirmed once a quorum has acknowledged a heartbeat sent after the read arrived.
     """
-    if core.role is not Role.LEADER:
-        return
-    if not core.reads_pending and len(core.round_started_ms) < _ROUND_COUNT_KEPT:
+    if core.role is not Role.LEADER or not core.reads_pending:
         return
     acked = _acknowledged_round(core)
     while core.reads_pending and core.reads_pending[0].round <= acked:
         _respond(core, core.reads_pending.popleft(), Code.OK)
-    for old in [number for number in core.round_started_ms if number < acked]:
-        del core.round_started_ms[old]
 
 
 def release_waiting_reads(core: Core) -> None:
@@ -83,17 +74,6 @@ def release_waiting_reads(core: Core) -> None:
     for read in waiting:
         core.read_count -= len(read.requests)
         _admit(core, read.origin, read.requests)
-
-
-def has_lease(core: Core) -> bool:
-    """Whether the leader lease is valid, so no other leader exists if clock drift is bounded.
-
-    Source: dissertation section 6.4.1.
-    """
-    if not core.may_use_lease or core.transfer_target != NO_NODE:
-        return False
-    started_ms = core.round_started_ms.get(_acknowledged_round(core))
-    return started_ms is not None and core.now - started_ms < core.options.lease_ms
 
 
 def on_read_request(core: Core, message: ReadRequest) -> None:
@@ -148,12 +128,7 @@ def _admit(core: Core, origin: NodeId, requests: tuple[RequestId, ...]) -> None:
     if core.log.commit_index < core.term_start_index:
         core.reads_waiting.append(PendingRead(origin, requests, 0, 0))
         return
-    # Read the index before checking the lease. In the other order, a pause in between could cause a
-    # stale read.
     read = PendingRead(origin, requests, core.log.commit_index, core.round + 1)
-    if core.options.lease_reads and has_lease(core):
-        _respond(core, read, Code.OK)
-        return
     core.reads_pending.append(read)
     core.is_round_due = True
 

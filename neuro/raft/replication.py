@@ -18,52 +18,33 @@ from neuro.raft.messages import (
     InstallSnapshot,
 )
 from neuro.raft.progress import Progress, ProgressState
-from neuro.raft.types import NO_NODE, Entry, EntryKind, LogIndex, NodeId
+from neuro.raft.types import NO_NODE, Entry, LogIndex, NodeId
 from neuro.util.invariants import check
 
 
 def flush(core: Core) -> None:
-    """Send each peer the entries and commit index that flow control currently allows.
-
-    A witness receives only entries that are durable on a member that can lead. Otherwise a crash
-    could leave the witness with the longest log. It cannot lead and no other member could win its
-    vote, so the cluster would be stuck.
-    """
+    """Send each peer the entries and commit index that flow control currently allows."""
     log = core.log
     last = log.last_index
-    witnesses = log.configuration.witnesses
-    held = _last_held(core) if witnesses else 0
     is_commit_due = core.commit_due_ms is not None and core.now >= core.commit_due_ms
     if is_commit_due:
         core.commit_due_ms = None
     commit = log.commit_index
     is_owed = False
     for peer, progress in core.progress.items():
-        sendable = held if peer in witnesses else last
         if (
             progress.state is ProgressState.REPLICATE
-            and progress.next_index > sendable
+            and progress.next_index > last
             and progress.sent_commit >= commit
             and not progress.needs_empty_append
         ):
             continue
-        _send_appends(core, peer, progress, sendable)
+        _send_appends(core, peer, progress, last)
         if _needs_empty_append(core, progress, is_commit_due):
             _send_append(core, peer, progress, 0)
         is_owed = is_owed or (progress.is_streaming and progress.sent_commit < commit)
     if not is_owed:
         core.commit_due_ms = None
-
-
-def _last_held(core: Core) -> LogIndex:
-    """Return the last index durable on a member that can lead: this one, unless it is leaving."""
-    configuration, stable = core.log.configuration, core.log.stable_index
-    if configuration.may_lead(core.id):
-        return stable
-    match_indexes = (
-        p.match_index for peer, p in core.progress.items() if configuration.may_lead(peer)
-    )
-    return min(stable, max(match_indexes, default=0))
 
 
 def on_tick(core: Core) -> None:
@@ -167,7 +148,6 @@ def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
         log.commit_to(snapshot.index)
     else:
         log.install(snapshot)
-        log.has_withheld = message.witness
         core.snapshot = snapshot
     _acknowledge(core, message.sender, snapshot.index, message.round)
 
@@ -301,8 +281,6 @@ def _send_append(core: Core, peer: NodeId, progress: Progress, last: LogIndex) -
         entries = log.store.entries(progress.next_index, last, core.options.append_bytes_max)
         size_bytes = log.store.size_bytes(entries[0].index, entries[-1].index)
         progress.record_sent(entries[-1].index, size_bytes)
-        if peer in log.configuration.witnesses:
-            entries = tuple(_withhold(entry) for entry in entries)
     progress.is_probe_sent = progress.state is ProgressState.PROBE
     progress.needs_empty_append = False
     progress.sent_commit = log.commit_index
@@ -320,8 +298,7 @@ def _send_snapshot(core: Core, peer: NodeId, progress: Progress) -> None:
         return
     check(snapshot.index >= core.log.store.base_index, "the snapshot reaches the log")
     progress.become_snapshot(snapshot.index, core.now)
-    is_witness = peer in core.log.configuration.witnesses
-    core.send(InstallSnapshot(core.id, peer, core.term, snapshot, core.round, is_witness))
+    core.send(InstallSnapshot(core.id, peer, core.term, snapshot, core.round))
 
 
 def _poll_snapshot_ack(core: Core, peer: NodeId, progress: Progress) -> None:
@@ -332,13 +309,6 @@ def _poll_snapshot_ack(core: Core, peer: NodeId, progress: Progress) -> None:
     if term is not None:
         commit = core.log.commit_index
         core.send(Append(core.id, peer, core.term, index, term, (), commit, core.round))
-
-
-def _withhold(entry: Entry) -> Entry:
-    """Strip a command's data for a witness, which stores only positions and configurations."""
-    if entry.kind is not EntryKind.COMMAND:
-        return entry
-    return Entry(entry.index, entry.term, EntryKind.WITHHELD, b"")
 
 
 def _acknowledge(core: Core, leader: NodeId, match: LogIndex, round_: int) -> None:

@@ -27,16 +27,11 @@ ENTRY_OVERHEAD_BYTES: Final[int] = 16
 
 
 class EntryKind(IntEnum):
-    """Type of a log entry. Only `COMMAND` entries reach the state machine.
-
-    `WITHHELD` is a command stripped of its data, as stored by a witness. A member that has one can
-    neither lead nor serve reads.
-    """
+    """Type of a log entry. Only `COMMAND` entries reach the state machine."""
 
     COMMAND = 0
     NO_OP = 1
     CONFIGURATION = 2
-    WITHHELD = 3
 
 
 @dataclass(frozen=True, slots=True)

@@ -216,31 +216,23 @@ async def _run_until_stopped(
     node: Node, config: Config, link: WorkerLink, signals: _Signals
 ) -> int:
     replaced = asyncio.create_task(link.must_release.wait())
-    # The edge outlives a failed Raft member. A witness has no edge, so the whole node exits.
-    ended = node.control.ended if node.control and config.cluster.witness else signals.first
-    endings: set[asyncio.Future[Any]] = {signals.first, ended, replaced}
+    endings: set[asyncio.Future[Any]] = {signals.first, replaced}
     await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
     if replaced.done():
         await signals.finish_reloads()
         return await _hand_over(node, link, config.node.shutdown_timeout_ms)
     link.report_stopping()
     timeout = format_duration_ms(config.node.shutdown_timeout_ms)
-    is_healthy = signals.first.done()
-    if is_healthy:
-        name = signals.first.result().name
-        _log.info("stopping", extra={"signal": name, "timeout": timeout})
-    else:
-        _log.error("stopping after raft member failure", extra={"reason": ended.result()})
+    _log.info("stopping", extra={"signal": signals.first.result().name, "timeout": timeout})
     try:
         is_complete = await node.stop(
-            config.node.shutdown_timeout_ms,
-            delay_ms=config.node.drain_delay_ms if is_healthy else 0,
+            config.node.shutdown_timeout_ms, delay_ms=config.node.drain_delay_ms
         )
     except NeuroCacheError:
         _log.exception("shutdown failed")
         return 1
     _log_stopped(node, is_complete=is_complete)
-    return 0 if is_healthy else 1
+    return 0
 
 
 def _log_stopped(node: Node, *, is_complete: bool) -> None:
@@ -287,7 +279,7 @@ def make_banner(config: Config, node: Node) -> str:
     elif node.control is not None:
         lines.append(f"  kv      {node.control.client_address}")
     lines.append(f"  admin   {admin}/  (dashboard)")
-    if not config.sites and config.cluster.enabled and not config.cluster.witness:
+    if not config.sites and config.cluster.enabled:
         lines += [
             "to add a site, open the login link that this command prints in another terminal:",
             f"  neurocache ctl dashboard --admin {node.admin_address}",

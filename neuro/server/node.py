@@ -336,7 +336,6 @@ class Node:
     def _make_identity(self) -> Identity:
         return Identity(
             id=self._config.node.id,
-            is_witness=self._config.cluster.witness,
             edge_address=str(self.edge_address),
             admin_address=str(self.admin_address),
             started_wall_ms=self._clock.wall_ms(),
@@ -358,7 +357,7 @@ class Node:
         """Start the control plane and the services that need it, if the node has a cluster."""
         if self._config.cluster.enabled and not self._directory.is_read_only:
             listener = self._open_peer_listener(stack)
-            self.control = _make_control(self._config, "" if listener is None else listener.address)
+            self.control = _make_control(self._config, listener.address)
             await self.control.start()
             stack.push_async_callback(self.control.stop)
             self._share(self.control, edge, store, listener, logs)
@@ -379,7 +378,7 @@ class Node:
         assert self.capacity_monitor is not None
         if edge.peers is not None:
             edge.peers.find_public_url_problem = https.find_public_url_problem
-        has_cache = not (self._config.cluster.witness or self._directory.is_read_only)
+        has_cache = not self._directory.is_read_only
         return NodeReadiness(
             self._config.node.id,
             cluster,
@@ -451,7 +450,7 @@ class Node:
         """Open the object store, and start its restore logger and capacity monitor."""
         self._store = store = open_store(self._config, self._link.channel if self._link else None)
         stack.callback(close_store, store)
-        self._directory.check_usable(self._config, store)
+        self._directory.check_usable(store)
         report = RestoreLogger(store, is_handover=self._cause == Cause.RESTART)
         report.start()
         stack.callback(report.stop)
@@ -463,12 +462,12 @@ class Node:
     async def _follow_revisions(
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, store: ObjectStore
     ) -> RevisionCommands | None:
-        """Start the revision reconciler; return None on a witness or without a control plane.
+        """Start the revision reconciler; return None without a control plane.
 
         The active revision is applied on return, provided that the cluster responds in time.
         """
         control, purger, https = self.control, edge.purger, self.https
-        if self._config.cluster.witness or not (control and control.plane and purger and https):
+        if not (control and control.plane and purger and https):
             return None
         from neuro.rollout import reconciler, revision_admin_commands  # noqa: PLC0415  (as the control plane)
 
@@ -490,12 +489,10 @@ class Node:
         self.reloader.importer = commands.reconciler.importer
         return commands
 
-    def _open_peer_listener(self, stack: contextlib.AsyncExitStack) -> PeerListener | None:
-        """Open the listener for peer requests. Return None on a witness."""
+    def _open_peer_listener(self, stack: contextlib.AsyncExitStack) -> PeerListener:
+        """Open the listener for peer requests."""
         from neuro.peers.listener import PeerListener  # noqa: PLC0415  (as the control plane)
 
-        if self._config.cluster.witness:
-            return None
         listener = PeerListener(self._config)
         stack.callback(listener.close)
         return listener
@@ -505,7 +502,7 @@ class Node:
         control: Control,
         edge: EdgeService,
         store: ObjectStore,
-        listener: PeerListener | None,
+        listener: PeerListener,
         logs: Mapping[bytes, FollowLog],
     ) -> None:
         """Enable cluster-wide purges, object announcements and fetching from peers."""
@@ -524,16 +521,14 @@ class Node:
         )
         edge.replicate_invalidations(lambda: control.has_peers)
         pattern_recorder = self._make_pattern_recorder(plane.patterns, edge)
-        warmer = None
-        if listener is not None:
-            edge.enable_peer_sharing(listener.detach(control, plane))
-            edge.replicate_objects(plane.objects)
-            assert edge.peers is not None
-            for path, follow_log in logs.items():
-                edge.peers.log_sources[path] = partial(serve_log, follow_log=follow_log)
-            warmer = WarmupGate(
-                self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
-            )
+        edge.enable_peer_sharing(listener.detach(control, plane))
+        edge.replicate_objects(plane.objects)
+        assert edge.peers is not None
+        for path, follow_log in logs.items():
+            edge.peers.log_sources[path] = partial(serve_log, follow_log=follow_log)
+        warmer = WarmupGate(
+            self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
+        )
         lag_ms = self._config.cluster.purge_lag_max_ms
         self.shared = SharedCache(
             plane,

@@ -126,14 +126,13 @@ class DataDirectory:
         self.is_read_only = True
         return os.open(file, os.O_RDONLY)
 
-    def check_usable(self, config: Config, store: ObjectStore) -> None:
+    def check_usable(self, store: ObjectStore) -> None:
         """Reject a read-only directory if the node cannot run as a proxy.
 
         Raises:
-            StartError: The node is a witness, or its cache file is on another, writable disk. That
-                cache could not be purged.
+            StartError: The cache file is on another, writable disk. That cache could not be purged.
         """
-        if self.is_read_only and (config.cluster.witness or not store.stats()["disk_read_only"]):
+        if self.is_read_only and not store.stats()["disk_read_only"]:
             raise StartError(
                 f"cannot use the data directory `{self.path}`: {os.strerror(errno.EROFS)}",
                 hint="repair the file system, and mount it read-write",

@@ -1,4 +1,4 @@
-"""The `Clock` protocol and its system implementations, for injecting time.
+"""The `Clock` protocol and its system implementation, for injecting time.
 
 I/O-free cores never read a clock. They receive monotonic milliseconds and, if an RFC requires a
 date, Unix seconds.
@@ -7,9 +7,7 @@ date, Unix seconds.
 from __future__ import annotations
 
 import time
-from typing import Final, Protocol
-
-_BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+from typing import Protocol
 
 
 class Clock(Protocol):
@@ -44,13 +42,3 @@ class SystemClock:
     def wall_ms(self) -> int:
         """Return Unix time in milliseconds."""
         return time.time_ns() // 1_000_000
-
-
-class BootClock(SystemClock):
-    """A system clock whose monotonic time keeps advancing while the host is suspended."""
-
-    __slots__ = ()
-
-    def monotonic_ms(self) -> int:
-        """Return `CLOCK_BOOTTIME` in milliseconds on Linux, and `CLOCK_MONOTONIC` elsewhere."""
-        return time.clock_gettime_ns(_BOOT_CLOCK) // 1_000_000

@@ -124,7 +124,7 @@ def begin(machines: Machines, origin: str, authority: dict[str, str]) -> tuple[s
 
 
 def drill(machines: Machines, third: str) -> dict[str, Any]:
-    """A machine dies and is replaced; the majority is lost; two machines and a witness."""
+    """A machine dies and is replaced; the majority is lost; another machine joins."""
     stats: dict[str, Any] = {}
     pages = [f"/page/{number}" for number in range(200)]
     for page in pages * 4:  # passed on, copied, and then the hits that make it popular
@@ -143,13 +143,13 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     machines.read(2, "/page/1")
     machines.type(3, third)  # The same join command restarts a node.
     machines.type(2, "neurocache ctl members remove 4 --timeout 30s")
-    (line,) = find_lines(machines.type(3, "neurocache ctl join-token create --witness"))
+    (line,) = find_lines(machines.type(3, "neurocache ctl join-token create"))
     machines.type(5, line)
     before = machines.read(3, "/page/1")
     machines.kill(2)
     began_s = time.monotonic()
     machines.type(3, "sh -c 'neurocache ctl purge --all --timeout 30s; test $? = 9'")
-    stats["purged_beside_a_witness_s"] = round(time.monotonic() - began_s, 1)
+    stats["purged_without_one_node_s"] = round(time.monotonic() - began_s, 1)
     assert machines.read(3, "/page/1") != before
     return stats
 

@@ -28,9 +28,6 @@ Ttl = Annotated[
         "--ttl", metavar="DURATION", parser=duration_ms, help="How long the join token is valid."
     ),
 ]
-Witness = Annotated[
-    bool, typer.Option("--witness", help="Add a witness, which votes but does not store data.")
-]
 
 app = App()
 tokens = app.group("join-token", "Create and revoke tokens that let new nodes join the cluster.")
@@ -70,13 +67,11 @@ def print_join_command(output: str, token: "JoinToken", *, region: str | None = 
 
 @tokens.command(
     "create",
-    examples=["ctl join-token create", "ctl join-token create --witness --ttl 10m"],
+    examples=["ctl join-token create", "ctl join-token create --ttl 10m"],
 )
-def create(
-    *, witness: Witness = False, ttl_ms: Ttl = DEFAULT_TTL_MS, cluster: Cluster, output: Output
-) -> None:
+def create(*, ttl_ms: Ttl = DEFAULT_TTL_MS, cluster: Cluster, output: Output) -> None:
     """Print a join command that adds one host to the cluster."""
-    token = create_token(cluster.connect(), witness=witness, replaces=0, ttl_s=ttl_ms // 1_000)
+    token = create_token(cluster.connect(), replaces=0, ttl_s=ttl_ms // 1_000)
     print_join_command(output, token)
 
 

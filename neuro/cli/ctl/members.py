@@ -89,7 +89,7 @@ def _change(cluster: ClusterOptions, output: str, **change: Any) -> None:
     "add",
     examples=[
         "ctl members add 4 10.0.0.4:7004 10.0.0.4:3004",
-        "ctl members add 5 10.0.0.5:7005 --witness",
+        "ctl members add 5 10.0.0.5:7005 --learner",
     ],
 )
 def add(
@@ -100,7 +100,6 @@ def add(
     learner: Annotated[
         bool, typer.Option("--learner", help="Do not promote the member automatically.")
     ] = False,
-    witness: join_tokens.Witness = False,
     cluster: Cluster,
     output: Output,
 ) -> None:
@@ -109,14 +108,12 @@ def add(
     The member starts as a learner. It becomes a voter when it has caught up, unless the cluster
     already has 7 voters.
     """
-    if learner and witness:
-        fail("`--learner` and `--witness` cannot be combined")
     _change(
         cluster,
         output,
-        kind="add_witness" if witness else "add_learner",
+        kind="add_learner",
         node=node,
-        promote=not (learner or witness),
+        promote=not learner,
         address=f"{raft_address} {client_address}".rstrip(),
     )
 
@@ -197,7 +194,7 @@ def replace(
     secrets = rotation_report.describe_secrets(client, old)
     if new is None:
         ttl_s = ttl_ms // 1_000
-        token = join_tokens.create_token(client, witness=False, replaces=old, ttl_s=ttl_s)
+        token = join_tokens.create_token(client, replaces=old, ttl_s=ttl_s)
         rotation_report.print_report(secrets)
         join_tokens.print_join_command(output, token, region=_find_region(cluster, old))
         return

@@ -17,9 +17,6 @@ _RETRY_S: Final = 0.2
 def describe_secrets(client: "BlockingClient", node: int) -> list[str]:
     """Return the lines that name the secrets on a member's disk. Call it before the removal."""
     try:
-        roles = {each["node"]: each["role"] for each in client.call("members")["members"]}
-        if roles.get(node) == "witness":
-            return [f"Node {node} is a witness and holds no secrets of your sites."]
         held = client.call("secret_names")
     except ClientError as error:
         return [f"Cannot list the secrets of node {node}: {error.message}"]

@@ -68,7 +68,7 @@ PortOption = Annotated[
 ]
 _AUTOMATIC_OPTIONS: Final = (
     *("node.id", "cluster.enabled", "cluster.control_plane", "cluster.peers", "cluster.join"),
-    *("cluster.tls_", "cluster.managed_ca", "cluster.witness", "cluster.raft_bind"),
+    *("cluster.tls_", "cluster.managed_ca", "cluster.raft_bind"),
     *("cluster.client_bind", "sharing.content_bind"),
 )
 _HEADER: Final = """\
@@ -160,8 +160,8 @@ class Home:
             )
         print(f"this host is already node {values['node.id']}; keeping the settings in {self.file}")
 
-    def make_settings(self, host: str, *, is_witness: bool = False) -> Settings:
-        """Return all settings except the node's identity. A witness does not bind 80 or 443."""
+    def make_settings(self, host: str) -> Settings:
+        """Return all settings except the node's identity."""
         wildcard = _get_wildcard(host)
         cluster_host = host if parse_address(format_address(host, 0)).is_loopback else wildcard
         settings = {
@@ -171,10 +171,7 @@ class Home:
             "cluster.client_bind": format_address(cluster_host, self.port + 1),
             "sharing.content_bind": format_address(cluster_host, self.port + 2),
         }
-        if is_witness:
-            settings |= {"edge.bind": "127.0.0.1:0", "edge.threads": "1", "node.cache_size": "8MiB"}
-            settings |= {"prediction.enabled": "false", "https.certificates": "off"}
-        elif "edge.bind" not in self.given:
+        if "edge.bind" not in self.given:
             settings["edge.bind"] = ":443"
         return settings | self.given
 

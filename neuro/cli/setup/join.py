@@ -122,10 +122,7 @@ def _join(home: Home, host: str, token: JoinToken) -> None:
     if values is None and (count := status["cache"]["objects"]):
         print(f"warmed the cache with {count} of the most popular objects")
     if sum(kind != "learner" for kind in kinds.values()) == 2:
-        print(
-            "with two voters, the cluster loses quorum if either fails; add a third node, or a "
-            "witness with `neurocache ctl join-token create --witness`"
-        )
+        print("with two voters, the cluster loses quorum if either fails; add a third node")
     _warn_about_unreachable_origins(status)
     service.print_delegation(removed=replaces)
     service.print_certificates(own.host)
@@ -159,8 +156,7 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     # Behind NAT, only the other side knows this host's public address.
     is_public = ipaddress.ip_address(seen.own_host).is_global
     host = host or (seen.own_host if is_public else homes.read_host(seen.fields["observed_host"]))
-    is_witness = seen.fields["witness"]
-    settings = home.make_settings(host, is_witness=is_witness)
+    settings = home.make_settings(host)
     config = homes.check(settings)
     stop_unit(home.file)
     homes.probe(config)
@@ -178,8 +174,6 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     )
     settings |= {path: redeemed["options"][path] for path in ("cluster.name", "cluster.transport")}
     settings["cluster.join"] = "true"
-    if is_witness:
-        settings["cluster.witness"] = "true"
     peers = ",".join(_format_peer(*member) for member in redeemed["members"])
     home.write("join", settings, redeemed["node"], peers)
     return int(redeemed["replaces"])

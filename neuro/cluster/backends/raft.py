@@ -69,10 +69,7 @@ class RaftLog:
 
     @property
     def cache_nodes(self) -> Collection[int]:
-        """IDs of the members that have ever registered, except learners that have left.
-
-        A witness does not register.
-        """
+        """IDs of the members that have ever registered, except learners that have left."""
         configuration = self._replica.configuration()
         left = self._reports.list_forgotten(self.machine).intersection(configuration.learners)
         return (self.machine.registry.nodes.keys() & configuration.members()) - left

@@ -1,6 +1,6 @@
 """Automatic renewal of a member's certificate: when 1/3 of its validity remains, or for a new CA.
 
-The private key does not change. Renewal needs no quorum: any data member can sign, including this
+The private key does not change. Renewal needs no quorum: any member can sign, including this
 one. A cluster can therefore recover after all its hosts were off until their certificates expired.
 """
 
@@ -113,7 +113,7 @@ class CertificateRenewer:
     async def _try_members(
         self, attempt: Callable[[str], Awaitable[object]], first: tuple[str, ...] = ()
     ) -> None:
-        """Try the endpoints in `first`, then those of the data members, until one succeeds.
+        """Try the endpoints in `first`, then those of the members, until one succeeds.
 
         This member comes last and only if none responded, as it cannot detect its own wrong clock.
         """
@@ -134,9 +134,6 @@ class CertificateRenewer:
         raise failure
 
     def _find_endpoint(self, node: int) -> str:
-        """Return a member's join endpoint, or nothing for a witness, which cannot sign."""
-        if node in self._driver.node.configuration.witnesses:
-            return ""
         return split_member_address(self._driver.address_of(node))[1]
 
 

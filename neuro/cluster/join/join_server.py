@@ -1,7 +1,7 @@
 """Join server: issues join tokens, signs certificates and, on the leader, adds members.
 
 The CA key is stored in the replicated log. A joining host chooses its key and address; the cluster
-chooses the ID, role and names in its certificate. The host becomes a member only once it listens,
+chooses the ID and names in its certificate. The host becomes a member only once it listens,
 so an abandoned join leaves no member behind, and until then its certificate gives no access to the
 KV store (`TrustStore.is_member`). An unauthorized request costs three signature operations and
 writes nothing.
@@ -34,11 +34,10 @@ from neuro.cluster.pki.cert_renewal import reissue
 from neuro.cluster.pki.key_list import describe_certificate
 from neuro.errors import NeuroCacheError, UnitError
 from neuro.kvstore.client_protocol.errors import InvalidRequest
-from neuro.kvstore.client_protocol.permissions import ClientRole
-from neuro.kvstore.mtls.certificates import CertificateError, is_witness, read_identity, read_role
+from neuro.kvstore.mtls.certificates import CertificateError, read_identity
 from neuro.kvstore.mtls.trust_store import has_signed
 from neuro.kvstore.replica.interfaces import format_member_address, split_member_address
-from neuro.kvstore.server.handlers import parse_flag, parse_number
+from neuro.kvstore.server.handlers import parse_number
 from neuro.util.tasks import Watcher
 from neuro.util.units import parse_address
 
@@ -65,7 +64,7 @@ ResultT = TypeVar("ResultT")
 
 
 class JoinServer:
-    """Server that lets new hosts join the cluster with a token. Runs on non-witness members."""
+    """Server that lets new hosts join the cluster with a token."""
 
     def __init__(
         self,
@@ -107,8 +106,7 @@ class JoinServer:
         await self._ca.import_ca()
         ca_hash = hash_ca(self._ca.require().certificate)
         now_s = int(time.time())
-        kind = parse_flag(message, "witness"), parse_number(message, "replaces")
-        wanted = TokenRecord(now_s + ttl_s, *kind)
+        wanted = TokenRecord(now_s + ttl_s, parse_number(message, "replaces"))
         try:
             made = await self._change(
                 lambda all_: all_.add(name, wanted, self._configuration, now_s)
@@ -164,7 +162,7 @@ class JoinServer:
         # Check the local replica first, so a request without a valid token causes no Raft traffic.
         found = self._read().find(name, key, self._configuration, now_s)
         if op == "inspect":
-            return {"witness": found.is_witness, "observed_host": host}
+            return {"observed_host": host}
         if op != "redeem":
             raise JoinError(
                 f"this member does not support the join operation {op!r:.40}",
@@ -177,8 +175,7 @@ class JoinServer:
         if not found.key:
             details = {"member": taken.node, "address": taken.address, "from": host}
             _log.warning("join token redeemed", extra=details)
-        role = ClientRole.READER if taken.is_witness else None
-        certificate = self._sign(state, taken.node, request, taken.address, role)
+        certificate = self._sign(state, taken.node, request, taken.address)
         members = {node: self._driver.address_of(node) for node in self._configuration.members()}
         members.pop(taken.replaces, None)
         return {
@@ -219,9 +216,8 @@ class JoinServer:
             raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT) from error
         if has_signed(state.certificate, old):
             return reissue(old, state.certificate, state.key, MEMBER_DAYS)
-        # The key list vouches for the ID and the role. No other field of `old` is verified.
-        role = read_role(der) if is_witness(der) else None
-        return self._sign(state, node, request, self._driver.address_of(node), role)
+        # The key list vouches for the ID. No other field of `old` is verified.
+        return self._sign(state, node, request, self._driver.address_of(node))
 
     async def _register(self, request: JoinRequest, state: CaState) -> dict[str, Any]:
         """List the key of a member that has none listed, if the current CA signed it."""
@@ -249,12 +245,10 @@ class JoinServer:
         raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)
 
     def _sign(
-        self, state: CaState, node: int, request: JoinRequest, address: str, role: ClientRole | None
+        self, state: CaState, node: int, request: JoinRequest, address: str
     ) -> x509.Certificate:
         hosts = [parse_address(each).host for each in address.split()]
-        return ca.sign_node(
-            state.certificate, state.key, node, request.key, hosts, MEMBER_DAYS, role
-        )
+        return ca.sign_node(state.certificate, state.key, node, request.key, hosts, MEMBER_DAYS)
 
     # ------------------------------------------------------------- the leader
 

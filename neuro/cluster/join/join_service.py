@@ -1,6 +1,5 @@
 """Background tasks of a node with `cluster.managed_ca`: joins, renewals and the key list.
 
-A witness does not hold the CA key. It only receives the key list and renews its own certificate.
 The protocol is in `join_protocol`.
 """
 
@@ -39,7 +38,7 @@ _log = logging.getLogger("neuro.server")
 
 
 class Issuer(NamedTuple):
-    """The parts of a data member that issue certificates and join tokens."""
+    """The parts of a member that issue certificates and join tokens."""
 
     ca: ManagedCa
     join_server: JoinServer

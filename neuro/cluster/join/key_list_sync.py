@@ -1,9 +1,8 @@
 """Distribution of the key list to every member, and its enforcement on this one.
 
-A data member reads the list from its log. That does not reach a witness, whose log has no data, or
-a member that was offline during a rotation and can no longer complete a TLS handshake. Data members
-therefore also push the list to each other member's join endpoint, which needs neither TLS nor a
-leader.
+A member reads the list from its log. That does not reach a member that was offline during a
+rotation and can no longer complete a TLS handshake. Members therefore also push the list to each
+other's join endpoints, which needs neither TLS nor a leader.
 
 A pushed list must be endorsed by the CA that the recipient trusts. It must also come from a
 member that the recipient knows, unless the recipient has had no leader for `ISOLATED_S`. A copy of

@@ -65,7 +65,7 @@ class CaState:
 
 
 class ManagedCa:
-    """Reads and changes the cluster's CA on a data member. Changes may raise `ReplicaError`."""
+    """Reads and changes the cluster's CA on a member. Changes may raise `ReplicaError`."""
 
     def __init__(
         self, driver: Driver[Any], secrets: ClusterSecrets, trust: TrustStore, directory: Path
@@ -278,8 +278,7 @@ def _is_client(urn: str) -> bool:
 
 
 def _describe_joiner(token: TokenRecord) -> ListedKey:
-    role = ClientRole.READER if token.is_witness else ClientRole.ADMIN
-    return ListedKey(hash_public_key(parse_key_name(token.key)), role.value)
+    return ListedKey(hash_public_key(parse_key_name(token.key)), ClientRole.ADMIN.value)
 
 
 @functools.lru_cache(maxsize=1)

@@ -38,7 +38,7 @@ _log = logging.getLogger("neuro.cluster")
 
 
 class RemovalCheck:
-    """Asks the other data members whether this one was removed, while it has no leader."""
+    """Asks the other members whether this one was removed, while it has no leader."""
 
     def __init__(self, files: TlsFiles, trust: TrustStore, driver: Driver[Any]) -> None:
         self._files = files
@@ -53,7 +53,7 @@ class RemovalCheck:
         while not node.is_removed:
             if not node.leader:
                 known = {*(node.configuration.members() or self._driver.seeds)}
-                others = known - {node.id, *node.configuration.witnesses}
+                others = known - {node.id}
                 await asyncio.gather(*map(self._check_at, others))
             await watcher.wait(is_busy=not node.leader)
 

@@ -103,7 +103,7 @@ class SecretRotation:
         return {"managed_ca": self._issuer is not None, "waiting_for": unprepared}
 
     async def list_secrets(self, _message: Message, _timeout_ms: int) -> Message:
-        """Handle the `secret_names` operation: name the secrets that every data member holds."""
+        """Handle the `secret_names` operation: name the secrets that every member holds."""
         await self._driver.read_barrier()
         secrets = self._secrets
         state = self._issuer.ca.find() if self._issuer is not None else None

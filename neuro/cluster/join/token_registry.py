@@ -32,7 +32,6 @@ class TokenRecord:
     """
 
     expires_at_s: int
-    is_witness: bool = False
     replaces: int = 0
     key: str = ""
     node: int = 0
@@ -56,7 +55,11 @@ class TokenRegistry:
         if not data:
             return cls()
         fields = json.loads(data)
-        known = {name: TokenRecord(**each) for name, each in fields["known"].items()}
+        names = TokenRecord.__dataclass_fields__.keys()  # Other builds may store other fields.
+        known = {
+            name: TokenRecord(**{key: each[key] for key in names & each.keys()})
+            for name, each in fields["known"].items()
+        }
         return cls(known, fields["last_node"])
 
     def add(
@@ -64,23 +67,12 @@ class TokenRegistry:
     ) -> TokenRecord:
         """Register the join token `wanted` under the ID `name`, and return the stored record.
 
-        A token that replaces a witness (a voter without data) is stored as a witness token.
-
         Raises:
-            JoinError: The member to replace does not exist, there are too few voters for another
-                witness, or there are too many tokens.
+            JoinError: The member to replace does not exist, or there are too many tokens.
         """
-        if wanted.replaces:
-            if wanted.replaces not in configuration.members():
-                raise JoinError(
-                    f"node {wanted.replaces} is not a member", hint="neurocache ctl members list"
-                )
-            wanted = replace(wanted, is_witness=wanted.replaces in configuration.witnesses)
-        elif wanted.is_witness and len(configuration.voters) < 2 * len(configuration.witnesses) + 2:
+        if wanted.replaces and wanted.replaces not in configuration.members():
             raise JoinError(
-                "cannot add a witness: the first requires 2 voters that store data, and each "
-                "further witness requires one more",
-                hint="join another node first: `neurocache ctl join-token create`",
+                f"node {wanted.replaces} is not a member", hint="neurocache ctl members list"
             )
         if name in self.known:
             return self.known[name]
@@ -189,8 +181,6 @@ def plan_changes(token: TokenRecord, configuration: Configuration, now_s: int) -
     if node not in members:
         if old in _list_nodes_at(configuration, token.address):
             return leaving
-        if token.is_witness:
-            return [Change(ChangeKind.ADD_WITNESS, node, address=token.address), *leaving]
         return [Change(ChangeKind.ADD_LEARNER, node, not leaving, token.address)]
     if node not in configuration.learners:
         return leaving

@@ -1,4 +1,4 @@
-"""The operations that the CDN adds to the KV API: join tokens, certificates, secrets and backups.
+"""The operations that a managed CA adds to the KV API: join tokens and client certificates.
 
 Each starts with a handler that explains why this node cannot serve it. The component that
 implements an operation replaces that handler when it starts.
@@ -14,34 +14,27 @@ from neuro.kvstore.server.extensions import Extensions
 
 
 def make_extensions() -> Extensions:
-    """Return the CDN's operations as a node without secrets or a managed CA serves them."""
+    """Return the CDN's operations as a node without a managed CA serves them."""
     return Extensions(
         calls={
             "join_token_create": _reject_join_token_op,
             "join_token_revoke": _reject_join_token_op,
             "client_issue": _reject_client_certificate_op,
             "client_revoke": _reject_client_certificate_op,
-            "rotate": _reject_on_witness,
-            "secret_names": _reject_on_witness,
         },
-        streams={"backup": _reject_on_witness},
         node_id_max=NODE_ID_MAX,
     )
 
 
 def _reject_join_token_op(*_arguments: object) -> NoReturn:
     raise InvalidRequest(
-        "this node cannot manage join tokens: use a member that stores data and was set up by "
+        "this node cannot manage join tokens: use a member that was set up by "
         "`neurocache up` or `neurocache join`, or has `cluster.managed_ca` enabled"
     )
 
 
 def _reject_client_certificate_op(*_arguments: object) -> NoReturn:
     raise InvalidRequest(
-        "this node does not hold a managed CA: use a member that stores data, or pass the "
+        "this node does not hold a managed CA: use a member that does, or pass the "
         "directory of your own CA"
     )
-
-
-def _reject_on_witness(*_arguments: object) -> NoReturn:
-    raise InvalidRequest("this node holds no secrets: use a member that stores data")

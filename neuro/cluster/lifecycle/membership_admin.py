@@ -71,7 +71,7 @@ class MembershipAdmin:
         """
         control = self._control
         if control is None or control.plane is None:
-            text = "this node is a witness or has no cluster: send the request to another member"
+            text = "this node has no cluster: send the request to another member"
             raise ClusterChangeRejected(text, reason="no_store")
         plane = control.plane
         if node not in plane.cache_nodes:

@@ -30,7 +30,7 @@ class MembershipRecord:
     bootstrap_id: str = ""
     """`Configuration.bootstrap_id`; empty before the cluster is bootstrapped."""
     peers: dict[NodeId, str] = field(default_factory=dict)
-    """Addresses of the other members, including learners and witnesses."""
+    """Addresses of the other members, including learners."""
 
     def allows_bootstrap(self, initial: Configuration) -> bool:
         """Whether bootstrapping with these initial members cannot create a second cluster.

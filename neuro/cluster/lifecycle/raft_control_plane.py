@@ -51,7 +51,7 @@ from neuro.kvstore.replica.interfaces import format_member_address
 from neuro.kvstore.server.server import ClientApi
 from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.raft import NO_NODE, Configuration, Options
-from neuro.util.clock import BootClock, SystemClock
+from neuro.util.clock import SystemClock
 from neuro.util.listener import describe_bind_error
 from neuro.util.tasks import keep_running
 
@@ -163,14 +163,13 @@ class RaftControlPlane:
             self._certificates = watch_certificates(tls, contexts, others, fix)
             stack.push_async_callback(self._certificates.close)
         stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
-        if not config.witness:
-            secrets = self._start_plane(stack, driver).secrets
-            issuer = join_service.start_join_server(secrets, config) if join_service else None
-            rotation = SecretRotation(driver, secrets, issuer)
-            _keep(stack, rotation.run, "rotate secrets after a removal")
-            extensions.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
-            data_dir = self._config.node.data_dir
-            extensions.streams["backup"] = partial(stream_backup, driver, self._state, data_dir)
+        secrets = self._start_plane(stack, driver).secrets
+        issuer = join_service.start_join_server(secrets, config) if join_service else None
+        rotation = SecretRotation(driver, secrets, issuer)
+        _keep(stack, rotation.run, "rotate secrets after a removal")
+        extensions.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
+        data_dir = self._config.node.data_dir
+        extensions.streams["backup"] = partial(stream_backup, driver, self._state, data_dir)
 
     async def _open_member(
         self, directory: Path, tls: TlsFiles | None
@@ -210,7 +209,7 @@ class RaftControlPlane:
     def _start_plane(
         self, stack: contextlib.AsyncExitStack, driver: Driver[CommandResult]
     ) -> ClusterControlPlane:
-        """Start the clock ticks and the cache's control plane, which a witness does not run."""
+        """Start the clock ticks and the cache's control plane."""
         clock = TickProposer(driver, self._state, self._clock, self._state.choose_lease_tick_ms)
         clock.start()
         stack.push_async_callback(clock.close)
@@ -222,10 +221,10 @@ class RaftControlPlane:
         stack.push_async_callback(plane.stop)
         return plane
 
-    def open_client(self, timeout_ms: int, address: str = "") -> Client:
-        """Create a KV client that follows redirects, starting at `address` or at this member."""
+    def open_client(self, timeout_ms: int) -> Client:
+        """Create a KV client that follows redirects, starting at this member."""
         tls = None if self.content_tls is None else self.content_tls.client
-        return Client([address or self.client_address], timeout_ms=timeout_ms, tls=tls)
+        return Client([self.client_address], timeout_ms=timeout_ms, tls=tls)
 
     async def resign(self) -> None:
         """Transfer leadership to another voter if this member is the leader."""
@@ -294,7 +293,6 @@ class RaftControlPlane:
         seeds = {peer.node: _address_of(peer) for peer in config.cluster.peers or ()}
         seeds = self._former_peers | seeds
         seeds.pop(config.node.id, None)
-        has_lease = config.cluster.lease_reads
         settings = DriverSettings(
             version=get_supported_version(), default_client_port=CLIENT_PORT_BASE + config.node.id
         )
@@ -304,15 +302,10 @@ class RaftControlPlane:
                 bootstrap,
                 self._state,
                 transport,
-                options=Options(
-                    heartbeat_ms=HEARTBEAT_MS,
-                    commit_delay_ms=COMMIT_DELAY_MS,
-                    lease_reads=has_lease,
-                ),
+                options=Options(heartbeat_ms=HEARTBEAT_MS, commit_delay_ms=COMMIT_DELAY_MS),
                 settings=settings,
                 seeds=seeds,
-                # The boot clock includes suspended time, during which a lease may expire.
-                clock=BootClock() if has_lease else self._clock,
+                clock=self._clock,
             )
         except OSError as error:
             await transport.close()
@@ -394,11 +387,9 @@ class RaftControlPlane:
             try:
                 await driver.read_barrier()
             except NeuroCacheError as error:
-                is_witness = driver.node.id in driver.node.configuration.witnesses
-                if not (is_witness and driver.node.leader):
-                    _log.debug("kv store not ready yet", extra={"reason": error.message})
-                    await asyncio.sleep(CATCH_UP_POLL_S)
-                    continue
+                _log.debug("kv store not ready yet", extra={"reason": error.message})
+                await asyncio.sleep(CATCH_UP_POLL_S)
+                continue
             status.has_caught_up = True
             _log.info("kv store ready", extra={"leader": driver.node.leader})
             return

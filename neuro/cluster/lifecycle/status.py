@@ -62,11 +62,6 @@ class StoreStatus:
         """False while a member that started with an empty disk stays out of elections."""
         return not self._driver.vote_gate.is_voteless
 
-    @property
-    def leader_address(self) -> str:
-        """The client address of the leader, or an empty string if it is not known."""
-        return split_member_address(self._driver.leader_hint().address)[1]
-
     def list_roles(self) -> dict[int, MemberRole]:
         """Return the role of every member, by ID."""
         node = self._driver.node
@@ -226,9 +221,7 @@ class StoreStatus:
         return rows
 
 
-def _kind_of(member: int, configuration: Any) -> Literal["voter", "learner", "witness"]:
-    if member in configuration.witnesses:
-        return "witness"
+def _kind_of(member: int, configuration: Any) -> Literal["voter", "learner"]:
     return "voter" if configuration.is_voter(member) else "learner"
 
 

@@ -39,8 +39,6 @@ class MemberReport:
     """Whether the node has origins and reaches none of them."""
     last_seen: tuple[tuple[int, int], ...] = ()
     """ID and Unix time of the last contact, for each member that is down."""
-    responding: tuple[int, ...] = ()
-    """Members that respond to this node as the Raft leader. Empty on any other node."""
     behind: tuple[int, ...] = ()
     """Members whose Raft log is far behind this leader's."""
     is_forgotten: bool = False

@@ -104,10 +104,9 @@ def sign_node(
     key: ec.EllipticCurvePublicKey,
     hosts: Sequence[str],
     days: int,
-    role: ClientRole | None,
 ) -> x509.Certificate:
     """Sign and return a node certificate for an existing public key."""
-    return _sign(issuer, issuer_key, Identity(IdentityKind.NODE, str(node)), key, hosts, days, role)
+    return _sign(issuer, issuer_key, Identity(IdentityKind.NODE, str(node)), key, hosts, days, None)
 
 
 def issue_client(
@@ -217,7 +216,7 @@ def _check_ca(
         CertificateError: The handshake fails.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    probe = sign_node(issuer, issuer_key, NODE_ID_MAX, key.public_key(), tuple(hosts), 1, None)
+    probe = sign_node(issuer, issuer_key, NODE_ID_MAX, key.public_key(), tuple(hosts), 1)
     ca_file = directory / "ca.pem"
     with os.fdopen(memfd_create("probe"), "wb", buffering=0) as stream:
         stream.write(probe.public_bytes(serialization.Encoding.PEM) + encode_key(key))

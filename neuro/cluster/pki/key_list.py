@@ -1,6 +1,6 @@
 """The list of public keys that a cluster with a managed CA accepts.
 
-Every data member holds the CA key, and a removed member keeps its copy. A CA signature therefore
+Every member holds the CA key, and a removed member keeps its copy. A CA signature therefore
 does not prove membership. The list does: it binds each identity to one public key and one role.
 
 The list also carries the history of the CA. Each CA key signs its successor, so a member that was

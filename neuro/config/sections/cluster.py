@@ -128,15 +128,6 @@ class ClusterConfig:
         default="tcp",
         is_public=True,
     )
-    lease_reads: bool = option(
-        BOOLEAN,
-        "Let the leader serve reads locally for 0.8 s after it last heard from a quorum, instead "
-        "of contacting a quorum for each read. The clock rates of all members must agree within "
-        "20%, and virtual machines must not be paused",
-        reason="a paused clock could cause undetected stale reads",
-        default=False,
-        is_public=True,
-    )
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificate for mutual TLS between nodes and with KV store clients. Create it with "
@@ -163,15 +154,7 @@ class ClusterConfig:
         "it expires, new nodes join with a join token, only listed keys are accepted, and the "
         "CA is rotated when a member is removed. The cluster imports `ca.key` from the "
         "directory of `cluster.tls_ca_file`. `neurocache up` and `neurocache join` set this option",
-        reason="if enabled, every member except a witness holds the CA's private key",
-        default=False,
-        is_public=True,
-    )
-    witness: bool = option(
-        BOOLEAN,
-        "Run this node as a witness: it votes in Raft elections, but does not take part in cache "
-        "sharing or purges. Requires `cluster.join`",
-        reason="members normally serve traffic",
+        reason="if enabled, every member holds the CA's private key",
         default=False,
         is_public=True,
     )

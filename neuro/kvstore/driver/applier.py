@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 from neuro.kvstore.replica.feature_versions import VERSION
 from neuro.kvstore.replica.interfaces import CONTROL_MARK, StateMachine
-from neuro.kvstore.replica.system_state import HASH_INTERVAL, WITHHELD, HashCheck, SystemState
+from neuro.kvstore.replica.system_state import HASH_INTERVAL, HashCheck, SystemState
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
 from neuro.util.invariants import check
 
@@ -27,8 +27,6 @@ class Applier(Generic[ResultT]):
         self.control = SystemState(known_version)
         self.applied_index: LogIndex = 0
         self.bytes_since_snapshot = 0
-        self.lacks_data = False
-        """True on a witness, which receives entries without data and so has no valid state."""
 
     def apply(self, entry: Entry) -> tuple[ResultT | None, HashCheck | None]:
         """Apply the next committed Raft entry.
@@ -43,17 +41,15 @@ class Applier(Generic[ResultT]):
         self.bytes_since_snapshot += entry.size_bytes
         result: ResultT | None = None
         is_due = index % HASH_INTERVAL == 0
-        if kind is EntryKind.COMMAND and not self.lacks_data:
+        if kind is EntryKind.COMMAND:
             if data.startswith(_MARK):
                 is_due = self.control.apply(data) or is_due
             else:
                 result = self.machine.apply(entry.index, entry.term, entry.data)
-        elif kind is EntryKind.WITHHELD:
-            self.lacks_data = True
         elif kind is EntryKind.CONFIGURATION:
             self.control.update_members(Configuration.from_bytes(data))
         due: HashCheck | None = None
-        if is_due and not self.lacks_data:
+        if is_due:
             due = self.control.record_hash(index, self.machine.state_hash)
         return result, due
 
@@ -85,8 +81,6 @@ class Applier(Generic[ResultT]):
     def freeze(self) -> tuple[dict[str, object], Iterator[bytes]]:
         """Capture the current system state and state machine chunks for a snapshot."""
         self.bytes_since_snapshot = 0
-        if self.lacks_data:
-            return WITHHELD, iter(())
         return self.control.to_fields(), self.machine.snapshot()
 
     def restore(self, index: LogIndex, control: dict[str, object], chunks: Iterable[bytes]) -> None:
@@ -101,7 +95,6 @@ class Applier(Generic[ResultT]):
     def record_restored(self, index: LogIndex, control: dict[str, object]) -> None:
         """Update the applier after the state machine has loaded a snapshot at `index`."""
         self.control.restore(control)
-        self.lacks_data = control == WITHHELD
         self.applied_index = index
         self.bytes_since_snapshot = 0
 

@@ -248,9 +248,7 @@ def _settle(
     if term == expected and result is not None:
         future.set_result(Applied(index, term, result))
     elif term == expected:
-        future.set_exception(
-            OutcomeUnknown("the result of the write is unknown because this member stores no data")
-        )
+        future.set_exception(OutcomeUnknown("the write was applied without a result"))
     elif is_local:
         future.set_exception(NotLeader("the write was discarded by a new leader", leader=0))
     else:

@@ -184,10 +184,7 @@ def _explain_loss(
     new = [node for node in absent if not before.is_voter(node)]
     fix = f"first restart or remove these nodes: {', '.join(map(str, absent))}"
     if new:
-        fix = (
-            f"add node {new[0]} as a learner, which becomes a voter once it has caught up; a "
-            "witness requires two running members that store data"
-        )
+        fix = f"add node {new[0]} as a learner, which becomes a voter once it has caught up"
     return (
         f"the cluster would lose its quorum: it would need {majority_count(len(voters))} of the "
         f"voters {', '.join(map(str, sorted(voters)))}, but only {len(voters) - len(absent)} "

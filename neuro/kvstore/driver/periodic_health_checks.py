@@ -26,7 +26,6 @@ from neuro.kvstore.replica.system_state import (
     encode_client_address,
     encode_hash,
     encode_hash_request,
-    may_raise_alarms,
 )
 from neuro.raft import InvalidTransfer, RaftError, Role
 from neuro.util.tasks import sleep_until_tick
@@ -115,8 +114,8 @@ class Housekeeper:
     def _announce(self, kind: AlarmKind, *, is_on: bool) -> None:
         driver = self._driver
         alarm = Alarm(driver.node.id, kind)
-        may_raise = may_raise_alarms(driver.node.id, driver.node.configuration)
-        if may_raise and is_on != (alarm in driver.applier.control.alarms):
+        is_member = driver.node.id in driver.node.configuration.members()
+        if is_member and is_on != (alarm in driver.applier.control.alarms):
             driver.propose_control(encode_alarm(alarm, is_on=is_on))
 
     def _publish_client_port(self) -> None:
@@ -127,8 +126,7 @@ class Housekeeper:
         driver = self._driver
         node, addresses = driver.node.id, dict(driver.node.configuration.addresses)
         raft, client = split_member_address(addresses.get(node, ""))
-        # A witness does not apply these entries, so it would propose this forever.
-        if not driver.client_port or not raft or node in driver.node.configuration.witnesses:
+        if not driver.client_port or not raft:
             return
         known = parse_address(client) if client else None
         if known is None or known.port == driver.settings.default_client_port:
@@ -206,10 +204,7 @@ class Housekeeper:
         targets = [
             (match_index, node)
             for node, match_index in peers.items()
-            if node in configuration.voters
-            and configuration.may_lead(node)
-            and not control.is_corrupt(node)
-            and node not in full
+            if node in configuration.voters and not control.is_corrupt(node) and node not in full
         ]
         if targets:
             with suppress(RaftError):

@@ -62,7 +62,6 @@ from neuro.raft import (
     LogStore,
     Node,
     NodeId,
-    NotLeader,
     Options,
     PayloadTooLarge,
     RaftError,
@@ -135,7 +134,6 @@ class Driver(Generic[ResultT]):
             store=LogStore(opened.entries, opened.base.index, opened.base.term),
             hard_state=opened.hard_state,
             snapshot=latest.meta if latest else None,
-            has_withheld=self.applier.lacks_data,
         )
         self.node.block_campaigns(is_blocked=self.vote_gate.is_joining)
         self.writer = WalWriter(
@@ -378,9 +376,6 @@ class Driver(Generic[ResultT]):
         self.check_running()
         if self.is_corrupt:
             raise StateCorrupt(nodes=(self.node.id,))
-        witnesses = self.node.configuration.witnesses
-        if self.applier.lacks_data or (witnesses and self.node.id in witnesses):
-            raise NotLeader("this member is a witness and stores no data", leader=self.node.leader)
 
     def _check_space(self) -> None:
         """Raise `NoSpace` if this member, the leader or too many voters are out of space."""

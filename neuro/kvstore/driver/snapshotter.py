@@ -236,8 +236,6 @@ class Snapshotter:
 
     def begin_incoming(self, offer: SnapshotOffer) -> int:
         """Prepare to receive a snapshot and return the offset to resume from."""
-        if offer.message.witness:
-            return 0
         held = self._translate_errors(lambda: self._store.begin_incoming(offer))
         self._held_bytes = self._synced_bytes = held
         return held
@@ -264,19 +262,18 @@ class Snapshotter:
     async def finish_incoming(self, offer: SnapshotOffer) -> None:
         """Verify a fully received snapshot and pass its message to the Raft core."""
         driver = self._driver
-        if not offer.message.witness:
-            verify = driver.applier.machine.verify
-            try:
-                await driver.loop.run_in_executor(
-                    self._worker, self._store.verify_incoming, offer, verify
-                )
-            except SnapshotCorrupt as damage:
-                raise ReplicaError(f"the received snapshot is corrupt ({damage})") from damage
-            except OSError as error:
-                driver.fail(error)
+        verify = driver.applier.machine.verify
+        try:
+            await driver.loop.run_in_executor(
+                self._worker, self._store.verify_incoming, offer, verify
+            )
+        except SnapshotCorrupt as damage:
+            raise ReplicaError(f"the received snapshot is corrupt ({damage})") from damage
+        except OSError as error:
+            driver.fail(error)
         if driver.is_over:
             raise ReplicaStopped("the Raft member has stopped")
-        if not offer.message.witness and not self._store.is_verified(offer):
+        if not self._store.is_verified(offer):
             raise ReplicaError("the incoming snapshot was superseded by another one")
         driver.incoming[offer.message.snapshot] = offer
         try:

@@ -7,7 +7,6 @@ out.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -22,11 +21,10 @@ from neuro.kvstore.log.member_identity_file import (
     save_identity,
     verify_identity,
 )
-from neuro.kvstore.log.snapshot_format import SnapshotHead, SnapshotReader
+from neuro.kvstore.log.snapshot_format import SnapshotReader
 from neuro.kvstore.log.snapshots import SnapshotStore
 from neuro.kvstore.log.storage import needs_reset
 from neuro.kvstore.log.wal import Recovered, Wal, recover, segment_sequences
-from neuro.kvstore.replica.system_state import WITHHELD
 from neuro.raft import (
     Configuration,
     Entry,
@@ -117,8 +115,6 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
     wal, found = Wal.open(disk)
     with closing(wal):
         old = _configuration_of(found)
-        latest = SnapshotStore(disk).latest
-        _check_holds_data(latest.head if latest is not None else None, found.entries)
         others = {*old.members(), *old.learners_next, *old.removed} - {identity.node}
         addresses = address or dict(old.addresses).get(identity.node, "")
         configuration = Configuration(
@@ -150,7 +146,7 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
     """Create a single-member cluster from a snapshot file, and return its log index.
 
     Raises:
-        NotUsable: The directory is not empty, or the snapshot is from a witness.
+        NotUsable: The directory is not empty.
         SnapshotCorrupt: The file is corrupt. The directory is still empty.
         OSError, DiskFull: The disk failed. Empty the directory and try again.
     """
@@ -164,7 +160,6 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
 
         checked = SnapshotReader(str(backup), read)
         head = checked.read_head()
-        _check_holds_data(head)
         for _ in checked.read_chunks():
             pass
         old = head.meta.configuration
@@ -184,14 +179,6 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
     Wal.create(disk, identity.disk_id, meta).close()
     save_identity(disk, replace(identity, is_complete=True))
     return meta.index
-
-
-def _check_holds_data(head: SnapshotHead | None, entries: Sequence[Entry] = ()) -> None:
-    is_withheld = head is not None and head.control == WITHHELD
-    if is_withheld or any(entry.kind is EntryKind.WITHHELD for entry in entries):
-        raise NotUsable(
-            "this is a witness's copy, which contains no data: use that of another member"
-        )
 
 
 def _configuration_of(found: Recovered) -> Configuration:

@@ -22,7 +22,7 @@ from neuro.kvstore.log.snapshot_format import (
     SnapshotReader,
     encode_snapshot,
 )
-from neuro.kvstore.replica.system_state import WITHHELD, verify_snapshot_fields
+from neuro.kvstore.replica.system_state import verify_snapshot_fields
 from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
@@ -51,8 +51,8 @@ class StoredSnapshot:
 class StoredSource:
     """A snapshot being sent to a peer. It stays readable even if its file is deleted."""
 
-    def __init__(self, file: DiskFile | None, offer: SnapshotOffer) -> None:
-        self._file = file
+    def __init__(self, file: DiskFile, offer: SnapshotOffer) -> None:
+        self._file: DiskFile | None = file
         self._offer = offer
 
     @property
@@ -170,8 +170,6 @@ class SnapshotStore:
 
     def open_source(self, message: InstallSnapshot) -> StoredSource | None:
         """Open the snapshot that `message` refers to, or return None if it is not the latest."""
-        if message.witness:
-            return StoredSource(None, SnapshotOffer(message, 0, b""))
         stored = self.latest
         if stored is None or stored.meta != message.snapshot:
             return None
@@ -279,14 +277,10 @@ class SnapshotStore:
     def install(self, offer: SnapshotOffer) -> StoredSnapshot:
         """Durably make a verified incoming snapshot the latest one.
 
-        A witness receives only the metadata and stores an empty state.
-
         Raises:
             DiskFull, OSError: The disk is full or failed.
         """
         meta = offer.message.snapshot
-        if offer.message.witness:
-            return self.write(meta, WITHHELD, ())
         self._incoming.pop(offer.digest).close()
         self._verified.pop(offer.digest, None)
         return self._adopt(_incoming_name(offer), meta)

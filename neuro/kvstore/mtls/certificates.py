@@ -84,7 +84,7 @@ def make_client_identity(name: str) -> Identity:
 def read_role(der: bytes) -> ClientRole:
     """Return the KV API role in a DER certificate whose chain the caller has verified.
 
-    A certificate without a role, such as that of a data member, is an admin.
+    A certificate without a role, such as that of a member, is an admin.
 
     Raises:
         CertificateError: The role is unknown.
@@ -96,11 +96,6 @@ def read_role(der: bytes) -> ClientRole:
         return ClientRole(roles[0].removeprefix(ROLE_PREFIX)) if roles else ClientRole.ADMIN
     except ValueError as error:
         raise CertificateError(f"unknown role in the certificate: {error}") from error
-
-
-def is_witness(der: bytes) -> bool:
-    """Whether a DER node certificate belongs to a witness. Raises like `read_role`."""
-    return read_role(der) is not ClientRole.ADMIN
 
 
 def read_identity(der: bytes) -> Identity:

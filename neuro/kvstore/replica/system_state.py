@@ -30,8 +30,6 @@ from neuro.raft import Configuration, LogIndex, NodeId
 HASH_INTERVAL: Final = 1_024
 """Log entries between recorded state hashes, each of which can start a hash check."""
 HASH_COUNT_MAX: Final = 64
-WITHHELD: Final[dict[str, object]] = {"withheld": True}
-"""Placeholder for the system state in the snapshot of a witness, which has no data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +52,6 @@ def must_reject_writes(
         return False
     has_quorum = len(set(voters).difference(full)) > len(voters) // 2
     return node in full or leader in full or not has_quorum
-
-
-def may_raise_alarms(node: int, configuration: Configuration) -> bool:
-    """Whether a node reports its alarms. A witness cannot read them, and so cannot clear one."""
-    return node in configuration.members() and node not in configuration.witnesses
 
 
 def encode_alarm(alarm: Alarm, *, is_on: bool) -> bytes:
@@ -114,7 +107,6 @@ class SystemState:
         self._gone: frozenset[NodeId] = frozenset()
         """Removed members, whose proposals may still be committed after their removal."""
         self._voters: tuple[NodeId, ...] = ()
-        """Voters that store data."""
         self._compared: LogIndex = 0
         self._states: dict[NodeId, str] = {}
         """State hashes that members reported for index `_compared`."""
@@ -247,8 +239,7 @@ class SystemState:
 
     def update_members(self, configuration: Configuration) -> None:
         """Update the voter list, and drop the alarms, hashes and addresses of removed members."""
-        witnesses = configuration.witnesses
-        self._voters = tuple(node for node in configuration.voters if node not in witnesses)
+        self._voters = configuration.voters
         self._gone = frozenset(configuration.removed)
         if self._gone:
             self.alarms = {alarm for alarm in self.alarms if alarm.node not in self._gone}

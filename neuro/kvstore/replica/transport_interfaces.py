@@ -20,8 +20,7 @@ from neuro.raft.messages import InstallSnapshot
 class SnapshotOffer:
     """Announcement of a snapshot transfer: the Raft message, file size and file ID.
 
-    `size_bytes` is 0 for a witness, which receives only metadata. Equal digests imply equal files,
-    so an interrupted transfer can resume.
+    Equal digests imply equal files, so an interrupted transfer can resume.
     """
 
     message: InstallSnapshot

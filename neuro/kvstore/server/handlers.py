@@ -437,8 +437,7 @@ def describe_members(
     members = []
     for node in sorted({*voters, *configuration.learners}):
         raft_address, client_address = split_member_address(addresses.get(node, ""))
-        is_witness = node in configuration.witnesses
-        role = "witness" if is_witness else "voter" if node in voters else "learner"
+        role = "voter" if node in voters else "learner"
         members.append(
             {
                 "node": node,

@@ -38,10 +38,6 @@ class Channel(Protocol):
         """Node ID from the peer's certificate, or None on a plaintext connection."""
 
     @property
-    def is_witness(self) -> bool:
-        """Whether the peer's certificate is that of a witness."""
-
-    @property
     def is_full(self) -> bool:
         """Whether the send buffer is full, so that writes should wait for `on_writable`."""
 

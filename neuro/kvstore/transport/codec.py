@@ -218,7 +218,7 @@ _INTEGER: Final[tuple[_Pack, _Read]] = (None, _read_integer)
 _FLAG: Final[tuple[_Pack, _Read]] = (None, _read_flag)
 # Encoder and decoder of each non-integer field. An encoder of None leaves the value as it is.
 _FIELDS: Final[dict[str, tuple[_Pack, _Read]]] = {
-    **dict.fromkeys(("granted", "rejected", "removed", "transfer", "witness"), _FLAG),
+    **dict.fromkeys(("granted", "rejected", "removed", "transfer"), _FLAG),
     "code": (int, _read_code),
     "kind": (int, _read_kind),
     "snapshot": (_pack_snapshot, _read_snapshot),

@@ -170,7 +170,8 @@ class FrameWriter:
 
     def offer(self, offer: SnapshotOffer) -> bytes:
         """Encode the frame that starts a snapshot transfer."""
-        values = [encode_message(offer.message), offer.size_bytes, offer.digest]
+        message = [*encode_message(offer.message), False]  # The last field is reserved.
+        values = [message, offer.size_bytes, offer.digest]
         return _encoder.encode({**self._mark, "offer": values})
 
     def resume_at(self, offset: int) -> bytes:
@@ -196,7 +197,6 @@ _REJECTION_HINTS: Final = {
     "wrong_node": "the address belongs to another node ID; check `--peers`",
     "node_id": "the node ID is invalid or used by both nodes; check `--id`",
     "certificate": "the certificate is not accepted for this node ID",
-    "channel_type": "a witness may only send Raft messages",
     "incarnation": "two nodes share an ID, or one started from an old copy of its data",
     "version": "the protocol versions differ",
 }
@@ -264,9 +264,9 @@ def decode_offer(frame: Frame, member: Member, to: NodeId) -> SnapshotOffer:
     """
     check_sender(frame, member)
     values = frame.get("offer")
-    if type(values) is not list or len(values) != 3:
+    if type(values) is not list or len(values) != 3 or type(values[0]) is not list:
         _reject("offer")
-    message, size_bytes, digest = decode_message(values[0]), _integer(values[1]), values[2]
+    message, size_bytes, digest = decode_message(values[0][:-1]), _integer(values[1]), values[2]
     if not isinstance(message, InstallSnapshot):
         _reject("offer")
     if message.sender != member.node or message.to != to:

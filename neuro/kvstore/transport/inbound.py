@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final, Protocol
+from typing import Protocol
 
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotOffer
@@ -30,10 +30,7 @@ from neuro.kvstore.transport.frames import (
     explain_rejection,
     read_version,
 )
-from neuro.raft import messages as m
 
-_WITNESS_MESSAGES: Final = (m.PreVote, m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply)
-"""Messages accepted from a witness. By proposing or leading, it could change any stored value."""
 _log = logging.getLogger("neuro.kvstore.transport")
 
 
@@ -117,8 +114,6 @@ class Inbound:
         peer, node = self.hello.member, self._host.member.node
         if self.hello.channel_type is ChannelType.MESSAGES:
             messages = decode_messages(frame, peer, node)
-            if self._channel.is_witness:
-                messages = [each for each in messages if isinstance(each, _WITNESS_MESSAGES)]
             if messages:
                 self._host.receiver.receive(messages, read_version(frame))
         elif self._offer is None:
@@ -150,8 +145,6 @@ class Inbound:
             reason = "node_id"
         elif proven is not None and proven != peer:
             reason = "certificate"
-        elif self._channel.is_witness and hello.channel_type is not ChannelType.MESSAGES:
-            reason = "channel_type"
         if reason:
             raise PeerRejected(
                 f"node {peer} was rejected: {explain_rejection(reason)}", reason=reason, peer=peer

@@ -29,7 +29,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.kvstore.mtls.certificates import (
     CertificateError,
     TlsFiles,
-    is_witness,
     make_client_context,
     make_server_context,
     read_identity,
@@ -196,8 +195,8 @@ class QuicChannelFactory:
         if kept is not None and kept[1] is connection:
             del self._pool[connection.peer]
 
-    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> tuple[NodeId, bool]:
-        """Verify the peer's certificate, and return its node ID and whether it is a witness.
+    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> NodeId:
+        """Verify the peer's certificate, and return its node ID.
 
         As with TCP, the chain is verified once, and only the trust store is checked again later.
 
@@ -213,14 +212,14 @@ class QuicChannelFactory:
                 tls.verify_certificate(certificate=certificate, chain=chain, cadata=self._ca)
             der = certificate.public_bytes(Encoding.DER)
             self._trust.check(der)
-            identity, has_no_data = read_identity(der), is_witness(der)
+            identity = read_identity(der)
         except (tls.Alert, CertificateError) as error:
             raise PeerRejected(f"certificate rejected: {error}", reason="certificate") from error
         if not identity.node:
             raise PeerRejected(
                 "expected a node certificate, got a client certificate", reason="certificate"
             )
-        return identity.node, has_no_data
+        return identity.node
 
     async def _connect(self, address: Address, peer: NodeId) -> MemberConnection:
         loop = asyncio.get_running_loop()
@@ -302,8 +301,8 @@ class ConnectionHost(Protocol):
 
     connections: set[MemberConnection]
 
-    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> tuple[NodeId, bool]:
-        """Return the peer's verified node ID and witness flag, or raise `PeerRejected`."""
+    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> NodeId:
+        """Return the peer's verified node ID, or raise `PeerRejected`."""
 
     def accept(self, channel: QuicChannel) -> ChannelOwner:
         """Create the handler for a stream that the peer opened."""
@@ -319,7 +318,6 @@ class QuicChannel:
         self._protocol = protocol
         self._stream_id = stream_id
         self._peer = peer
-        self.is_witness = protocol.is_witness
         self._is_full = False
         self._is_closed = False
         self.owner: ChannelOwner | None = None
@@ -385,7 +383,6 @@ class MemberConnection(QuicConnectionProtocol):
         super().__init__(quic, stream_handler)
         self._factory = factory
         self.peer: NodeId = 0
-        self.is_witness = False
         self.rejection = ""
         self.is_untrusted = False
         self.is_over = False
@@ -499,7 +496,7 @@ class MemberConnection(QuicConnectionProtocol):
     def identify(self) -> None:
         """Authenticate the peer, and close the connection if its certificate is not trusted."""
         try:
-            self.peer, self.is_witness = self._factory.read_peer(self._quic, is_new=not self.peer)
+            self.peer = self._factory.read_peer(self._quic, is_new=not self.peer)
         except PeerRejected as error:
             self.rejection = error.message
             self.is_untrusted = True

@@ -17,7 +17,6 @@ from typing import cast
 
 from neuro.kvstore.mtls.certificates import (
     CertificateError,
-    is_witness,
     make_client_context,
     make_server_context,
     read_identity,
@@ -52,7 +51,6 @@ class TcpChannel(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._peer: NodeId | None = None
         self._is_full = False
-        self.is_witness = False
         self.rejection = ""
         self.on_closed: Callable[[TcpChannel], None] | None = None
 
@@ -89,7 +87,7 @@ class TcpChannel(asyncio.Protocol):
         if self._trust is not None:
             try:
                 der = self._trust.admit(self._transport)
-                self._peer, self.is_witness = read_identity(der).node, is_witness(der)
+                self._peer = read_identity(der).node
             except CertificateError as error:
                 self.rejection = error.message
             if not self._peer:

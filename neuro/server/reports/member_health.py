@@ -6,7 +6,7 @@ followers and nodes on etcd reach the same result as the Raft leader. This modul
 
 | State | Meaning |
 |---|---|
-| `down` | The member's lease has ended. A witness has none: it does not respond to the leader. |
+| `down` | The member's lease has ended. |
 | `draining` | It is drained or shutting down. |
 | `lagging` | It is starting, or is behind on the log, purges or the configuration. |
 | `no_origin` | It reaches none of its origins, or not one that another member reaches. |
@@ -64,7 +64,7 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
     rows: list[MemberHealth] = []
     for node, role in sorted(view.roles.items()):
         report, reasons, origins = view.find_report(node), list[str](), list[str]()
-        state = _find_absence(view, node, leader_report)
+        state = _find_absence(view, node)
         if state is None:
             reasons = list(report.reasons)
             if view.is_current and node in view.purges_behind:
@@ -114,17 +114,13 @@ def is_cut_off(
     return any(urls.difference(reports.get(node, _NO_REPORT).origins_down) for node in reachable)
 
 
-def _find_absence(view: ClusterView, node: int, leader_report: MemberReport) -> MemberState | None:
+def _find_absence(view: ClusterView, node: int) -> MemberState | None:
     """Return `down` or `unknown`, or None if the member is known to be running."""
     if node == view.own:
         return None
     if not view.is_current:
         return "unknown"
-    if view.roles[node] != "witness":
-        return None if node in view.epochs else "down"
-    if not leader_report.responding:  # The leader is new.
-        return "unknown"
-    return None if node in leader_report.responding else "down"
+    return None if node in view.epochs else "down"
 
 
 def _classify(reasons: Collection[str], *, has_origin_fault: bool) -> MemberState:

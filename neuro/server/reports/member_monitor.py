@@ -1,7 +1,6 @@
 """Publishes this node's health report, and gathers the input of the member health model.
 
-The monitor polls the local replica, so a status request never waits for the cluster. A witness has
-no replica: it polls the leader instead, and learns only which members respond.
+The monitor polls the local replica, so a status request never waits for the cluster.
 `neuro.server.reports.member_health` interprets the data.
 """
 
@@ -12,7 +11,7 @@ import contextlib
 import logging
 from collections import deque
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import neuro
 from neuro.cluster.metadata.member_reports import MemberReport
@@ -25,20 +24,15 @@ if TYPE_CHECKING:
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.lifecycle.membership_admin import Control
-    from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
-    from neuro.cluster.lifecycle.status import StoreStatus
     from neuro.cluster.metadata import NodeRecord
     from neuro.config import Config
-    from neuro.kvstore.client_protocol.member_status import MemberStatus
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole
     from neuro.util.clock import Clock
 
 POLL_S: Final = 0.5
-LEADER_POLL_MS: Final = 2_000
-"""Interval and timeout of a witness's status requests to the leader."""
 SILENT_MS_MAX: Final = 10_000
-"""Time without a Raft message after which a witness is down. Equal to the lease of other nodes."""
+"""Time without a Raft message after which a member is down instead of behind: one lease."""
 LOG_LAG_MAX: Final = 10_000
 """Raft entries that a member may lag behind: a few seconds of writes at full speed."""
 PURGE_LAG_POLLS: Final = 10
@@ -81,7 +75,6 @@ class MemberMonitor:
         self._leases: Mapping[int, NodeRecord] = {}  # At the previous poll.
         self._seen_ms: dict[int, int] = {}  # Unix time of each member's last sign of life.
         self._purge_sequences: deque[int] = deque([0], maxlen=PURGE_LAG_POLLS + 1)
-        self._responding: dict[int, int] = {}  # On a witness: the leader's result, with epoch 0.
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
@@ -91,9 +84,6 @@ class MemberMonitor:
                 keep_running(lambda: self._observe_forever(plane), "observe members"),
                 keep_running(lambda: self._report_forever(plane), "report member health"),
             ]
-        elif (store := self._store) is not None:
-            control = cast("RaftControlPlane", self._control)
-            self._tasks = [keep_running(lambda: self._poll_leader(control, store), "poll leader")]
 
     async def stop(self) -> None:
         """Stop the background tasks, and report that this node leaves if it is configured to."""
@@ -125,7 +115,7 @@ class MemberMonitor:
             own=self._node,
             roles=self._list_roles(),
             reports={**self._read_reports(), self._node: self._make_report()},
-            epochs={node: lease.epoch for node, lease in leases.items()} | self._responding,
+            epochs={node: lease.epoch for node, lease in leases.items()},
             is_current=self._is_current(),
             purges_behind={node for node, lease in leases.items() if lease.position < due},
             last_seen_s={
@@ -174,13 +164,10 @@ class MemberMonitor:
 
     def _is_current(self) -> bool:
         """Whether this node's information about the other members is being updated."""
-        has_source = self._plane is not None or bool(self._responding)
-        return has_source and self._control is not None and not self._control.find_faults()
+        return self._control is not None and not self._control.find_faults()
 
     def _read_reports(self) -> Mapping[int, MemberReport]:
-        if self._plane is not None:
-            return self._plane.read_reports()
-        return dict.fromkeys(self._responding, MemberReport(responding=tuple(self._responding)))
+        return {} if self._plane is None else self._plane.read_reports()
 
     def _merge_last_seen(self) -> dict[int, int]:
         """Combine this node's observations with reported ones, which survive its restart."""
@@ -201,7 +188,6 @@ class MemberMonitor:
             origins_down=tuple(sorted(self._origins.down)[:ORIGINS_REPORTED_MAX]),
             origins_up=tuple(sorted(self._origins.confirmed_up)[:ORIGINS_REPORTED_MAX]),
             has_no_origin=self._origins.are_all_down,
-            responding=(self._node, *(peer.node for peer in responding)) if peers else (),
             behind=tuple(peer.node for peer in responding if peer.lag > LOG_LAG_MAX),
         )
 
@@ -229,22 +215,6 @@ class MemberMonitor:
                 for url in report.origins_down
             }
             await sleep_until_tick(POLL_S)
-
-    async def _poll_leader(self, control: RaftControlPlane, store: StoreStatus) -> None:
-        while True:
-            responding = []
-            with contextlib.suppress(NeuroCacheError):
-                async with control.open_client(LEADER_POLL_MS, store.leader_address) as client:
-                    status = cast("MemberStatus", await client.call("status"))
-                now_ms = self._clock.wall_ms()
-                peers = [peer for peer in status["peers"] if peer["match_index"]]
-                silent_ms = {peer["node"]: int(peer["silent_s"] * _MS_PER_S) for peer in peers}
-                if status["role"] == "leader":
-                    silent_ms[status["node"]] = 0
-                self._seen_ms |= {node: now_ms - ms for node, ms in silent_ms.items()}
-                responding = [node for node, ms in silent_ms.items() if ms < SILENT_MS_MAX]
-            self._responding = dict.fromkeys(responding, 0)
-            await asyncio.sleep(LEADER_POLL_MS / _MS_PER_S)
 
     async def _report_forever(self, plane: ClusterControlPlane) -> None:
         while True:

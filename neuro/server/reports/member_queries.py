@@ -33,10 +33,9 @@ class MemberQuery(NamedTuple):
 
 
 async def query_members(services: NodeServices, request: MemberQuery, node: int = 0) -> Replies:
-    """Return the replies by node ID. `node` 0 selects all members except witnesses."""
+    """Return the replies by node ID. `node` 0 selects all members."""
     members = services.monitors.members.list_members()
-    serving = {services.identity.id, *(row["node"] for row in members if row["role"] != "witness")}
-    nodes = [node] if node else sorted(serving)
+    nodes = [node] if node else [row["node"] for row in members]
     replies = await asyncio.gather(*(_query_member(services, request, each) for each in nodes))
     return dict(zip(nodes, replies, strict=True))
 
@@ -48,8 +47,7 @@ async def _query_member(services: NodeServices, request: MemberQuery, node: int)
     else:
         from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
 
-        control = services.cluster.control
-        blocks = follow_peer_log(control, own, node, parameters, path)
+        blocks = follow_peer_log(services.edge.peers, node, parameters, path)
     reply = ""
     try:
         async with asyncio.timeout(timeout_s), aclosing(blocks):

@@ -75,8 +75,6 @@ class NodeReadiness:
         store = self._cluster.store
         if (shared := self._cluster.shared) is not None:
             reasons += shared.find_unready_reasons()
-        elif store is not None:  # A witness has only a KV store.
-            reasons += store.find_faults()
         if store is not None and not store.can_vote:
             # A rolling restart must not take the next voter away while this one does not count.
             reasons.append("store_cannot_vote")

@@ -36,7 +36,6 @@ class Identity:
     """The attributes of a node that stay the same until it restarts."""
 
     id: int
-    is_witness: bool
     edge_address: str
     admin_address: str
     started_wall_ms: int

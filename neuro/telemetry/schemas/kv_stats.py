@@ -19,7 +19,7 @@ class Member(TypedDict):
     members."""
 
     node: int
-    kind: Literal["voter", "learner", "witness"]
+    kind: Literal["voter", "learner"]
     leader: bool
     raft_address: str
     client_address: str

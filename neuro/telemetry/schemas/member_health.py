@@ -11,7 +11,7 @@ from typing_extensions import TypedDict
 
 from neuro.telemetry.stat_declarations import Gauge
 
-MemberRole = Literal["leader", "voter", "learner", "witness", "node"]
+MemberRole = Literal["leader", "voter", "learner", "node"]
 MemberState = Literal["up", "down", "draining", "lagging", "no_origin", "unknown"]
 STATES: Final = get_args(MemberState)
 
@@ -23,7 +23,7 @@ class MemberHealth(TypedDict):
     role: Annotated[MemberRole, "The Raft role, or `node` in a cluster without Raft"]
     state: Annotated[
         MemberState,
-        "`down`: its lease has ended, or a witness does not respond to the leader. `draining`: "
+        "`down`: its lease has ended. `draining`: "
         "drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it "
         "reaches no origin, or not one that another member reaches. `unknown`: the responding "
         "node has no current information",
@@ -34,7 +34,7 @@ class MemberHealth(TypedDict):
     ]
     unreachable_origins: Annotated[list[str], "The origins that cause `no_origin`, at most 32"]
     region: str | None
-    version: Annotated[str | None, "Null for a witness and for a build that does not report it"]
+    version: Annotated[str | None, "Null for a build that does not report it"]
     dns: Annotated[str | None, "Its state in the DNS zone; null if it is not in a zone"]
     last_seen_s: Annotated[
         float | None,

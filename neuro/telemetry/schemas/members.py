@@ -43,7 +43,7 @@ class KnownMember(TypedDict):
     """A cluster member."""
 
     node: int
-    role: Literal["voter", "learner", "witness"]
+    role: Literal["voter", "learner"]
     leader: bool
     raft_address: str
     client_address: str

@@ -215,6 +215,4 @@ class Status(TypedDict):
     origins: list[Origin]
     store: Annotated[Store | None, "Null if the node runs without the KV store"]
     shared: Annotated[Shared | None, "Null on a node without a cluster"]
-    revision: NotRequired[
-        Annotated[RevisionStatus | None, "Null on a witness or without a control plane"]
-    ]
+    revision: NotRequired[Annotated[RevisionStatus | None, "Null without a control plane"]]

@@ -11,7 +11,7 @@
   {{- end }}
 {{- end }}
 
-{{- $managed := "^--(no-)?(id|data|config|edge|admin|cache-size|(purge-)?token-file|peers|join|witness|cluster(-.*)?|control-plane|(raft|client|content)-bind|managed-ca|leave-on-shutdown)(=|$)" }}
+{{- $managed := "^--(no-)?(id|data|config|edge|admin|cache-size|(purge-)?token-file|peers|join|cluster(-.*)?|control-plane|(raft|client|content)-bind|managed-ca|leave-on-shutdown)(=|$)" }}
 {{- range .Values.extraArgs }}
   {{- if regexMatch $managed . }}
     {{- fail (printf "extraArgs: the chart manages %s: remove it" .) }}

@@ -93,7 +93,6 @@ JOIN_FIELDS = {
             "raft",
             "client",
             "certificate",
-            "witness",
             "observed_host",
         ),
         *("node", "replaces", "members", "options", "error", "hint"),
@@ -176,11 +175,13 @@ async def test_node_report_round_trips_with_its_stored_keys() -> None:
 
 
 def test_join_token_record_is_unchanged() -> None:
-    record = TokenRegistry({"name": TokenRecord(1, True, 2, "key", 3, "address")}, 4)
+    record = TokenRegistry({"name": TokenRecord(1, 2, "key", 3, "address")}, 4)
     assert record.to_bytes() == (
-        b'{"known":{"name":{"expires_at_s":1,"is_witness":true,"replaces":2,"key":"key","node":3,'
+        b'{"known":{"name":{"expires_at_s":1,"replaces":2,"key":"key","node":3,'
         b'"address":"address"}},"last_node":4}'
     )
+    extended = record.to_bytes().replace(b'"key":', b'"unknown":false,"key":')
+    assert TokenRegistry.from_bytes(extended) == record
 
 
 def test_member_identity_keys_are_unchanged() -> None:

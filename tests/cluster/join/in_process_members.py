@@ -87,7 +87,7 @@ class InProcessMembers:
         first = self.first = self.make_machine()
         ca.init_ca(first.place)
         self.authority = ca.read_ca(first.place)
-        signed = ca.sign_node(*self.authority, 1, first.key.public_key(), (), 90, None)
+        signed = ca.sign_node(*self.authority, 1, first.key.public_key(), (), 90)
         write(first.files.certificate, signed.public_bytes(Encoding.PEM))
         first.node, first.peers = 1, f"1={first.raft}/{first.join_address.port}"
 
@@ -125,12 +125,12 @@ class InProcessMembers:
         )
         return JoinToken(join_address, authority, secret, made["expires_at_s"])
 
-    async def grow(self, *, is_witness: bool = False) -> Host:
+    async def grow(self) -> Host:
         machine = self.make_machine()
-        await machine.redeem(await self.create_token(witness=is_witness))
-        await self.start(machine, *["cluster.witness"] * is_witness)
+        await machine.redeem(await self.create_token())
+        await self.start(machine)
         for node in self.running:
-            await self.wait_for_kind(node, machine.node, "witness" if is_witness else "voter")
+            await self.wait_for_kind(node, machine.node, "voter")
         await machine.call(self.first, "health")  # the change is committed
         return machine
 

@@ -22,33 +22,24 @@ from neuro.cluster.join.cert_renewer import is_due, renew_at
 from neuro.cluster.join.join_protocol import NoResponse, encode_request, send_request
 from neuro.cluster.join.join_server import POLL_S, TOKENS_SECRET
 from neuro.cluster.join.join_token import JoinError, derive_token_id, generate_secret
-from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
-from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.tables import ANY_REVISION
+from neuro.cluster.join.token_registry import TokenRegistry
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_list import read_certificate
-from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.mtls.certificates import (
     make_client_context,
-    make_server_context,
     read_identity,
     read_role,
 )
-from neuro.kvstore.transport.codec import encode_message
 from neuro.kvstore.transport.frames import (
     PROTOCOL_VERSION,
     ChannelType,
-    FrameWriter,
     Hello,
     Member,
     encode_hello,
     encode_rejection,
     encode_welcome,
 )
-from neuro.peers.connections import PeerRejected
-from neuro.peers.listener import identify_node
 from neuro.raft import Change, ChangeKind
-from neuro.raft.messages import Propose
 from neuro.util.units import Address
 from tests.cluster.join.in_process_members import InProcessMembers, group
 from tests.support.waiting import wait_for
@@ -87,10 +78,10 @@ async def test_only_one_of_many_concurrent_joins_succeeds(group: InProcessMember
 async def test_a_machine_chooses_neither_its_id_nor_its_role(group: InProcessMembers) -> None:
     await group.grow()
     machine = group.make_machine()
-    token = await group.create_token(witness=True)
-    assert await machine.redeem(token, node=1, witness=False, replaces=1, role="admin") == 3
+    token = await group.create_token()
+    assert await machine.redeem(token, node=1, replaces=1, role="reader") == 3
     der = read_certificate(machine.files.certificate).public_bytes(Encoding.DER)
-    assert (read_identity(der).node, read_role(der)) == (3, "reader")
+    assert (read_identity(der).node, read_role(der)) == (3, "admin")
     for host in ("0.0.0.0", 'a"b', "a,9=evil", "a b", "x." * 200 + "x"):
         with pytest.raises(JoinError, match="address"):
             await machine.redeem(await group.create_token(), raft=f"{host}:1", client=f"{host}:2")
@@ -219,61 +210,6 @@ async def test_host_that_used_a_revoked_token_cannot_connect_to_members(
     assert said == encode_rejection("certificate")
 
 
-async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(
-    group: InProcessMembers,
-) -> None:
-    await group.grow()
-    witness = await group.grow(is_witness=True)
-    await renew_at(
-        str(group.first.join_address), witness.files
-    )  # Renewing must not grant more rights.
-    for op in ("snapshot_save", "join_token_create", "member_change", "put"):
-        with pytest.raises(ClientError, match="requires the role"):
-            await witness.call(group.first, op)
-    files = [file for file in witness.place.rglob("*") if file.is_file()]
-    assert [file for file in files if b"PRIVATE KEY" in file.read_bytes()] == [witness.files.key]
-
-    tls = group.running[1].content_tls
-    assert tls is not None
-    came: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
-    join_address = await asyncio.start_server(
-        lambda _, end: came.put(end), "127.0.0.1", ssl=make_server_context(tls.files)
-    )
-    _, writer = await asyncio.open_connection(
-        *join_address.sockets[0].getsockname(), ssl=make_client_context(witness.files)
-    )
-    with contextlib.closing(join_address), contextlib.closing(await came.get()) as end:
-        with pytest.raises(PeerRejected, match="witness"):
-            identify_node(tls.trust, end.transport)  # type: ignore[arg-type]
-        writer.close()
-
-
-async def test_witness_cannot_create_a_join_token(group: InProcessMembers) -> None:
-    await group.grow()
-    witness = await group.grow(is_witness=True)
-    await group.running.pop(witness.node).stop()
-    token = replace(await group.create_token(), secret=generate_secret())
-    forged = TokenRegistry(
-        {derive_token_id(token.secret): TokenRecord(token.expires_at_s)}
-    ).to_bytes()
-    body = commands.pack_secret(TOKENS_SECRET, forged, ANY_REVISION)
-    payloads = (make_command(Op.SECRET, witness.node, 0, body),)
-    member = Member("neurocache", witness.node, 2**62)
-    for node, machine in enumerate(group.machines[:2], 1):
-        tls = make_client_context(witness.files)
-        reader, writer = await asyncio.open_connection(*machine.raft, ssl=tls)
-        writer.write(
-            encode_hello(Hello(PROTOCOL_VERSION, member, node, ChannelType.MESSAGES, "", ""))
-        )
-        proposal = encode_message(Propose(witness.node, node, 1, 7, payloads))
-        writer.write(FrameWriter(member).messages([proposal]) + FrameWriter(member).messages([]))
-        with contextlib.closing(writer):
-            assert (await reader.read()).endswith(encode_rejection("batch"))  # so it has read both
-    await group.create_token()  # This entry follows it in the log.
-    with pytest.raises(JoinError, match="revoked"):
-        await group.make_machine().redeem(token)
-
-
 async def test_redeemed_but_unused_token_expires(group: InProcessMembers) -> None:
     thief, plane = group.make_machine(), group.running[1].plane
     await thief.redeem(await group.create_token())
@@ -299,7 +235,7 @@ async def test_connections_end_also_with_a_removal_that_takes_long(group: InProc
     driver = group.running[1]._driver
     assert driver is not None
     # Both at once need a joint configuration, which is not left without the one that is away.
-    changes = [Change(ChangeKind.REMOVE, 2), Change(ChangeKind.ADD_WITNESS, 9, address="[::1]:1")]
+    changes = [Change(ChangeKind.REMOVE, 2), Change(ChangeKind.ADD_VOTER, 9, address="[::1]:1")]
     driver.node.propose_change(changes, driver.now_ms)
     await wait_for(lambda: driver.node.leader != 1)
     since_s = time.monotonic()
@@ -327,7 +263,7 @@ async def test_renewing_a_certificate_requires_its_key(group: InProcessMembers) 
 async def test_certificates_renew_at_two_thirds_and_after_long_downtime(
     group: InProcessMembers,
 ) -> None:
-    machines = [group.first, await group.grow(), await group.grow(is_witness=True)]
+    machines = [group.first, await group.grow(), await group.grow()]
     now, file = datetime.now(UTC), group.first.files.certificate
     assert [is_due(read_certificate(file), now + days * DAY) for days in (-2, 59, 61)] == [1, 0, 1]
     await group.stop()
@@ -335,7 +271,7 @@ async def test_certificates_renew_at_two_thirds_and_after_long_downtime(
         group.age(machine.files.certificate, begin=-490 * DAY, end=-400 * DAY)
         group.age(machine.files.ca, begin=-490 * DAY, end=-DAY)
     for machine in machines:
-        await group.start(machine, *["cluster.witness"] * (machine.node == 3))
+        await group.start(machine)
     await wait_for(lambda: all(group.describe(node)["ready"] for node in (1, 2, 3)))
     for machine in machines:
         renewed = read_certificate(machine.files.certificate)

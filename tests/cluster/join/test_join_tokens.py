@@ -22,7 +22,6 @@ TOKEN = JoinToken(
 )
 ADDRESSES = tuple((node, f"m{node}:7001 m{node}:7002") for node in (1, 2, 3))
 THREE = Configuration(voters=(1, 2, 3), addresses=ADDRESSES)
-WITH_WITNESS = Configuration(voters=(1, 2, 3), witnesses=(3,), addresses=ADDRESSES)
 NEW = "new:7001 new:7002"
 
 
@@ -42,10 +41,9 @@ def test_mistyped_token_is_reported_as_invalid() -> None:
                 JoinToken.from_text(wrong)
 
 
-def create_token(group: Configuration, **wanted: int) -> TokenRegistry:
+def create_token(group: Configuration, replaces: int = 0) -> TokenRegistry:
     token_records = TokenRegistry()
-    is_witness, replaces = bool(wanted.get("witness")), wanted.get("replaces", 0)
-    token_records.add("a", TokenRecord(100, is_witness, replaces), group, 0)
+    token_records.add("a", TokenRecord(100, replaces), group, 0)
     return token_records
 
 
@@ -87,20 +85,12 @@ def test_a_new_machine_does_not_vote_at_once_nor_take_a_members_address() -> Non
 
 
 @pytest.mark.parametrize(
-    ("group", "address", "voters", "witnesses"),
-    [
-        (THREE, NEW, [(1, 2, 3), (1, 2, 4)], ()),
-        (THREE, "m3:7001 m3:7002", [(1, 2), (1, 2)], ()),
-        (WITH_WITNESS, NEW, [(1, 2, 4)], (4,)),
-        (WITH_WITNESS, "m3:7001 m3:7002", [(1, 2), (1, 2, 4)], (4,)),
-    ],
+    ("address", "voters"), [(NEW, [(1, 2, 3), (1, 2, 4)]), ("m3:7001 m3:7002", [(1, 2), (1, 2)])]
 )
-def test_a_machine_takes_an_old_ones_place_and_kind(
-    group: Configuration, address: str, voters: list[tuple[int, ...]], witnesses: tuple[int, ...]
-) -> None:
-    way = walk(create_token(group, replaces=3).redeem("a", "key", address, group, 0), group)
+def test_a_machine_takes_an_old_ones_place(address: str, voters: list[tuple[int, ...]]) -> None:
+    way = walk(create_token(THREE, replaces=3).redeem("a", "key", address, THREE, 0), THREE)
     assert [each.voters for each in way] == voters
-    assert (way[-1].witnesses, way[-1].removed) == (witnesses, (3,))
+    assert way[-1].removed == (3,)
     assert 4 in (*way[-1].voters, *way[-1].promotable)
 
 
@@ -111,9 +101,6 @@ def test_learner_is_promoted_if_the_replaced_member_is_gone() -> None:
 
 
 def test_impossible_join_gets_no_token() -> None:
-    for group in (Configuration(voters=(1,)), WITH_WITNESS):
-        with pytest.raises(JoinError, match="cannot add a witness"):
-            create_token(group, witness=1)
     with pytest.raises(JoinError, match="node 9 is not a member"):
         create_token(THREE, replaces=9)
 

@@ -29,7 +29,7 @@ from neuro.cluster.pki.key_list import (
 from neuro.cluster.pki.revocation_list import read_certificate
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.client_protocol.permissions import ClientRole
-from neuro.kvstore.mtls.certificates import is_witness, make_client_context, make_client_identity
+from neuro.kvstore.mtls.certificates import make_client_context, make_client_identity
 from neuro.kvstore.mtls.trust_store import has_signed
 from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.kvstore.transport.channel import TransportError
@@ -72,7 +72,7 @@ def forge(cluster: InProcessMembers, node: int) -> Host:
     host = cluster.make_machine()
     key, host.node = host.key.public_key(), node
     if node:
-        signed = ca.sign_node(*cluster.authority, node, key, (), 90, None)
+        signed = ca.sign_node(*cluster.authority, node, key, (), 90)
     else:
         thief = make_client_identity("thief")
         signed = ca.sign_client(*cluster.authority, thief, key, ClientRole.ADMIN)
@@ -178,14 +178,14 @@ async def test_member_returns_after_all_that_it_knew_was_replaced(
     await away.call(away, "put", key="back", value="yes")
 
 
-async def test_witness_follows_a_rotation_and_accepts_no_forged_list(
+async def test_member_follows_a_rotation_and_accepts_no_forged_list(
     group: InProcessMembers,
 ) -> None:
     first, second = group.first, await group.grow()
-    witness = await group.grow(is_witness=True)
+    third = await group.grow()
     await wait_for(lambda: group.describe()["members"][2]["version"])
-    await wait_for(lambda: read_accepted_keys(group, witness.node).find_node(witness.node))
-    await wait_for(lambda: group.describe(witness.node)["leader"])
+    await wait_for(lambda: read_accepted_keys(group, third.node).find_node(third.node))
+    await wait_for(lambda: group.describe(third.node)["leader"])
     thief = ec.generate_private_key(ec.SECP256R1())
 
     async def push(to: Host, sender: ec.EllipticCurvePrivateKey, key_list: KeyList) -> bool:
@@ -198,25 +198,15 @@ async def test_witness_follows_a_rotation_and_accepts_no_forged_list(
         return (await exchange_line(to.join_address, request))[0] == ACKNOWLEDGMENT
 
     before = read_accepted_keys(group)
-    for sender in (thief, witness.key):  # The current CA key, but no data member's key.
-        assert not await push(second, sender, before)
-    assert not await push(witness, thief, before)
+    assert not await push(third, thief, before)  # The current CA key, but no member's key.
 
     await second.call(second, "rotate")
-    await wait_for_rotation(group, 1, first, second, witness)
-    assert is_witness(read_certificate(witness.files.certificate).public_bytes(Encoding.DER))
-    for key_list in (before, read_accepted_keys(group)):  # A data member's key, but the old CA key.
-        assert not await push(witness, first.key, key_list)
-
-    # A listed key cannot get more rights with a certificate from the old CA.
-    promoted = forge(group, witness.node)
-    signed = ca.sign_node(*group.authority, witness.node, witness.key.public_key(), (), 90, None)
-    write(promoted.files.certificate, signed.public_bytes(Encoding.PEM))
-    shutil.copy(witness.files.key, promoted.files.key)
-    assert not any((await try_every_port(group, promoted)).values())
+    await wait_for_rotation(group, 1, first, second, third)
+    for key_list in (before, read_accepted_keys(group)):  # A member's key, but the old CA key.
+        assert not await push(third, first.key, key_list)
 
     await group.running.pop(1).stop()
-    await second.call(second, "put", key="quorum", value="with the witness")
+    await second.call(second, "put", key="quorum", value="with the third")
 
 
 async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(

@@ -105,28 +105,21 @@ async def test_member_that_gains_its_vote_keeps_its_leader(monkeypatch: pytest.M
     assert not any(abandoned_leaders)
 
 
-@pytest.mark.parametrize(
-    ("initial_member_count", "kind"), [(2, ChangeKind.ADD_WITNESS), (1, ChangeKind.ADD_LEARNER)]
-)
-async def test_wiped_member_catches_up_if_only_the_leader_has_data(
-    initial_member_count: int, kind: ChangeKind
-) -> None:
+async def test_wiped_member_catches_up_if_only_the_leader_has_data() -> None:
     """Only the leader has data, so it gets itself reelected without the wiped member."""
-    disks = {node: FaultDisk() for node in (1, 2, 3)}
-    group = InMemoryCluster(initial_member_count, disks.__getitem__, settings=SETTINGS)
+    disks = {node: FaultDisk() for node in (1, 2)}
+    group = InMemoryCluster(1, disks.__getitem__, settings=SETTINGS)
     await group.start_all()
     leader = await group.leader()
     await leader.propose(b"before")
-    added = initial_member_count + 1
-    await group.start(added, joins=True)
-    await leader.change_members([Change(kind, added, address=f"node-{added}")])
-    await wait_for(lambda: not group.members[added].status().is_voteless)
-    victim = next(node for node in (1, 2) if node != leader.node.id)
-    await wait_for(lambda: group.items(victim) == [b"before"])
-    await group.stop(victim)
-    disks[victim] = FaultDisk()
-    member = await group.start(victim, joins=victim == added)
-    await wait_for(lambda: group.items(victim) == [b"before"])
+    await group.start(2, joins=True)
+    await leader.change_members([Change(ChangeKind.ADD_LEARNER, 2, address="node-2")])
+    await wait_for(lambda: not group.members[2].status().is_voteless)
+    await wait_for(lambda: group.items(2) == [b"before"])
+    await group.stop(2)
+    disks[2] = FaultDisk()
+    member = await group.start(2, joins=True)
+    await wait_for(lambda: group.items(2) == [b"before"])
     await wait_for(lambda: not member.status().is_voteless)
     assert (await group.leader()).node.id == leader.node.id
     await group.close()

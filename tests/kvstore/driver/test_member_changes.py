@@ -93,9 +93,6 @@ def remove(node: NodeId) -> Change:
 async def test_a_lone_member_takes_no_voter_that_does_not_run(make_group: MakeGroup) -> None:
     leader = await start(make_group(1))
     await refuse(leader, "2 is not a member", promote(2))
-    await refuse(
-        leader, "would lose its quorum", Change(ChangeKind.ADD_WITNESS, 2, address="node-2")
-    )
     await refuse(leader, "would lose its quorum", Change(ChangeKind.ADD_VOTER, 2, address="node-2"))
     await leader.change_members([learn(2)])
     await refuse(leader, "not caught up", promote(2))
@@ -166,7 +163,7 @@ async def test_a_leader_that_is_removed_says_that_it_was(make_group: MakeGroup) 
 )
 async def test_invalid_id_or_address_is_rejected(node: int, address: str) -> None:
     async with serve() as cluster, make_client(cluster.endpoints) as client:
-        for kind in ("add_learner", "add_voter", "add_witness"):
+        for kind in ("add_learner", "add_voter"):
             change = {"kind": kind, "node": node, "address": address}
             with pytest.raises(InvalidRequest):
                 await client.call("member_change", changes=[change])

@@ -20,7 +20,7 @@ CONFIGURATION = Configuration(voters=(1, 2, 3)).to_bytes()
 RUNS = st.lists(
     st.tuples(
         st.integers(0, 2**63 - 1),
-        st.sampled_from([EntryKind.COMMAND, EntryKind.NO_OP, EntryKind.WITHHELD]),
+        st.sampled_from([EntryKind.COMMAND, EntryKind.NO_OP]),
         st.binary(max_size=40),
     ),
     max_size=8,

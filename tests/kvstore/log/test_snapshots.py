@@ -12,7 +12,6 @@ import pytest
 from neuro.kvstore.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
 from neuro.kvstore.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
 from neuro.kvstore.log.snapshots import SnapshotStore, StoredSnapshot
-from neuro.kvstore.replica.system_state import WITHHELD
 from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import Configuration, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
@@ -294,16 +293,6 @@ def test_unused_verified_snapshot_is_deleted() -> None:
     target.verify_incoming(offer)
     target.discard_verified()
     assert disk.names() == []
-
-
-def test_a_witness_is_sent_and_stores_no_state() -> None:
-    store = SnapshotStore(FaultDisk())
-    message = InstallSnapshot(1, 2, 5, meta(9), 7, witness=True)
-    source = store.open_source(message)
-    assert source is not None
-    assert (source.offer.size_bytes, source.read(0, 10)) == (0, b"")
-    assert store.install(source.offer).head.control == WITHHELD
-    assert state(store) == b""
 
 
 def test_a_snapshot_that_is_not_held_any_more_is_not_offered() -> None:

@@ -16,7 +16,6 @@ from neuro.kvstore.log.snapshots import SnapshotStore
 from neuro.kvstore.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.kvstore.log.wal import segment_name
 from neuro.kvstore.log.wal_format import Base, Reset, WalCorrupt
-from neuro.kvstore.replica.system_state import WITHHELD
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,
@@ -357,15 +356,3 @@ def test_a_corrupt_backup_is_rejected_before_anything_is_written(tmp_path: Path)
     with pytest.raises(SnapshotCorrupt):
         offline_recovery.restore(disk, backup, "restored", 7)
     assert disk.names() == []
-
-
-def test_a_witness_is_neither_rescued_nor_a_backup(tmp_path: Path) -> None:
-    disk = used_disk()
-    store = SnapshotStore(disk)
-    stored = store.write(SnapshotMeta(4, 2, INITIAL_MEMBERS), WITHHELD, ())
-    with pytest.raises(offline_recovery.NotUsable, match="witness"):
-        offline_recovery.force_new(disk, "rescued")
-    backup = tmp_path / "backup"
-    backup.write_bytes(b"".join(store.read_file(stored)))
-    with pytest.raises(offline_recovery.NotUsable, match="witness"):
-        offline_recovery.restore(FaultDisk(), backup, "restored", 7)

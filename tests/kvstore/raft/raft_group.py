@@ -53,7 +53,6 @@ class RaftGroup:
         voters: Iterable[int] = (1, 2, 3),
         *,
         learners: Iterable[int] = (),
-        witnesses: Iterable[int] = (),
         options: Options | None = None,
     ) -> None:
         self.now = 0
@@ -61,9 +60,7 @@ class RaftGroup:
         self.pending: list[Message] = []
         self.cut: set[tuple[int, int]] = set()
         self.sent: list[Message] = []
-        configuration = Configuration(
-            voters=tuple(voters), learners=tuple(learners), witnesses=tuple(witnesses)
-        )
+        configuration = Configuration(voters=tuple(voters), learners=tuple(learners))
         self.base = bootstrap_snapshot(configuration)
         self.members: dict[int, Member] = {}
         for member in configuration.members():

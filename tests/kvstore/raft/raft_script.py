@@ -25,7 +25,6 @@ _KINDS = {
     "voter": ChangeKind.ADD_VOTER,
     "learner": ChangeKind.ADD_LEARNER,
     "promotable": ChangeKind.ADD_LEARNER,
-    "witness": ChangeKind.ADD_WITNESS,
     "remove": ChangeKind.REMOVE,
     "demote": ChangeKind.DEMOTE,
 }
@@ -83,7 +82,7 @@ class Scenario:
         numbers: dict[str, int] = {}
         for word in words:
             key, _, value = word.partition("=")
-            if key in ("voters", "learners", "witnesses"):
+            if key in ("voters", "learners"):
                 sets[key] = tuple(int(item) for item in value.split(","))
             else:
                 numbers[key] = int(value)
@@ -91,7 +90,6 @@ class Scenario:
         self.group = RaftGroup(
             sets.get("voters", (1, 2, 3)),
             learners=sets.get("learners", ()),
-            witnesses=sets.get("witnesses", ()),
             options=options,
         )
         self._seen = {}

@@ -66,7 +66,6 @@ def test_random_changes_keep_every_rule(steps: list[list[Change]]) -> None:
         removed |= set(after.removed)
         assert not removed & set(after.members())
         assert set(after.promotable) <= set(after.learners)
-        assert 2 * len(after.witnesses) <= len(after.voters)
         assert not set(after.voters) & set(after.learners)
         assert Configuration.from_bytes(after.to_bytes()) == after
         current = after
@@ -88,13 +87,6 @@ def test_demoted_voter_of_a_joint_change_votes_until_its_end() -> None:
     assert (joint.learners, joint.learners_next) == ((), (3,))
     assert joint.is_voter(3)
     assert leave_joint(joint).learners == (3,)
-
-
-def test_a_witness_that_is_replaced_stays_one_until_the_joint_state_ends() -> None:
-    changes = [Change(ChangeKind.REMOVE, 3), Change(ChangeKind.ADD_VOTER, 4)]
-    joint = change_configuration(Configuration(voters=(1, 2, 3), witnesses=(3,)), changes)
-    assert (joint.witnesses, joint.may_lead(3)) == ((3,), False)
-    assert leave_joint(joint) == Configuration(voters=(1, 2, 4), removed=(3,))
 
 
 def test_addresses_travel_with_the_members() -> None:
@@ -120,16 +112,6 @@ def test_addresses_travel_with_the_members() -> None:
             "cannot be reused",
         ),
         (Configuration(voters=(1, 2), outgoing=(1,)), [], "joint configuration"),
-        (
-            Configuration(voters=(1, 2, 3), witnesses=(3,)),
-            [Change(ChangeKind.ADD_VOTER, 3)],
-            "to or from a witness",
-        ),
-        (
-            Configuration(voters=(1, 2, 3), witnesses=(3,)),
-            [Change(ChangeKind.REMOVE, 2), Change(ChangeKind.ADD_WITNESS, 4)],
-            "quorum",
-        ),
     ],
 )
 def test_senseless_change_is_rejected(
@@ -174,12 +156,12 @@ def test_learner_promotion_depends_on_latency_not_entry_count(
     assert (4 in group.node(1).configuration.voters) is is_promoted
 
 
-@pytest.mark.parametrize("member", [3, 4])
-def test_a_witness_or_a_learner_learns_that_it_was_removed(member: int) -> None:
+def test_a_learner_learns_that_it_was_removed() -> None:
     """A removed non-voter gets no messages and cannot campaign, so it polls when it hears no
     leader.
     """
-    group = RaftGroup((1, 2, 3), witnesses=(3,), learners=(4,))
+    member, other = 3, 4
+    group = RaftGroup((1, 2), learners=(member, other))
     group.elect(1)
     group.change(1, Change(ChangeKind.REMOVE, member))
     group.settle()
@@ -189,7 +171,6 @@ def test_a_witness_or_a_learner_learns_that_it_was_removed(member: int) -> None:
         group.settle()
     assert group.node(member).is_removed
     assert group.leaders() == [1]
-    other = 7 - member
     assert not group.node(other).is_removed
     group.sent.clear()
     for _ in range(30):

@@ -20,7 +20,7 @@ from tests.support.seeds import choose_seed
 RUN_COUNT = 60
 STEP_COUNT = 120
 NODES = (1, 2, 3, 4, 5)
-ID_SETS = ("voters", "outgoing", "learners", "learners_next", "promotable", "witnesses", "removed")
+ID_SETS = ("voters", "outgoing", "learners", "learners_next", "promotable", "removed")
 
 
 class Forger:
@@ -43,7 +43,7 @@ class Forger:
 
     def _draw_field(self, name: str) -> Any:
         random, node = self._random, self._node
-        if name in ("granted", "rejected", "removed", "transfer", "witness"):
+        if name in ("granted", "rejected", "removed", "transfer"):
             return random.random() < 0.4
         if name.endswith("term"):
             return self._draw_near(node.term)
@@ -107,7 +107,7 @@ def run_step(group: RaftGroup, random: Random) -> None:
 def test_false_messages_never_raise() -> None:
     first_seed = choose_seed(0)
     for seed in range(first_seed, first_seed + RUN_COUNT):
-        random, group = Random(seed), RaftGroup(learners=(4,), witnesses=(3,))
+        random, group = Random(seed), RaftGroup(learners=(4,))
         group.elect(1)
         try:
             for _ in range(STEP_COUNT):
@@ -115,13 +115,6 @@ def test_false_messages_never_raise() -> None:
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise
-
-
-def test_a_witness_cannot_declare_a_member_removed() -> None:
-    group = RaftGroup(witnesses=(3,))
-    node = group.node(1)
-    group.deliver(m.PreVoteReply(3, 1, node.term, granted=False, removed=True))
-    assert not node.is_removed
 
 
 def test_a_control_entry_with_an_infinite_number_is_ignored() -> None:

@@ -8,18 +8,13 @@ import pytest
 
 from neuro.raft import (
     Busy,
-    Change,
-    ChangeKind,
     Code,
-    Configuration,
     InvalidTransfer,
-    Node,
     NotLeader,
     Options,
     PayloadTooLarge,
     RaftError,
     Role,
-    bootstrap_snapshot,
 )
 from neuro.raft import messages as m
 from neuro.raft.progress import Inflight, Progress, ProgressState
@@ -291,60 +286,6 @@ def test_appends_that_overtake_each_other_do_not_multiply() -> None:
         group.deliver(group.pending.pop(chance.randrange(min(30, len(group.pending)))))
     appends = [message for message in group.sent if isinstance(message, m.Append)]
     assert len(appends) < 8 * 300
-
-
-def test_departing_leader_sends_a_witness_only_what_a_successor_holds() -> None:
-    """Otherwise the witness could have the longest log, and no remaining member could win its vote."""
-    group = RaftGroup((1, 2, 3), witnesses=(2,))
-    group.elect(1)
-    group.sent.clear()
-    group.change(1, Change(ChangeKind.REMOVE, 1))
-    group.propose(1, b"after")
-    sent = [msg for msg in group.sent if isinstance(msg, m.Append) and msg.entries]
-    assert {msg.to for msg in sent} == {3}
-    group.settle()
-    assert group.leaders() == [3]
-    assert group.node(2).last_index == group.node(3).last_index
-
-
-def test_a_witness_that_is_replaced_gets_no_data_and_never_leads() -> None:
-    """Also when nothing in its log shows any more that data was withheld."""
-    group = RaftGroup((1, 2, 3), witnesses=(3,))
-    group.elect(1)
-    group.propose(1, b"before")
-    group.settle()
-    group.pass_time(100)
-    group.settle()
-    group.compact(3)
-    group.crash(3)
-    group.restart(3)
-    group.add(4)
-    group.isolate(2)
-    group.isolate(4)
-    group.change(1, Change(ChangeKind.ADD_VOTER, 4), Change(ChangeKind.REMOVE, 3))
-    group.propose(1, b"meanwhile")
-    group.settle()
-    assert group.node(3).configuration.is_joint
-    assert group.log_of(3) == []
-    group.crash(1)
-    group.heal()
-    for _ in range(20):
-        group.pass_time(200)
-        group.settle()
-        assert group.leaders() == []
-    group.restart(1)
-    while not group.leaders():
-        group.pass_time(200)
-        group.settle()
-    assert group.commands_of(4)[-1:] == [b"meanwhile"]
-
-
-def test_a_member_whose_snapshot_has_no_data_never_campaigns() -> None:
-    """Whatever its configuration says: it may have become a witness by a change that was lost."""
-    base = bootstrap_snapshot(Configuration(voters=(1,)))
-    node = Node(1, base, Random(1), 0, has_withheld=True)
-    node.campaign(10_000)
-    assert node.role is Role.FOLLOWER
 
 
 def test_a_peer_whose_snapshot_became_too_old_on_the_way_gets_the_next_one() -> None:

@@ -206,9 +206,7 @@ class TestTransfer:
         assert group.leaders() == [2]
 
     def test_offer_of_leadership_does_not_make_its_target_stick_to_the_old_leader(self) -> None:
-        """A leader that transfers leadership has given up its lease, so nothing relies on this
-        member.
-        """
+        """A leader that offers leadership no longer needs protection from other candidates."""
         group = RaftGroup()
         group.elect(1)
         group.settle()

@@ -15,7 +15,6 @@ from neuro.raft import (
     Configuration,
     Entry,
     EntryKind,
-    Options,
     Role,
     SnapshotMeta,
 )
@@ -219,29 +218,6 @@ class TestReads:
         group.settle()
         (read,) = group.members[3].reads
         assert (read.code, read.index) == (Code.OK, 2)
-
-    def test_lease_serves_reads_locally_until_it_expires(self) -> None:
-        group = RaftGroup(options=Options(lease_reads=True))
-        group.elect(1)
-        group.pass_time(100, [1])
-        group.settle()
-        group.isolate(1)
-        group.now += 700
-        group.read(1)
-        assert [read.code for read in group.members[1].reads] == [Code.OK]
-        group.now += 200
-        group.read(1)
-        assert len(group.members[1].reads) == 1
-
-    def test_lease_ends_with_an_offer_of_leadership(self) -> None:
-        group = RaftGroup(options=Options(lease_reads=True))
-        group.elect(1)
-        group.pass_time(100, [1])
-        group.settle()
-        group.isolate(1)
-        group.node(1).transfer_leadership(2, group.now)
-        group.read(1)
-        assert not group.members[1].reads
 
 
 def _rest(group: RaftGroup) -> None:

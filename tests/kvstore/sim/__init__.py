@@ -29,9 +29,8 @@ arrive late, twice and out of order.
 
 Clock fault model
 -----------------
-Clocks are monotonic. They drift by up to 5%, so leases (which allow for 20%) must hold. Jumps and
-freezes occur only in runs without leader leases. If clocks jump, key leases are not checked against
-true time.
+Clocks are monotonic. They drift by up to 5%, jump forward and freeze. If clocks jump, key leases are
+not checked against true time.
 
 State machine
 -------------

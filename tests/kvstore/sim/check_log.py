@@ -26,8 +26,6 @@ def check_entries(
         key = (entry.index, entry.term)
         known = ledger.entries.get(key)
         if known is None:
-            is_whole = entry.kind is not EntryKind.WITHHELD
-            require(is_whole, "log_matching", "{} first seen without data", key)
             ledger.entries[key] = (previous or 0, entry)
             if entry.kind is EntryKind.CONFIGURATION:
                 _check_new_configuration(ledger, entry, log)
@@ -35,7 +33,7 @@ def check_entries(
             before, other = known
             if previous is not None and before != previous:
                 raise Violation("log_matching", f"{key} follows {previous} and {before}")
-            if other is not entry and entry.kind is not EntryKind.WITHHELD and other != entry:
+            if other is not entry and other != entry:
                 raise Violation("log_matching", f"{key} differs on {process.id}")
         previous = entry.term
 
@@ -63,8 +61,6 @@ def _check_new_configuration(ledger: GlobalState, entry: Entry, log: RaftLog) ->
 
 
 def _is_legal_step(old: Configuration, new: Configuration) -> bool:
-    if 2 * len(set(new.witnesses).intersection(new.voters)) > len(new.voters):
-        return False
     if old.is_joint:
         return new.outgoing == () and new.voters == old.voters
     if new.is_joint:
@@ -148,16 +144,13 @@ def check_applied(
     """Check an entry that a member applied."""
     machine = process.machine
     known = ledger.applied.get(entry.index)
-    is_whole = entry.kind is not EntryKind.WITHHELD
     term = ledger.committed.get(entry.index, (entry.term, 0))[0]
     require(term == entry.term, "state_machine_safety", "term {}, not of {}", term, entry)
-    if known is not None and is_whole:
+    if known is not None:
         is_same = known is entry or known == entry
         require(is_same, "state_machine_safety", "{} and {}", known, entry)
-    elif is_whole:
+    else:
         ledger.applied[entry.index] = entry
-    if machine.is_blind:
-        return
     chain = machine.chain
     known_chain = ledger.state_chain.get(entry.index)
     if known_chain is None:
@@ -185,6 +178,6 @@ def check_restored(ledger: GlobalState, process: Shell, meta: SnapshotMeta) -> N
         f"snapshot {meta.index} holds {machine.applied_index}",
     )
     chain = ledger.state_chain.get(meta.index)
-    if chain is not None and not machine.is_blind:
+    if chain is not None:
         require(chain == machine.chain, "snapshot_equality", f"{process.id} at {meta.index}")
     check_snapshot_configuration(ledger, process, meta)

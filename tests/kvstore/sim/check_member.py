@@ -175,7 +175,7 @@ def _check_loss(ledger: GlobalState, process: Shell, view: MemberView) -> None:
     )
     led_ms = ledger.world.now - max(view.led_since, simulation.healed_at)
     require(
-        led_ms < STABLE_AFTER_MS or not node.configuration.may_lead(process.id),
+        led_ms < STABLE_AFTER_MS or not node.configuration.is_voter(process.id),
         "leader_stability",
         f"{process.id} loses leadership after {led_ms} ms without a fault",
     )
@@ -187,9 +187,9 @@ def _check_leader(process: Shell, core: Core, view: MemberView) -> None:
     require(last >= view.last_index, "leader_append_only", "a leader's log got shorter")
     view.last_index = last
     require(
-        log.configuration.may_lead(process.id) or log.configuration_index > log.commit_index,
+        log.configuration.is_voter(process.id) or log.configuration_index > log.commit_index,
         "leader_is_eligible",
-        "a leader is not a voter, or a witness",
+        "a leader is not a voter",
     )
     count_max, matches, round_ = core.options.inflight_count_max, view.match, core.round
     for peer, progress in core.progress.items():
@@ -260,13 +260,5 @@ def _check_quorum(ledger: GlobalState, process: Shell, index: int, term: int) ->
         index,
         term,
         holders,
-        configuration,
-    )
-    require(
-        holders.difference(configuration.witnesses),
-        "committed_with_data",
-        "{} of term {} committed by witnesses alone, {}",
-        index,
-        term,
         configuration,
     )

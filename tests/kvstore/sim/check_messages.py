@@ -186,14 +186,6 @@ def _check_append(process: Shell, message: Append) -> None:
         limit = process.options.append_bytes_max
         require(size <= limit, "append_bounded", "{} > {}", size, limit)
     _check_member(process, message)
-    node = process.node
-    if node is not None and message.entries and message.to in node.configuration.witnesses:
-        last = message.entries[-1]
-        require(
-            process.disk.image.holds(last.index, last.term),
-            "witness_not_ahead",
-            f"{process.id} sends {last.index} to a witness before its own disk has it",
-        )
 
 
 def _check_member(process: Shell, message: Message) -> None:
@@ -208,15 +200,9 @@ def _check_addressee(process: Shell, message: Message) -> None:
     assert node is not None
     if isinstance(message, TimeoutNow):
         require(
-            node.configuration.may_lead(message.to),
+            node.configuration.is_voter(message.to),
             "transfer_to_eligible",
             f"{process.id} hands over to {message.to}",
-        )
-        core = node._core
-        require(
-            core.term != message.term or not core.may_use_lease,
-            "lease_ends_with_offer",
-            f"{process.id} hands over to {message.to} and keeps its lease",
         )
     elif isinstance(message, Propose):
         require(

@@ -116,9 +116,7 @@ class ClientFrontend:
             return
         waiting = []
         for index, key, reply in self._ready_reads:
-            if machine.is_blind:
-                reply("refused", "")
-            elif machine.applied_index >= index:
+            if machine.applied_index >= index:
                 reply("ok", machine.read(key))
             else:
                 waiting.append((index, key, reply))
@@ -129,8 +127,6 @@ class ClientFrontend:
     ) -> None:
         if not is_mine:
             reply("refused" if is_local else "unknown", "")
-        elif self._process.machine.is_blind:
-            reply("unknown", "")
         else:
             self._monitor.on_acknowledged(index)
             reply("ok", result)

@@ -221,8 +221,6 @@ class Watcher:
     def _take(self, process: Process) -> None:
         machine = process.machine
         oracle = self.simulation.monitor.oracle
-        if machine.is_blind:
-            return
         watch = machine.keys.watch(self.prefix, is_prefix=True, next_revision=self.next_revision)
         batch = watch.read_batch(self.random.choice(COUNTS))
         if batch is None:

@@ -89,11 +89,6 @@ class Machine:
         return self.applier.applied_index
 
     @property
-    def is_blind(self) -> bool:
-        """True on a witness."""
-        return self.applier.lacks_data
-
-    @property
     def chain(self) -> tuple[bytes, int, tuple[object, ...]]:
         """Equal on members at equal applied index."""
         control = self.applier.control
@@ -109,12 +104,12 @@ class Machine:
         return record.value.decode() if record else ""
 
     def freeze(self) -> tuple[dict[str, object], bytes]:
-        """The state as a snapshot holds it; a witness has nothing to hold."""
+        """The state as a snapshot holds it."""
         control, chunks = self.applier.freeze()
         return control, b"".join(chunks)
 
     def restore(self, index: int, control: dict[str, object], chunks: Iterable[bytes]) -> None:
-        """Replaces the state; a witness has none."""
+        """Replaces the state."""
         data = b"".join(chunks)
         pieces = (data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES))
         self.applier.restore(index, control, pieces)

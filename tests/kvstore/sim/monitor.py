@@ -7,7 +7,7 @@ dissertation's.
     election_safety          at most one leader in a term                          3.2
     leader_has_votes         a quorum voted for the leader                         3.4
     election_restriction     a vote goes to a log that is at least as up to date    3.6.1
-    leader_is_eligible       only voters that are not witnesses lead               4.2.1
+    leader_is_eligible       only voters lead                                      4.2.1
     leader_append_only       a leader never shortens its own log                   3.2
     leader_completeness      a leader holds what earlier terms committed           3.2
     leader_hears_quorum      a leader without a responsive quorum steps down       6.2
@@ -38,7 +38,6 @@ dissertation's.
     durable_vote             a vote is on the disk before it is sent               3.8
     durable_acknowledgement  an entry is on the disk before it is acknowledged     3.8
     committed_on_quorum      what is committed is on a quorum's disks              3.6.2
-    committed_with_data      what is committed is not on witnesses' disks alone
     commit_own_term          a leader counts copies only of its own term's entries  3.6.2
     commit_monotonic         a member's commit index never goes back
     watermark_order          applied <= commit <= last, applied <= stable <= last
@@ -46,14 +45,12 @@ dissertation's.
     progress_sane            match < next, window within its bounds
     known_round              only rounds that have started are acknowledged
     configuration_step       successive configurations differ by one voter, or are joint  4.3
-    witness_not_ahead        a witness gets only what the leader's disk holds
     configuration_agreement  the active configuration is the latest in the log     4.1
     one_change_at_a_time     a configuration is committed before the next          4.1
     change_after_own_commit  no change before a commit of the leader's own term    4.1
     removed_stays_out        a removed id never comes back
     sends_to_members         entries go to members only                            4.1
     transfer_to_eligible     leadership is offered only to who may lead            3.10
-    lease_ends_with_offer    a leader stops lease reads when it starts a transfer  6.4.1
     forwarded_once           a forwarded proposal is not forwarded again
     snapshot_equality        a snapshot holds the state of its index               5.1
     bounded_tail             the leader's uncommitted tail is within its bound
@@ -134,8 +131,7 @@ class Monitor:
             if process.node is not None and message.term == process.node.term:
                 self.ledger.heard[process.id, message.sender] = process.local_now
         elif isinstance(message, (Append, Heartbeat, InstallSnapshot)):
-            # TimeoutNow is excluded: it requests another leader, and carries no round that a lease
-            # could rely on (3.10, 6.4.1). `lease_ends_with_offer` checks the sender.
+            # TimeoutNow is excluded: it requests another leader (3.10).
             if process.node is not None and message.term >= process.node.term:
                 self.ledger.heard_leader[process.id] = process.local_now
         elif isinstance(message, (PreVote, RequestVote)):

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from tests.kvstore.sim.simulation import Simulation
 
 PROCESS_COUNT_MAX: Final = 12
-UNBORN_ID: Final = 1_000
-"""From here on ids have no process: a change that names them must be refused."""
 
 TRANSFER_AGAIN_COUNT: Final = 8
 TRANSFER_AGAIN_MS: Final = 150
@@ -259,18 +257,6 @@ class Operators:
         if leader is not None and leader.node is not None:
             for node in leader.node.configuration.learners:
                 self._transfer(leader, node)
-
-    def _do_member_witness(self) -> bool:
-        self._send_for_witness_majority()
-        return self._change(lambda: [Change(ChangeKind.ADD_WITNESS, self._new_process())])
-
-    def _send_for_witness_majority(self) -> None:
-        """Request a witness majority, which must be rejected because witnesses store no data."""
-        for leader in self._running():
-            if leader.is_leader and not leader.is_paused and leader.node is not None:
-                count = len(leader.node.configuration.voters) + 1
-                unborn = range(UNBORN_ID, UNBORN_ID + count)
-                self._propose(leader, [Change(ChangeKind.ADD_WITNESS, node) for node in unborn])
 
     def _do_member_remove(self) -> bool:
         return self._change(lambda: [Change(ChangeKind.REMOVE, self._some_member())])

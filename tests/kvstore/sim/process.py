@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from neuro.kvstore.log.filesystem_interface import DiskFull
 from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
-from neuro.kvstore.replica.system_state import encode_alarm, may_raise_alarms
+from neuro.kvstore.replica.system_state import encode_alarm
 from neuro.kvstore.state_machine import Ticker
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot
@@ -68,7 +68,6 @@ class Process(Shell):
             store=LogStore(opened.entries, opened.base.index, opened.base.term),
             hard_state=opened.hard_state,
             snapshot=latest,
-            has_withheld=self.machine.is_blind,
         )
         self.world.counters["restart"] += self.epoch > 1
         self.world.note(f"{self.id} starts, term {self.node.term}")
@@ -238,7 +237,7 @@ class Process(Shell):
         self.run(self._look_around)
 
     def _look_around(self) -> None:
-        if self.node is None or self.machine.is_blind:
+        if self.node is None:
             return
         keys = self.machine.keys
         if self.is_leader:
@@ -248,7 +247,7 @@ class Process(Shell):
             if payload is not None:
                 self._propose_own(payload)
         has_alarm = self._alarm in self.machine.applier.control.alarms
-        if may_raise_alarms(self.id, self.node.configuration) and has_alarm != self.lacks_space:
+        if self.id in self.node.configuration.members() and has_alarm != self.lacks_space:
             self.world.counters["alarm"] += 1
             self._propose_own(encode_alarm(self._alarm, is_on=self.lacks_space))
 

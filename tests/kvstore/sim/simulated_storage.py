@@ -58,7 +58,7 @@ def known_secrets(chance: Rng) -> Iterator[None]:
 
 @dataclass(frozen=True)
 class SnapshotFileData:
-    """A snapshot file on its way to a peer; no bytes for a witness."""
+    """A snapshot file on its way to a peer."""
 
     digest: bytes
     content: bytes
@@ -205,8 +205,6 @@ class SimulatedStorage:
             DiskFull, OSError.
         """
         offer = SnapshotOffer(message, len(parcel.content), parcel.digest)
-        if message.witness:
-            return offer
         snapshots = self._opened.snapshots
         offset = snapshots.begin_incoming(offer)
         while offset < offer.size_bytes:

@@ -195,11 +195,7 @@ class Simulation:
         leader = next(p for p in self.processes.values() if p.is_leader)
         assert leader.node is not None
         configuration = leader.node.configuration
-        targets = [
-            node
-            for node in configuration.voters
-            if node != leader.id and configuration.may_lead(node)
-        ]
+        targets = [node for node in configuration.voters if node != leader.id]
         if not targets:
             self.is_done = True
             return
@@ -258,7 +254,6 @@ class Simulation:
             for process in self.processes.values()
             if process.is_leader and process.node is not None
             for node in process.node.configuration.members()
-            if node not in process.node.configuration.witnesses
         ]
         states = {machine.to_bytes() for machine in machines}
         require(len(states) == 1, "state_equality", "members differ at rest")
@@ -340,7 +335,7 @@ class Simulation:
         ):
             return False
         configuration = configurations.pop()
-        if configuration.is_joint or configuration.witnesses or not self.monitor.ledger.committed:
+        if configuration.is_joint or not self.monitor.ledger.committed:
             return False
         last = max(self.monitor.ledger.committed)
         term, _ = self.monitor.ledger.committed[last]
@@ -349,8 +344,7 @@ class Simulation:
             for node in configuration.voters
             if node != victim and self.processes[node].disk.image.holds(last, term)
         ]
-        has_data = any(node not in configuration.witnesses for node in holders)
-        return has_data and len(holders) > len(configuration.voters) // 2
+        return len(holders) > len(configuration.voters) // 2
 
     def _report_unreachable(self, sender: int, peer: int) -> None:
         process = self.processes[sender]

@@ -38,7 +38,6 @@ FAULTS = (
     "member_replace",
     "member_learner",
     "member_demote",
-    "member_witness",
     "snapshot",
     "unreachable",
     "campaign",
@@ -111,17 +110,13 @@ class Swarm:
 
 def draw_swarm(chance: Rng) -> Swarm:
     """Draw the parameters of a run from its random stream."""
-    lease_reads = chance.randrange(4) == 0
     early = [name for name in FAULTS if name not in LATE_FAULTS]
     faults = tuple(name for name in early if chance.randrange(100) < 55)
-    if lease_reads:
-        faults = tuple(name for name in faults if name not in ("clock_jump", "clock_freeze"))
     options = Options(
         heartbeat_ms=100,
         election_timeout_ms_min=500,
         election_timeout_ms_max=1_000,
         pre_vote=chance.randrange(4) != 0,
-        lease_reads=lease_reads,
         append_bytes_max=chance.choice((200, 2_000, 1 << 20)),
         inflight_count_max=chance.choice((1, 3, 64)),
         inflight_bytes_max=chance.choice((600, 1 << 20)),

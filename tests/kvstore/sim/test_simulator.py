@@ -60,17 +60,12 @@ def test_every_fault_is_injected_and_takes_effect() -> None:
         drawn = draw_swarm(World(seed).random("swarm"))
         voters = 3 + 2 * (seed % 2)
         swarm = replace(drawn, faults=FAULTS, fault_gap_ms=250, voter_count=voters)
-        swarm = replace(swarm, options=replace(swarm.options, lease_reads=False), holder_count=2)
+        swarm = replace(swarm, holder_count=2)
         report = Simulation(seed, swarm=swarm).run()
         assert not report.violation, f"seed {seed}: {report.detail}"
         counters += report.counters
     silent = {name for name in (*FAULTS, *EFFECTS) if not counters[name]}
     assert silent <= RARE, f"{sorted(silent - RARE)} never fired"
-
-
-def test_a_witness_with_a_full_disk_leaves_no_alarm() -> None:
-    counters = run_seed(77)
-    assert counters["member_witness"] and counters["disk_full"]
 
 
 def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:

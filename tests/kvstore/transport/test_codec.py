@@ -33,7 +33,6 @@ CONFIGURATIONS = st.builds(
     voters=IDS,
     outgoing=IDS,
     learners=IDS,
-    witnesses=IDS,
     removed=IDS,
     addresses=st.lists(st.tuples(st.integers(1, 9), st.text(max_size=9)), max_size=3).map(tuple),
 )
@@ -45,7 +44,7 @@ HEAD = {"sender": NODES, "to": NODES, "term": NUMBERS}
 def appends(draw: st.DrawFn) -> kinds.Append:
     prev = draw(st.integers(0, 2**62))
     count = draw(st.integers(0, 5))
-    plain = st.sampled_from([EntryKind.COMMAND, EntryKind.NO_OP, EntryKind.WITHHELD])
+    plain = st.sampled_from([EntryKind.COMMAND, EntryKind.NO_OP])
     entries = []
     for offset in range(count):
         if draw(st.booleans()):
@@ -89,7 +88,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     ),
     of(kinds.Heartbeat, commit=NUMBERS, round=NUMBERS),
     of(kinds.HeartbeatReply, round=NUMBERS),
-    of(kinds.InstallSnapshot, snapshot=SNAPSHOTS, round=NUMBERS, witness=st.booleans()),
+    of(kinds.InstallSnapshot, snapshot=SNAPSHOTS, round=NUMBERS),
     of(kinds.TimeoutNow),
     of(
         kinds.Propose,
@@ -220,7 +219,6 @@ def changed(value: list[Any], position: int, item: Any) -> list[Any]:
         (changed(APPEND, 6, [8, 3, 2, b" " * (CONFIGURATION_BYTES_MAX + 1)]), "configuration_size"),
         (changed(INSTALL, 4, [5, 2]), "snapshot"),
         (changed(INSTALL, 4, [5, 2, b"{"]), "configuration"),
-        (changed(INSTALL, 6, 1), "flag"),
         ([11, 1, 2, 3, 4, [b"x", 1], 0], "bytes"),
         ([11, 1, 2, 3, 4, b"x", 0], "payloads"),
         ([12, 1, 2, 3, 4, 77, 0, 0, 0], "code"),

@@ -9,12 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_list import revoke
 from neuro.framing import FrameDecoder, FrameEncoder
-from neuro.kvstore.client_protocol.permissions import ClientRole
 from neuro.kvstore.mtls.certificates import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.kvstore.replica.feature_versions import VERSION
 from neuro.kvstore.transport import (
@@ -29,8 +27,7 @@ from neuro.kvstore.transport import (
 from neuro.kvstore.transport.frames import PROTOCOL_VERSION
 from neuro.raft import messages as kinds
 from neuro.util.units import Address
-from tests.kvstore.transport.transport_contract import MemorySource, keep_sending
-from tests.support.certificate_files import write
+from tests.kvstore.transport.transport_contract import keep_sending
 from tests.support.waiting import wait_for
 
 from .conftest import CLUSTER, LIMITS, Net, files_of
@@ -70,34 +67,6 @@ async def test_a_clients_certificate_does_not_make_a_member(tls_net: Net, author
 
 async def test_another_nodes_certificate_is_rejected(tls_net: Net, authority: Path) -> None:
     await assert_refused(tls_net, files_of(authority, "node-3"))
-
-
-async def test_a_witness_is_heard_as_a_voter_and_as_nothing_else(
-    tls_net: Net, authority: Path, tmp_path: Path
-) -> None:
-    files = files_of(tmp_path, "witness", authority)
-    key = ca.read_key(write(files.key, (authority / "node-1.key").read_bytes()))
-    issuer = ca.read_ca(authority)
-    signed = ca.sign_node(*issuer, 1, key.public_key(), (), 1, ClientRole.READER)
-    write(files.certificate, signed.public_bytes(Encoding.PEM))
-    one, driver_one = await tls_net.member(1, files=files)
-    two, driver_two = await tls_net.member(2)
-    one.set_peers({2: str(two.address)})
-    bold = [
-        HEARTBEAT,
-        kinds.Append(1, 2, 3, 1, 1, (), 1, 1),
-        kinds.RequestVote(1, 2, 3, 9, 9, True),
-        kinds.TimeoutNow(1, 2, 3),
-        kinds.Propose(1, 2, 3, 7, (b"a command of its own",)),
-    ]
-    votes = [kinds.PreVote(1, 2, 3, 1, 1), kinds.VoteReply(1, 2, 3, True)]
-    one.send([*bold, *votes])
-    await keep_sending(one, votes[-1], lambda: driver_two.messages)
-    assert set(driver_two.messages) <= set(votes)
-
-    one.send_snapshot(MemorySource(1, 2, b"a state of its own"))
-    await wait_for(lambda: driver_one.reports)
-    assert (driver_one.reports, driver_two.offers) == ([(2, False)], [])
 
 
 async def test_a_server_with_another_nodes_certificate_is_not_talked_to(
@@ -252,7 +221,7 @@ async def test_invalid_handshake_is_rejected_with_a_reason(
         ({**MARK, "m": [BEAT, [7, 1, 3, 3, 4, 5]]}, "node_id"),
         ({**MARK, "m": [BEAT, [7, 3, 2, 3, 4, 5]]}, "node_id"),
         ({**MARK, "m": [BEAT, [99]]}, "kind_unknown"),
-        ({**MARK, "m": [[9, 1, 2, 3, [1, 1, b'{"voters":[1]}'], 4, False]]}, "channel_type"),
+        ({**MARK, "m": [[9, 1, 2, 3, [1, 1, b'{"voters":[1]}'], 4]]}, "channel_type"),
     ],
 )
 async def test_a_wrong_frame_ends_the_channel_and_nothing_of_it_is_used(
@@ -293,7 +262,7 @@ END = {**MARK, "end": True}
 @pytest.mark.parametrize(
     ("frames", "reason"),
     [
-        ([{**MARK, "offer": [BEAT, 10, b"d"]}], "offer"),
+        ([{**MARK, "offer": [[*BEAT, False], 10, b"d"]}], "offer"),
         ([{**MARK, "offer": [META, 10]}], "offer"),
         ([{**MARK, "offer": [META, 10, b"d" * 65]}], "digest"),
         ([{**MARK, "m": [BEAT]}], "offer"),

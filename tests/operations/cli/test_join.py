@@ -29,10 +29,10 @@ __all__ = ["new_host"]  # A fixture.
 
 
 @pytest.mark.slow
-def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
+def test_cluster_of_three_nodes_survives_the_first_node(
     new_host: Callable[[], Host],
 ) -> None:
-    first, second, witness, spare = (new_host() for _ in range(4))
+    first, second, third, spare = (new_host() for _ in range(4))
     with RecordingOrigin() as origin:
         origin.default = lambda requested: requested.send(
             build_response(b"page", b"Cache-Control: max-age=600")
@@ -47,7 +47,7 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         worker = find_worker_pid(second.get_json()["supervisor"]["pid"])
         assert "Uid:\t0\t" not in Path(f"/proc/{worker}/status").read_text(), said
         assert not second.get_json()["report_pending"]
-        assert "--witness" in said
+        assert "add a third node" in said
         assert "used by another host, as node 2" in spare.run("join", for_second, code=1)
         assert "already node 2 of a cluster" in second.run("join", unused, code=1)
         assert "already running" in second.run("join", for_second)
@@ -65,11 +65,10 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         said = second.run("ctl", "site", "top", "--cluster", "--once", "--interval", "1s")
         assert "not included" not in said, "node 1 relays its log over mutual TLS"
 
-        (token,) = find_tokens(second.run("ctl", "join-token", "create", "--witness"))
-        assert "node 3 is a witness" in witness.run("join", token)
-        assert "witness" in witness.run("ctl", "purge", "--all", code=2)
+        (token,) = find_tokens(second.run("ctl", "join-token", "create"))
+        assert "node 3 is a voter" in third.run("join", token)
         first.kill()
-        wait_until(lambda: second.get_json()["store"]["leader"] == 2, "another leader")
+        wait_until(lambda: second.get_json()["store"]["leader"] in (2, 3), "another leader")
         second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s", code=9)
         second.get("/before")
         assert "; hit" in second.get("/before")
@@ -81,7 +80,7 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         second.run("ctl", "join-token", "revoke")
         (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))
         assert "node 1 was removed" in spare.run("join", token)
-        assert spare.list_kinds() == {2: "voter", 3: "witness", 4: "voter"}
+        assert spare.list_kinds() == {2: "voter", 3: "voter", 4: "voter"}
         assert "; hit" in spare.get("/before")
         assert origin.count(b"/before") == 2
 

@@ -260,13 +260,8 @@ def test_cross_option_constraints_are_checked(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize(
-    "flags", [{}, {"--join": "true", "--peers": "2=127.0.0.1:7002", "cluster.witness": "true"}]
-)
-def test_voters_and_witnesses_cannot_leave_on_shutdown(
-    tmp_path: Path, flags: dict[str, str]
-) -> None:
-    (error,) = errors_of(tmp_path, flags={"cluster.leave_on_shutdown": "true", **flags})
+def test_voters_cannot_leave_on_shutdown(tmp_path: Path) -> None:
+    (error,) = errors_of(tmp_path, flags={"cluster.leave_on_shutdown": "true"})
     assert "cluster.leave_on_shutdown: requires etcd, or a learner" in error
 
 

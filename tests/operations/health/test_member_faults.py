@@ -134,16 +134,11 @@ def lone_etcd_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedN
     node.wait()
 
 
-def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
-    for node in (1, 2, 3):
-        cluster.spawn(node, "--config", "../sites.toml")
-    for node in (4, 5):
-        cluster.spawn(node, "--join", "--set", "cluster.witness=true", members=(1, 2, 3, node))
-    for node, running in cluster.nodes.items():
-        if node > 3:
-            addresses = cluster.network.binds(node)
-            assert not run_kv(cluster, 1, "members", "add", str(node), *addresses, "--witness")
-        running.wait_until_ready()
+def test_followers_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
+    members = (1, 2, 3, 4, 5)
+    for node in members:
+        cluster.spawn(node, "--config", "../sites.toml", members=members)
+    cluster.wait_until_ready()
     wait_for_states(cluster, "up up up up up", on=(1, 2, 3, 4))
     with observe(*cluster.nodes.values()) as healthy:
         assert cluster.nodes[2].get_json("/readyz")[1] == {"ready": True, "reasons": []}
@@ -196,8 +191,8 @@ def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
         assert "node 5 is down" in run(cluster, node, "doctor")
         assert "member_down" in run(cluster, node, "ctl", "health")
     purged = run(cluster, 2, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
-    assert "of 3 nodes" in purged
-    assert "not on 3 (down)" in purged
+    assert "of 5 nodes" in purged
+    assert "not on 3, 5 (down)" in purged
     dead = read_members(cluster, 2)[3]
     assert (dead["region"], dead["version"]) == ("r3", neuro.__version__)
     assert dead["last_seen_s"] > 5
@@ -209,7 +204,7 @@ def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
         (cluster.directory / "sites.toml").read_text() + "[cache]\ndefault_ttl = '7s'\n"
     )
     pushed = run(cluster, 2, "ctl", "config", "push", str(file), "--canary", "0s")
-    assert "active on 2 of 3 nodes" in pushed
+    assert "active on 3 of 5 nodes" in pushed
     assert "node 3 is down" in pushed
 
 

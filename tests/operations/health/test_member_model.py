@@ -15,13 +15,13 @@ from neuro.server.reports.origin_health import FAILURES_MIN, WINDOW_SAMPLES, Ori
 from tests.operations.telemetry.samples import upstream_stats
 from tests.support.waiting import wait_for
 
-LEADER = MemberReport(epoch=11, responding=(1, 2, 3, 4))
+LEADER = MemberReport(epoch=11)
 THIRD = MemberReport(epoch=33, version="1.0", region="asia")
 VIEW = ClusterView(
     own=2,
-    roles={1: "leader", 2: "voter", 3: "voter", 4: "witness"},
+    roles={1: "leader", 2: "voter", 3: "voter", 4: "learner"},
     reports={1: LEADER, 2: MemberReport(), 3: THIRD},
-    epochs={1: 11, 2: 22, 3: 33},
+    epochs={1: 11, 2: 22, 3: 33, 4: 44},
 )
 
 
@@ -43,11 +43,6 @@ def test_a_report_from_an_earlier_lease_is_ignored() -> None:
     )
     member = evaluate_members(view)[2]
     assert (member["state"], member["version"], member["region"]) == ("up", None, "asia")
-
-
-def test_a_witness_is_unknown_until_the_leader_has_reported() -> None:
-    assert evaluate(leader=MemberReport(epoch=11)) == "up up up unknown"
-    assert evaluate(leader=replace(LEADER, responding=(1,))) == "up up up down"
 
 
 def test_an_origin_that_is_down_for_all_members_is_not_the_fault_of_one() -> None:

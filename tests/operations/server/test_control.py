@@ -15,17 +15,11 @@ from neuro.errors import StartError
 from neuro.kvstore.log.filesystem_interface import RealDisk
 from neuro.kvstore.log.member_identity_file import make_bootstrap_id
 from neuro.kvstore.log.offline_recovery import force_new
-from neuro.kvstore.replica.interfaces import ReplicaTimeout
-from neuro.util.clock import BootClock
-from tests.kvstore.log.fault_disk import FaultDisk
 from tests.operations.config.flags import make_flags
-from tests.support.in_memory_cluster import InMemoryCluster
 from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    from neuro.raft import Options
 
 
 # Not the default ports, on which `make serve` may be running.
@@ -33,38 +27,13 @@ PEERS = [f"{node}=127.0.0.1:{reserve_port()}" for node in (1, 2, 3)]
 THREE = ",".join(PEERS)
 
 
-async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
-    """The core's options in a node with these flags, and whether suspended time counts there."""
+async def start_member(directory: Path, **flags: str) -> None:
+    """Start and stop the Raft member of a node with these flags."""
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0"}
     given |= make_flags(**flags)
     plane = RaftControlPlane(load_config(given, {}, directory=directory).config)
     await plane.start()
-    try:
-        driver = plane._driver
-        assert driver is not None
-        return driver.options, isinstance(driver.clock, BootClock)
-    finally:
-        await plane.stop()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_requested", [False, True])
-async def test_lease_reads_are_enabled_by_their_flag(tmp_path: Path, is_requested: bool) -> None:
-    flags = {"cluster__lease_reads": "true"} if is_requested else {}
-    options, counts_suspended = await start_member(tmp_path, data=str(tmp_path), **flags)
-    assert counts_suspended == is_requested
-    group = InMemoryCluster(3, lambda _: FaultDisk(), options=options)
-    await group.start_all()
-    leader = await group.settled_leader()
-    await leader.propose(b"one")
-    group.network.isolate(leader.node.id)
-    read = leader.read_barrier(timeout_ms=200)
-    if is_requested:
-        assert await read == leader.applier.applied_index
-    else:
-        with pytest.raises(ReplicaTimeout):
-            await read
-    await group.close()
+    await plane.stop()
 
 
 async def refuse_start(directory: Path, **flags: str) -> StartError:

@@ -34,7 +34,7 @@ export function NoRevisions() {
     <p className="notice">
       This node has no revisions. To change it, edit the file and run <Command text="neurocache ctl config reload" />
       <span className="muted block">
-        The editor, canary rollouts and rollback are not available on a witness, with <code>--no-cluster</code> or on a read-only disk.
+        The editor, canary rollouts and rollback are not available with <code>--no-cluster</code> or on a read-only disk.
       </span>
     </p>
   );

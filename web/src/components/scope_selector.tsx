@@ -19,7 +19,6 @@ interface Props {
 /** A selector that does not apply to the page is disabled, and shows what the page covers. */
 export function ScopeSelector({ scope, coverage: { ranges }, members }: Props) {
   const names = [...new Set([...useSites().map(({ name }) => name), scope.site])].filter(Boolean).sort();
-  const nodes = members.filter(({ role, node }) => role !== "witness" || node === scope.node);
   return (
     <div className="scope" role="group" aria-label="Scope">
       <select
@@ -35,7 +34,7 @@ export function ScopeSelector({ scope, coverage: { ranges }, members }: Props) {
           onChange={(event) => setQuery({ node: event.target.value })}
         >
           <option value="">All nodes</option>
-          {nodes.map(({ node }) => <option key={node} value={node}>Node {node}</option>)}
+          {members.map(({ node }) => <option key={node} value={node}>Node {node}</option>)}
         </select>
       )}
       <select

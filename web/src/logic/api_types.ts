@@ -625,7 +625,7 @@ export interface KnobDecision {
 /** A cluster member. */
 export interface KnownMember {
   node: number;
-  role: "voter" | "learner" | "witness";
+  role: "voter" | "learner";
   leader: boolean;
   raft_address: string;
   client_address: string;
@@ -785,7 +785,7 @@ export interface LogLine {
 /** A Raft member as seen by this node. Only the leader knows the replication progress of other members. */
 export interface Member {
   node: number;
-  kind: "voter" | "learner" | "witness";
+  kind: "voter" | "learner";
   leader: boolean;
   raft_address: string;
   client_address: string;
@@ -806,15 +806,15 @@ export interface Member {
 export interface MemberHealth {
   node: number;
   /** The Raft role, or `node` in a cluster without Raft */
-  role: "leader" | "voter" | "learner" | "witness" | "node";
-  /** `down`: its lease has ended, or a witness does not respond to the leader. `draining`: drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it reaches no origin, or not one that another member reaches. `unknown`: the responding node has no current information */
+  role: "leader" | "voter" | "learner" | "node";
+  /** `down`: its lease has ended. `draining`: drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it reaches no origin, or not one that another member reaches. `unknown`: the responding node has no current information */
   state: "up" | "down" | "draining" | "lagging" | "no_origin" | "unknown";
   /** Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind` */
   reasons: string[];
   /** The origins that cause `no_origin`, at most 32 */
   unreachable_origins: string[];
   region: string | null;
-  /** Null for a witness and for a build that does not report it */
+  /** Null for a build that does not report it */
   version: string | null;
   /** Its state in the DNS zone; null if it is not in a zone */
   dns: string | null;
@@ -1812,7 +1812,7 @@ export interface Status {
   store: Store | null;
   /** Null on a node without a cluster */
   shared: Shared | null;
-  /** Null on a witness or without a control plane */
+  /** Null without a control plane */
   revision?: RevisionStatus | null;
 }
 

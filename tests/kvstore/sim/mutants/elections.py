@@ -6,20 +6,6 @@ from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_core, plant_she
 
 ELECTIONS = (
     plant_core(
-        0,
-        "witnesses may form a quorum",
-        "configuration",
-        "        if len(self.witnesses) > len(self.voters) // 2:",
-        "        if not self.voters:",
-    ),
-    plant_core(
-        0,
-        "a witness runs ahead of the leader's disk",
-        "replication",
-        "held if peer in witnesses else last",
-        "last",
-    ),
-    plant_core(
         1,
         "a vote is sent before it is durable",
         "election",
@@ -86,10 +72,10 @@ ELECTIONS = (
         10,
         "a deposed leader rolls back",
         "election",
-        "    core.progress.clear()\n    core.round_started_ms.clear()",
+        "    core.progress.clear()\n    core.is_round_due = False",
         "    if core.log.last_index > core.log.commit_index:\n"
         "        core.log.truncate_from(core.log.commit_index + 1)\n"
-        "    core.progress.clear()\n    core.round_started_ms.clear()",
+        "    core.progress.clear()\n    core.is_round_due = False",
     ),
     plant_core(
         11,
@@ -157,8 +143,8 @@ ELECTIONS = (
             ),
             Edit(
                 "neuro.raft.member_state",
-                "        if self.is_removed or self.log.has_withheld:",
-                "        if self.log.has_withheld:",
+                "        if self.is_removed:\n            return False\n",
+                "",
             ),
         ),
     ),

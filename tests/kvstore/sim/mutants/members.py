@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.kvstore.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
+from tests.kvstore.sim.mutants.mutant import plant_core, plant_shell
 
 MEMBERS = (
     plant_core(
@@ -26,21 +26,12 @@ MEMBERS = (
         "    if core.transfer_target == NO_NODE:\n        # Only the first",
         "    if core.transfer_target in (NO_NODE, target):\n        # Only the first",
     ),
-    Mutant(
+    plant_core(
         33,
         "leadership is offered to learners",
-        (
-            Edit(
-                "neuro.raft.leadership_transfer",
-                "    if target == core.id or target not in configuration.voters:",
-                "    if target == core.id or target not in configuration.members():",
-            ),
-            Edit(
-                "neuro.raft.leadership_transfer",
-                "    if not configuration.may_lead(target):\n        raise",
-                "    if target in configuration.witnesses:\n        raise",
-            ),
-        ),
+        "leadership_transfer",
+        "    if target == core.id or target not in configuration.voters:",
+        "    if target == core.id or target not in configuration.members():",
     ),
     plant_core(
         35,
@@ -64,42 +55,12 @@ MEMBERS = (
         "core.log.commit_index, core.round + 1)",
         "core.log.commit_index, core.round)",
     ),
-    plant_core(
-        34,
-        "the lease outlives the election timeout",
-        "options",
-        "return self.election_timeout_ms_min * (100 - self.lease_drift_percent) // 100",
-        "return self.election_timeout_ms_min * 4",
-    ),
-    plant_core(
-        38,
-        "a lease is checked against the time of the last event",
-        "node",
-        "        self._set_time(now)\n        return reading.request_read(self._core)",
-        "        self._is_dirty = True\n        return reading.request_read(self._core)",
-    ),
-    Mutant(
-        39,
-        "the lease survives a transfer",
-        (
-            Edit(
-                "neuro.raft.leadership_transfer",
-                "        core.may_use_lease = False\n",
-                "",
-            ),
-            Edit(
-                "neuro.raft.read_index",
-                "if not core.may_use_lease or core.transfer_target != NO_NODE:",
-                "if not core.may_use_lease:",
-            ),
-        ),
-    ),
     plant_shell(
         40,
         "a read does not wait for the applied index",
         "client_frontend",
-        "            elif machine.applied_index >= index:",
-        "            elif machine.applied_index >= 0:",
+        "            if machine.applied_index >= index:",
+        "            if machine.applied_index >= 0:",
     ),
     plant_core(
         41,
@@ -141,7 +102,7 @@ MEMBERS = (
         44,
         "configuration is not read back at restart",
         "log",
-        "            self._track_special_entries(held)",
+        "            self._track_configurations(held)",
         "            pass",
     ),
     plant_core(
@@ -177,9 +138,9 @@ MEMBERS = (
     plant_core(
         48,
         "learners campaign",
-        "configuration",
-        "return self.is_voter(node) and node not in self.witnesses",
-        "return node in self.members() and node not in self.witnesses",
+        "member_state",
+        "if not log.configuration.is_voter(self.id) and (",
+        "if self.id not in log.configuration.members() and (",
     ),
     plant_core(
         49,
