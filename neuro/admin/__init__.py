@@ -3,7 +3,8 @@
 `server` runs uvicorn on the node's event loop, and `app` builds the FastAPI application. Each
 `*_routes` module declares endpoints and their request models, and calls the node's services
 (`neuro.server.reports.services`). `routing` authorizes and validates every request. The response
-types are in `neuro.telemetry.schemas`, and `static_files` serves the dashboard.
+types are in `neuro.telemetry.schemas` and each feature's `status`. `static_files` serves the
+dashboard.
 
 The port handles no client traffic, so a web framework is fast enough
 (docs/development/decisions/0001-dependencies.md).

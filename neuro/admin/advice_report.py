@@ -14,9 +14,9 @@ from neuro.peers.node_requests import ADVICE_PATH
 from neuro.server.reports.member_queries import MemberQuery, query_members
 
 if TYPE_CHECKING:
+    from neuro.advice.status import AdviceList
     from neuro.server.reports.member_queries import Replies
     from neuro.server.reports.services import NodeServices
-    from neuro.telemetry.schemas.advice import AdviceList
 
 TIMEOUT_S: Final = 2
 """Shorter than the timeout of `doctor`."""

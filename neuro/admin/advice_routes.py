@@ -7,8 +7,8 @@ from neuro.admin.config_revision_routes import NAME_LENGTH_MAX, read_site_table
 from neuro.admin.request_history_routes import Site
 from neuro.admin.routing import Access, Json, RequestModel, Router, Services
 from neuro.advice.fixes import PATHS_MAX, add_rule
-from neuro.telemetry.schemas.advice import AdviceList, AdviceRule
-from neuro.telemetry.schemas.revisions import SiteTable
+from neuro.advice.status import AdviceList, AdviceRule
+from neuro.rollout.status import SiteTable
 
 router = Router()
 

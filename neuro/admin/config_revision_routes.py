@@ -28,8 +28,7 @@ from neuro.config import LoadedConfig, site_edits
 from neuro.config.sites.recipes import RECIPES
 from neuro.config.sites.site_loader import DEFAULT_TITLE
 from neuro.errors import ConfigError, RevisionRejected
-from neuro.server.reports.services import NodeServices
-from neuro.telemetry.schemas.revisions import (
+from neuro.rollout.status import (
     Difference,
     Pushed,
     RecipeRow,
@@ -38,6 +37,7 @@ from neuro.telemetry.schemas.revisions import (
     RevisionText,
     SiteTable,
 )
+from neuro.server.reports.services import NodeServices
 
 if TYPE_CHECKING:
     from neuro.rollout.revision_admin_commands import RevisionCommands

@@ -11,7 +11,8 @@ from typing import Final
 from fastapi import Request
 
 from neuro.admin.routing import Access, ApiError, EventStream, Json, Router, Services
-from neuro.telemetry.schemas.stats import History, LiveEvent
+from neuro.server.reports.schemas import LiveEvent
+from neuro.telemetry.schemas.stats import History
 
 SUBSCRIBERS_MAX: Final = 64
 INTERVAL_S: Final = 1.0

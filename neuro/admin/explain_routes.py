@@ -12,7 +12,7 @@ from neuro.explain.query_parser import (
     parse_explain_query,
 )
 from neuro.explain.reason_codes import REASONS
-from neuro.telemetry.schemas.explain import ExplainResponse, Reasons
+from neuro.explain.status import ExplainResponse, Reasons
 
 router = Router(ExplainInvalid.code)
 

@@ -7,10 +7,10 @@ from starlette.responses import PlainTextResponse, Response
 
 from neuro.admin.responses import ApiError, Json
 from neuro.server.reports.node_status import describe_status
+from neuro.server.reports.schemas import Status
 from neuro.server.reports.services import NodeServices
 from neuro.telemetry.metrics import CONTENT_TYPE
 from neuro.telemetry.schemas.stats import Readiness
-from neuro.telemetry.schemas.status import Status
 
 
 def check_health(services: NodeServices) -> PlainTextResponse:

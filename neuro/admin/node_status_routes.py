@@ -8,9 +8,9 @@ from fastapi.responses import PlainTextResponse
 from neuro.admin import monitoring
 from neuro.admin.routing import Access, Actor, ApiError, IsOperator, Json, Router, Services
 from neuro.errors import RestartFailed
-from neuro.telemetry.schemas.overload import Overload
+from neuro.overload.status import Overload
+from neuro.server.reports.schemas import Status
 from neuro.telemetry.schemas.stats import Readiness, Reload, Restart
-from neuro.telemetry.schemas.status import Status
 
 router = Router()
 

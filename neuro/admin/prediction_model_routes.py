@@ -10,9 +10,9 @@ from pydantic import Field
 from neuro.admin.routing import Access, ApiError, Json, RawBody, RequestModel, Router, Services
 from neuro.errors import NeuroCacheError
 from neuro.learning.gpt.model_file import MODEL_BYTES_MAX, ModelInvalid
+from neuro.learning.status.prediction import ActiveModel, KnownModel, ModelList
 from neuro.learning.train.model_sync import ModelSync
 from neuro.server.reports.services import NodeServices
-from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel, ModelList
 
 _OFF: Final = {409: "Prediction is disabled"}
 _ERRORS: Final = {**_OFF, 500: "Disk error", 503: "No quorum"}

@@ -13,11 +13,11 @@ from neuro.admin.explain_routes import ExplainRequest
 from neuro.admin.request_history_routes import Node
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.explain.query_parser import ExplainInvalid
+from neuro.learning.status.prediction import Forgotten, Patterns, Prediction, Successors
+from neuro.learning.status.report import LearningReport, NodeLearning
 from neuro.peers.node_requests import LEARNING_PATH
 from neuro.server.learning_report import query_learning
 from neuro.server.reports.member_queries import MemberQuery, query_members
-from neuro.telemetry.schemas.learning import LearningReport, NodeLearning
-from neuro.telemetry.schemas.prediction import Forgotten, Patterns, Prediction, Successors
 
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000

@@ -8,7 +8,7 @@ from neuro.admin.routing import Access, Actor, ApiError, Json, RequestModel, Rou
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.engine.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
 from neuro.purge.request_parser import BODY_BYTES_MAX, parse_selectors
-from neuro.telemetry.schemas.cache import PurgeReport
+from neuro.purge.status import PurgeReport
 
 _ERRORS: Final = {
     500: "Disk error; repeat the purge",

@@ -15,7 +15,7 @@ from neuro.engine.settings import OriginSettings
 from neuro.errors import UnitError, UpstreamError
 from neuro.origins.client import serialize_request
 from neuro.origins.pool import OriginPool
-from neuro.telemetry.schemas.revisions import OriginTest, SiteSchema
+from neuro.rollout.status import OriginTest, SiteSchema
 
 TEST_TIMEOUT_S: Final = 15
 """Half the time for which the dashboard waits."""

@@ -4,7 +4,7 @@ The state contains no URLs or client addresses, so reading it needs no authoriza
 """
 
 from neuro.admin.routing import Access, Json, Router, Services
-from neuro.telemetry.schemas.tuning import Policy
+from neuro.learning.status.tuning import Policy
 
 router = Router()
 

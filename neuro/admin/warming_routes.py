@@ -6,7 +6,7 @@ from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Se
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.explain.query_parser import ExplainInvalid, parse_explain_query
 from neuro.learning.actions.warming import warm_url
-from neuro.telemetry.schemas.cache import WarmResult
+from neuro.learning.status.prediction import WarmResult
 
 router = Router("warm_invalid")
 

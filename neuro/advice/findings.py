@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from neuro.advice.evidence import Evidence, Observation
-    from neuro.telemetry.schemas.advice import AdviceFix, AdviceRule, SiteAdvice
+    from neuro.advice.status import AdviceFix, AdviceRule, SiteAdvice
 
 REQUESTS_MIN: Final = 20
 """Fewer uncached requests say nothing about a site."""

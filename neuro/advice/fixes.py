@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from neuro.advice.evidence import Evidence, Observation
+    from neuro.advice.status import AdviceRule
     from neuro.sites.site_rules import SiteRules
-    from neuro.telemetry.schemas.advice import AdviceRule
 
     AssetsByPath = dict[str, list[Observation]]
 

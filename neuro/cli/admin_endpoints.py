@@ -9,12 +9,9 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from urllib.parse import urlencode
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.advice import AdviceList
-    from neuro.telemetry.schemas.cache import ObjectList, PurgeReport, WarmResult
-    from neuro.telemetry.schemas.explain import ExplainResponse
-    from neuro.telemetry.schemas.members import NodeList
-    from neuro.telemetry.schemas.overload import Overload
-    from neuro.telemetry.schemas.prediction import (
+    from neuro.advice.status import AdviceList
+    from neuro.explain.status import ExplainResponse
+    from neuro.learning.status.prediction import (
         ActiveModel,
         Forgotten,
         KnownModel,
@@ -22,12 +19,17 @@ if TYPE_CHECKING:
         Patterns,
         Prediction,
         Successors,
+        WarmResult,
     )
-    from neuro.telemetry.schemas.revisions import Difference, Pushed, Revisions, RevisionText
+    from neuro.learning.status.tuning import Policy
+    from neuro.overload.status import Overload
+    from neuro.purge.status import PurgeReport
+    from neuro.rollout.status import Difference, Pushed, Revisions, RevisionText
+    from neuro.server.reports.schemas import Status
+    from neuro.telemetry.schemas.cache import ObjectList
+    from neuro.telemetry.schemas.members import NodeList
     from neuro.telemetry.schemas.sessions import Code
     from neuro.telemetry.schemas.stats import Analytics, LogLine, Readiness, Reload, Restart, Site
-    from neuro.telemetry.schemas.status import Status
-    from neuro.telemetry.schemas.tuning import Policy
 
 _Response_co = TypeVar("_Response_co", covariant=True)
 

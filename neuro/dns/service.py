@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.config.sections.dns import ZoneConfig
-    from neuro.telemetry.schemas.status import Dns, ZoneNode
+    from neuro.dns.status import Dns, ZoneNode
     from neuro.util.units import Address
 
 NAME_SERVERS_MAX: Final = 4

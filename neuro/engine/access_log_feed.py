@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.engine.work_budget import WorkBudget
+    from neuro.telemetry.schemas.counters import SamplingStats
 
 RECORD_BYTES: Final = 64
 """sizeof(nc_access); equal to `neuro.native.ACCESS_RECORD_BYTES`."""
@@ -103,6 +104,13 @@ class AccessFeed:
     def is_sampling(self) -> bool:
         """Whether a subscriber has exceeded its budget."""
         return any(budget.share < 1 for budget in self.budgets.values())
+
+    def stats(self) -> SamplingStats:
+        """Return the sampled share and the charged events of each work budget."""
+        return {
+            "shares": {name: budget.share for name, budget in self.budgets.items()},
+            "events": {name: budget.event_count for name, budget in self.budgets.items()},
+        }
 
     def add_budget(self, budget: WorkBudget) -> WorkBudget:
         """Include a subscriber's budget in the metrics, and return it."""

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.telemetry.schemas.prediction import LearningCpu
+    from neuro.telemetry.schemas.node_stats import LearningCpu
 
 HOST_SHARE: Final = 0.2
 CORES_MAX: Final = 0.5

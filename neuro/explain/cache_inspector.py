@@ -13,8 +13,8 @@ from neuro.native import slice_key
 if TYPE_CHECKING:
     from neuro.engine.cache.reply import Reply
     from neuro.engine.dry_run import Lookup
+    from neuro.explain.status import EvictionState
     from neuro.native import Engine, Object, Slab
-    from neuro.telemetry.schemas.explain import EvictionState
 
 VARIANT_SAMPLE_HALF: Final = 16
 """This many of a URL's oldest variants, and of its newest, are read to represent all of them."""

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.cache import CacheRequest, StoredResponse
     from neuro.engine.internal_request_info import RequestInfo
+    from neuro.explain.status import ExplainedRule, RulePosition
     from neuro.sites.rule_table import Decision, SyntheticResponse
-    from neuro.telemetry.schemas.explain import ExplainedRule, RulePosition
 
 _TARGET_KEYS: Final = {"rewrite": "to", "route": "base_path"}
 """The keys whose values become part of the target of an origin request, by table."""

@@ -52,13 +52,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache import StoredResponse
     from neuro.engine.cache_locks import CacheLocks
     from neuro.explain.cache_inspector import CacheInspector, LookupResult
-    from neuro.native import Engine
-    from neuro.overload.admission_registry import AdmissionRegistry
-    from neuro.purge.history import PurgeHistory
-    from neuro.sites.cache_decision_log import Decision, DecisionLog
-    from neuro.sites.rule_table import Decision as RuleDecision
-    from neuro.sites.site import Site
-    from neuro.telemetry.schemas.explain import (
+    from neuro.explain.status import (
         Advice,
         CacheEvent,
         ExplainedKey,
@@ -69,7 +63,13 @@ if TYPE_CHECKING:
         StoredObject,
         StoredVariant,
     )
-    from neuro.telemetry.schemas.explain import Decision as DecisionDocument
+    from neuro.explain.status import Decision as DecisionDocument
+    from neuro.native import Engine
+    from neuro.overload.admission_registry import AdmissionRegistry
+    from neuro.purge.history import PurgeHistory
+    from neuro.sites.cache_decision_log import Decision, DecisionLog
+    from neuro.sites.rule_table import Decision as RuleDecision
+    from neuro.sites.site import Site
     from neuro.util.clock import Clock
 
 

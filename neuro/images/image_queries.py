@@ -19,8 +19,8 @@ from neuro.images.worker import detect_format
 
 if TYPE_CHECKING:
     from neuro.engine.queries import Queries, Query
+    from neuro.images.status import ImageStats
     from neuro.native import Engine
-    from neuro.telemetry.schemas.counters import ImageStats
 
 RESULT_HEADER: Final = b"NeuroCache-Image"
 RECENT_COUNT_MAX: Final = 1024

@@ -11,8 +11,8 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from neuro.learning.status.report import NavigationLink, RecentPrediction
     from neuro.native import Navigation, Url, UrlTable
-    from neuro.telemetry.schemas.learning import NavigationLink, RecentPrediction
 
 STARTS_MAX: Final = 20
 LINKS_BY_DEPTH: Final = (6, 4, 3, 2)

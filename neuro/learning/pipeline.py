@@ -16,8 +16,8 @@ from neuro.learning.actions.speculation_rules import SpeculationRules
 from neuro.learning.candidates.purged_pages import PurgedPages
 from neuro.learning.predictor import Predictor
 from neuro.learning.sessions.variants import BROWSER_HEADERS
+from neuro.learning.status.prediction import RequestCounts
 from neuro.parsing.parser import Parser
-from neuro.telemetry.schemas.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.tasks import Watcher, keep_running, run_in_slices
 
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from neuro.explain.query_parser import ExplainQuery
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.ppo.agent import OnlineAgent
+    from neuro.learning.status.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.native import Url
-    from neuro.telemetry.schemas.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.util.clock import Clock
 
 TICK_S: Final = 0.25

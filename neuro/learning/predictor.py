@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.settings import PredictionSettings
+    from neuro.learning.status.prediction import Accuracy
     from neuro.parsing.parser import Parser
-    from neuro.telemetry.schemas.prediction import Accuracy
 
 FAIRNESS_S: Final = 1.0
 """Interval at which the sites that are within their fair share are determined."""

@@ -18,8 +18,8 @@ from weakref import WeakKeyDictionary
 from neuro.overload.admission import AdmissionController
 from neuro.overload.client_history import ClientHistory
 from neuro.overload.priority_classifier import PriorityClassifier
+from neuro.overload.status import OverloadCounts
 from neuro.overload.verified_bots import BotVerifier
-from neuro.telemetry.schemas.overload import OverloadCounts
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import keep_running
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.engine.access_log_feed import AccessFeed
+    from neuro.overload.status import OriginOverload, Overload, OverloadMode, OverloadStats
     from neuro.sites.site_rules import SiteRules
-    from neuro.telemetry.schemas.overload import OriginOverload, Overload, OverloadMode
     from neuro.util.clock import Clock
 
 FILE_NAME: Final = "baseline-latency"
@@ -133,6 +133,10 @@ class AdmissionRegistry:
             self._describe(self._controllers[url], mode) for url, mode in self._modes.items()
         ]
         return {"returning": self.clients.returning_count, "origins": origins}
+
+    def stats(self) -> OverloadStats:
+        """Return the overload state and the number of shed requests, as input for metrics."""
+        return {**self.describe(), "shed": self.clients.shed_count}
 
     # ------------------------------------------------------------- helpers
 

@@ -30,7 +30,7 @@ from neuro.util.worker_process import WorkerProcess, WorkerUnavailable
 
 if TYPE_CHECKING:
     from neuro.engine.cpu_budget import CpuBudget
-    from neuro.telemetry.schemas.prediction import Parsing
+    from neuro.parsing.status import Parsing
 
 _log = logging.getLogger("neuro.edge")
 

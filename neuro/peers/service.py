@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from neuro.peers.node_requests import Operation
     from neuro.peers.topology import Topology
     from neuro.sites.cache_decision_log import DecisionLog
+    from neuro.telemetry.schemas.counters import PeerStats
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")
@@ -163,18 +164,21 @@ class PeerService:
         while self._pools:
             self._pools.popitem()[1].close()
 
-    def stats(self) -> dict[str, dict[str, int]]:
+    def stats(self) -> PeerStats:
         """Return the counters of the requests to peers ("sent") and from peers ("received")."""
 
         def read(name: str) -> int:
             return max(0, self._engine.control(Control.READ_PEER_COUNTER, name.encode("ascii")))
 
-        both = ("entry", "plain", "miss", "entry_bytes")
+        both = ("entry", "plain", "miss")
         closed_count = read("connections_closed")
-        connections = {"connections": read("connections_opened") - closed_count}
         return {
             "sent": {name: read(f"sent_{name}") for name in (*both, "failed", "wrong", "skipped")},
-            "received": {name: read(f"received_{name}") for name in both} | connections,
+            "received": {name: read(f"received_{name}") for name in both},
+            # The engine counts the bytes of a response under the direction of its request.
+            "received_bytes": read("sent_entry_bytes"),
+            "sent_bytes": read("received_entry_bytes"),
+            "connections": read("connections_opened") - closed_count,
         }
 
     def list_peers(self) -> dict[int, str]:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.purge.history import PurgeHistory
     from neuro.purge.log import LocalPurgeLog
-    from neuro.telemetry.schemas.cache import PurgeReport as PurgeReportDocument
+    from neuro.purge.status import PurgeReport as PurgeReportDocument
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from neuro.rollout.dry_run import HandlingChange
     from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
     from neuro.rollout.state_machine import Entry, State
-    from neuro.telemetry.schemas.status import RevisionStatus
+    from neuro.rollout.status import RevisionStatus
     from neuro.tls.service import HttpsService
 
 INTERVAL_S: Final = 1.0
@@ -469,7 +469,7 @@ class Reconciler:
     # ------------------------------------------------------------- helpers
 
     def _read_counts(self) -> Counts:
-        return Counts.from_stats(self._parts.edge.stats())
+        return Counts.from_stats(self._parts.edge.stats(), self._parts.edge.count_shed())
 
     async def _build_settings(self) -> EdgeSettings:
         return await asyncio.to_thread(

@@ -35,7 +35,7 @@ from neuro.util.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 
-    from neuro.telemetry.schemas.revisions import (
+    from neuro.rollout.status import (
         Difference,
         Pushed,
         RevisionRow,

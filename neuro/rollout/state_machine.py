@@ -45,13 +45,13 @@ class Counts(NamedTuple):
     failures: int = 0
 
     @classmethod
-    def from_stats(cls, edge: EdgeStats) -> Counts:
+    def from_stats(cls, edge: EdgeStats, shed: int) -> Counts:
         """Return the response and failure counts from the edge service's statistics.
 
-        503 responses from overload protection are excluded, because they do not show that a new
-        configuration is bad. That configuration may even be the fix for the overload.
+        The `shed` responses of overload protection are excluded, because they do not show that a
+        new configuration is bad. That configuration may even be the fix for the overload.
         """
-        classes, shed = edge["status_class"], edge["overload_shed"]
+        classes = edge["status_class"]
         return cls(max(0, sum(classes[2:]) - shed), max(0, sum(classes[4:]) - shed))
 
     def since(self, earlier: Counts) -> Counts:

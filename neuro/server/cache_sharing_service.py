@@ -27,10 +27,11 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.engine.storage import ObjectStore
     from neuro.learning.sessions.access_patterns import PatternPublisher
+    from neuro.learning.status.prediction import Pattern, Patterns, PatternStats
     from neuro.peers.warmup_scheduler import WarmupGate
     from neuro.purge.cluster_purge import ClusterPurges
-    from neuro.telemetry.schemas.prediction import Pattern, Patterns, PatternStats
-    from neuro.telemetry.schemas.status import Shared
+    from neuro.purge.status import PurgeStats
+    from neuro.server.cache_sharing_status import Shared
 
 _log = logging.getLogger("neuro.server")
 
@@ -134,7 +135,7 @@ class SharedCache:
     def _blocks_readiness(self, problem: str) -> bool:
         return problem == "store_removed" or not self._wait.is_over
 
-    def purge_stats(self) -> dict[str, int]:
+    def purge_stats(self) -> PurgeStats:
         """Return this node's progress in applying the cluster's purges.
 
         `lag` is the number of purges not yet applied. `catchup_active` is 1 while the node is

@@ -80,12 +80,12 @@ if TYPE_CHECKING:
         TlsEngine,
     )
     from neuro.engine.storage import ObjectStore
+    from neuro.learning.status.prediction import Prediction, Training
     from neuro.native import RequestEvent
     from neuro.peers.service import PeerServiceParts
     from neuro.purge.log import LocalPurgeLog
     from neuro.sites.site_rules import SiteRules
     from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
-    from neuro.telemetry.schemas.prediction import Prediction, Training
     from neuro.util.clock import Clock
     from neuro.util.units import Address
 
@@ -162,7 +162,7 @@ class EdgeService:
         self._engine_fetches = EngineFetches(
             self._upstreams, self._handler, decisions=self.decisions, costs=self.costs
         )
-        self._images = ImageQueries(self._engine, self._engine_fetches.queries)
+        self.images = ImageQueries(self._engine, self._engine_fetches.queries)
         self._slot_queries = self._make_slot_queries()
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
@@ -449,7 +449,7 @@ class EdgeService:
             await self.purger.stop()
         await self._background.stop()
         await self._slot_queries.stop()
-        await self._images.stop()
+        await self.images.stop()
         await self.agent.stop()
         for pool in self._pools.values():
             pool.close()
@@ -464,10 +464,13 @@ class EdgeService:
             "buffer_bytes_max": self._buffer_monitor.budget_bytes,
             "handler_failures": 0 if self._bridge is None else self._bridge.count_failures(),
             "native_misses": self._engine_fetches.count_served(),
-            "overload_shed": self.overload.clients.shed_count,
             "background_tasks": self._background.count + self._engine_fetches.count_background(),
-            **self._images.stats(),
+            "sites_compiled": self.compiled_site_count,
         }
+
+    def count_shed(self) -> int:
+        """Return the number of 503 responses from overload protection."""
+        return self.overload.clients.shed_count
 
     def read_site_counts(self) -> SiteCounts:
         """Return the response counters of each site since startup."""

@@ -10,9 +10,9 @@ from neuro.learning.navigation_report import list_links, list_predictions, list_
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping
 
+    from neuro.learning.status.report import NodeLearning
     from neuro.learning.tuning.service import TuningService
     from neuro.server.edge_service import EdgeService
-    from neuro.telemetry.schemas.learning import NodeLearning
 
 
 async def query_learning(

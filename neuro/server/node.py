@@ -16,22 +16,26 @@ import neuro
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.config.file_snapshot import config_files
 from neuro.dns.service import DnsService
+from neuro.dns.status import Dns
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, RestartFailed, StartError
-from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
+from neuro.images.status import ImageStats
 from neuro.learning.sessions.access_patterns import PatternPublisher
+from neuro.learning.status.prediction import PatternStats, Prediction
+from neuro.learning.status.tuning import Policy
 from neuro.learning.train.eviction_task import EvictionTask
 from neuro.learning.train.gpt_task import GptTask
 from neuro.learning.train.model_sync import run_model_sync
 from neuro.learning.train.service import TrainingService
 from neuro.learning.tuning.service import TuningService
-from neuro.overload.metrics import OverloadCollector
+from neuro.overload.status import OverloadStats
 from neuro.peers.node_requests import (
     ACCESS_LOG_PATH,
     ADVICE_PATH,
     LEARNING_PATH,
     REQUEST_HISTORY_PATH,
 )
+from neuro.purge.status import PurgeStats
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
@@ -59,15 +63,24 @@ from neuro.server.startup_resources import (
 )
 from neuro.server.supervisor.channel import Cause, Kind
 from neuro.server.supervisor.inherited_sockets import InheritedSockets
-from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
-from neuro.telemetry.loop_lag import LoopLag
+from neuro.telemetry.loop_lag import LoopLag, LoopLagStats
 from neuro.telemetry.metrics import NodeMetrics
-from neuro.telemetry.site_metrics import ConfigLoadCollector, DnsCollector, SiteCollector
-from neuro.telemetry.supervisor_metrics import SupervisorCollector
+from neuro.telemetry.schemas.counters import (
+    EdgeStats,
+    PeerStats,
+    ProcessStats,
+    SamplingStats,
+    SlabStats,
+    UpstreamStats,
+)
+from neuro.telemetry.schemas.kv_stats import StoreStats
+from neuro.telemetry.schemas.member_health import MemberStats
+from neuro.telemetry.schemas.status import CertificateFiles, ControlPlane, SupervisorState
+from neuro.telemetry.site_metrics import SiteStats
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.tls.certificate_store import create_ca_early
-from neuro.tls.metrics import CertificateCollector
 from neuro.tls.service import HttpsService
+from neuro.tls.status import CertificateLoads, Https
 from neuro.util.clock import SystemClock
 from neuro.util.listener import describe_bind_error
 from neuro.util.ml_runtime_loader import explain_missing
@@ -75,15 +88,14 @@ from neuro.util.tasks import keep_running, wait_until
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Iterator
 
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.config import Config
     from neuro.engine.http.bearer_auth import Tokens
     from neuro.engine.storage import ObjectStore
     from neuro.purge.log import LocalPurgeLog
-    from neuro.telemetry.schemas.kv_stats import StoreStats
-    from neuro.telemetry.schemas.status import ControlPlane
+    from neuro.telemetry.stat_declarations import Stats
 
 if TYPE_CHECKING:
     import socket
@@ -98,7 +110,6 @@ if TYPE_CHECKING:
     from neuro.server.auth_token_loader import NodeTokens
     from neuro.server.cache_sharing_service import SharedCache
     from neuro.server.supervisor.worker_link import WorkerLink
-    from neuro.telemetry.schemas.status import SupervisorState
     from neuro.tls.certificate_store import PreparedCertificates
 
 _log = logging.getLogger("neuro.server")
@@ -443,7 +454,7 @@ class Node:
             capacity=self.capacity_monitor,
             members=monitor,
             failures=self._failures,
-            metrics=self._make_metrics(edge, store, lag, sampler, monitor),
+            metrics=NodeMetrics(partial(self._read_metrics, lag)),
         )
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
@@ -677,54 +688,38 @@ class Node:
         finally:
             self._inherited.close_edge()
 
-    def _make_metrics(
-        self,
-        edge: EdgeService,
-        store: ObjectStore,
-        lag: LoopLag,
-        sampler: StatsSampler,
-        members: MemberMonitor,
-    ) -> NodeMetrics:
-        metrics = NodeMetrics(
+    def _read_metrics(self, lag: LoopLag) -> Iterator[Stats]:
+        services, control, shared = self.services, self.control, self.shared
+        assert services is not None
+        edge, monitors = services.edge, services.monitors
+        process = ProcessStats(
             version=neuro.__version__,
-            engine_stats=edge.stats,
-            slab_stats=store.slab.stats,
-            upstream_stats=lambda: sampler.health.mark_unreachable(edge.upstream_stats()),
-            loop_lag=lag,
-            log_records_dropped=self._log_records_dropped,
-            store_stats=self._find_store_stats,
-            peer_stats=lambda: None if edge.peers is None else edge.peers.stats(),
-            failure_count=lambda: self._failures.count,
+            log_records_dropped=self._log_records_dropped(),
+            unhandled_exceptions=self._failures.count,
         )
-        metrics.registry.register(SupervisorCollector(self._describe_supervisor))
-        metrics.registry.register(EtcdCollector(self._find_etcd_stats))
-        metrics.registry.register(OverloadCollector(edge.overload.describe))
-        metrics.registry.register(PurgeCollector(lambda: self.shared))
-        metrics.registry.register(MemberCollector(members.list_members))
-        metrics.registry.register(SiteCollector(edge.read_site_counts))
-        metrics.registry.register(WorkBudgetCollector(edge.access.budgets.values()))
-        metrics.registry.register(DnsCollector(lambda: self._dns.describe() if self._dns else None))
-        metrics.registry.register(
-            PrefetchCollector(
-                lambda: None if self.shared is None else self.shared.pattern_stats(),
-                edge.describe_prediction,
-            )
-        )
-        if self.policy is not None:
-            metrics.registry.register(PolicyCollector(self.policy.describe))
-        if (https := self.https) is not None:
-            metrics.registry.register(CertificateCollector(https.describe, lambda: self.control))
-            loads = ConfigLoadCollector(lambda: (edge.compiled_site_count, https.parsed_count))
-            metrics.registry.register(loads)
-        return metrics
-
-    def _find_store_stats(self) -> StoreStats | None:
-        store = self.control.status if self.control is not None else None
-        return store.stats() if store is not None else None
-
-    def _find_etcd_stats(self) -> ControlPlane | None:
-        stats = self.control.describe() if self.control is not None else None
-        return stats if stats is not None and "revision" in stats else None
+        origins = monitors.sampler.health.mark_unreachable(edge.upstream_stats())
+        yield ProcessStats, process
+        yield LoopLagStats, lag.stats()
+        yield SupervisorState, self._describe_supervisor()
+        yield EdgeStats, edge.stats()
+        yield SiteStats, edge.read_site_counts().stats()
+        yield SamplingStats, edge.access.stats()
+        yield SlabStats, services.store.slab.stats()
+        yield UpstreamStats, {"origins": origins}
+        yield MemberStats, {"members": monitors.members.list_members()}
+        yield StoreStats, control.status.stats() if control and control.status else None
+        yield ControlPlane, control.describe() if control else None
+        yield CertificateFiles, {"certificates": control.describe_certificates() if control else []}
+        yield PeerStats, edge.peers.stats() if edge.peers else None
+        yield PurgeStats, shared.purge_stats() if shared else None
+        yield OverloadStats, edge.overload.stats()
+        yield ImageStats, edge.images.stats()
+        yield Https, services.https.describe()
+        yield CertificateLoads, {"parsed": services.https.parsed_count}
+        yield Dns, services.dns.describe()
+        yield PatternStats, shared.pattern_stats() if shared else None
+        yield Prediction, edge.describe_prediction()
+        yield Policy, services.policy.describe()
 
     def _summarize(self) -> Mapping[str, object]:
         """Return summary statistics for the shutdown log event."""

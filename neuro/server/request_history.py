@@ -26,9 +26,9 @@ from neuro.telemetry.access_records import (
     format_client,
     read_texts,
 )
-from neuro.telemetry.metrics import OUTCOMES
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.request_history_store import MINUTE_S, HistoryStore, Sample, Selection
+from neuro.telemetry.schemas.counters import OUTCOMES
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, cast
 
-from neuro.telemetry.schemas.prediction import PREFETCH_KINDS, Outcomes, Prediction
+from neuro.learning.status.prediction import PREFETCH_KINDS, Outcomes, Prediction
 
 if TYPE_CHECKING:
     from neuro.server.edge_service import EdgeService

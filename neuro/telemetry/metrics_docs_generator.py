@@ -37,7 +37,7 @@ def render_metrics_reference(families: Iterable[Metric]) -> str:
 
 
 def _render_family(family: Metric) -> str:
-    suffix = {"counter": "_total", "info": "_info"}.get(family.type, "")
+    suffix = "_total" if family.type == "counter" else ""
     labels = sorted({label for sample in family.samples for label in sample.labels} - {"le"})
     shown = ", ".join(f"`{label}`" for label in labels)
     return f"| `{family.name}{suffix}` | {family.type} | {shown} | {family.documentation} |\n"

@@ -1,4 +1,4 @@
-"""The engine's counters per site, and Prometheus metrics for them and for the DNS server.
+"""The engine's counters per site, and their metrics.
 
 The number of site labels is bounded, because each adds event loop time to every scrape.
 """
@@ -6,21 +6,20 @@ The number of site labels is bounded, because each adds event loop time to every
 from __future__ import annotations
 
 import struct
-from collections import Counter
 from operator import sub
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
-from prometheus_client.registry import Collector
+from typing_extensions import TypedDict
 
-from neuro.telemetry.metric_families import counter, gauge, histogram, labeled_counter
+from neuro.telemetry.stat_declarations import (
+    OTHER,
+    Counter,
+    Histogram,
+    Nested,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-
-    from prometheus_client.metrics_core import Metric
-
-    from neuro.telemetry.schemas.status import Dns
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
@@ -30,21 +29,48 @@ REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 SITES_MAX: Final = 100
 """Number of sites with their own label. The rest are combined."""
-OTHER: Final = "(other)"
-_COUNTERS: Final = (
-    (REQUESTS, "site_requests", "Completed responses of the site"),
-    (BYTES, "site_body_bytes", "Response body bytes of the site"),
-    (
-        LOOKUPS,
-        "site_lookups",
-        "Responses of the site to requests that could have been served from the cache",
-    ),
-    (
-        HITS,
-        "site_hits",
-        "Responses of the site served from the cache without waiting for an origin",
-    ),
-)
+
+
+class _Site(TypedDict):
+    requests: Annotated[int, Counter("site_requests", "Completed responses of the site")]
+    bytes: Annotated[int, Counter("site_body_bytes", "Response body bytes of the site")]
+    lookups: Annotated[
+        int,
+        Counter(
+            "site_lookups",
+            "Responses of the site to requests that could have been served from the cache",
+        ),
+    ]
+    hits: Annotated[
+        int,
+        Counter(
+            "site_hits", "Responses of the site served from the cache without waiting for an origin"
+        ),
+    ]
+    responses: Annotated[
+        dict[str, int],
+        Counter(
+            "site_responses",
+            "Completed responses of the site by HTTP status class",
+            by="status_class",
+        ),
+    ]
+    duration: Annotated[
+        list[int],
+        Histogram(
+            "site_duration_seconds",
+            "Time from receiving the request headers to passing the last response byte to the "
+            "kernel, by site",
+            bounds_s=TIME_BOUNDS_S,
+        ),
+    ]
+    duration_sum_us: int
+
+
+class SiteStats(TypedDict):
+    """This node's requests, bytes, hits and response times, by the name of the site."""
+
+    sites: Annotated[dict[str, _Site], Nested(_Site, by="site")]
 
 
 class SiteCounts(NamedTuple):
@@ -70,100 +96,26 @@ class SiteCounts(NamedTuple):
             if self.data[row * size : (row + 1) * size] != before[row * size : (row + 1) * size]
         }
 
+    def stats(self) -> SiteStats:
+        """Return the counters of the active sites among the first `SITES_MAX`, and of the rest."""
+        named = {title: row for title, row in self.rows.items() if 0 < row <= SITES_MAX}
+        sites = {title: self.read(row) for title, row in named.items() if title in self.titles}
+        sites[OTHER] = add_counts(map(self.read, (0, *range(SITES_MAX + 1, len(self.rows)))))
+        return {"sites": {title: _name_counts(counts) for title, counts in sites.items()}}
+
 
 def add_counts(rows: Iterable[Counts]) -> Counts:
     """Sum rows of traffic counters element by element."""
     return tuple(map(sum, zip(_ROW.unpack(bytes(_ROW.size)), *rows, strict=True)))
 
 
-class SiteCollector(Collector):
-    """Prometheus collector for this node's requests, bytes, hits and response times per site."""
-
-    def __init__(self, read: Callable[[], SiteCounts]) -> None:
-        self._read = read
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield the per-site metrics from one snapshot of the engine's counters."""
-        found = self._read()
-        named = {title: row for title, row in found.rows.items() if 0 < row <= SITES_MAX}
-        sites = {title: found.read(row) for title, row in named.items() if title in found.titles}
-        others = (0, *range(SITES_MAX + 1, len(found.rows)))
-        sites[OTHER] = add_counts(map(found.read, others))
-        for at, name, text in _COUNTERS:
-            yield labeled_counter(
-                name, text, "site", ((site, row[at]) for site, row in sites.items())
-            )
-        responses = CounterMetricFamily(
-            "neurocache_site_responses",
-            "Completed responses of the site by HTTP status class",
-            labels=["site", "status_class"],
-        )
-        for site, row in sites.items():
-            for index in range(4):
-                responses.add_metric([site, f"{2 + index}xx"], row[STATUS_2XX + index])
-        yield responses
-        yield histogram(
-            "site_duration_seconds",
-            "Time from receiving the request headers to passing the last response byte "
-            "to the kernel, by site",
-            [
-                (
-                    (site,),
-                    TIME_BOUNDS_S,
-                    row[TIMES:],
-                    row[TIME_SUM_US] / 1e6,
-                )
-                for site, row in sites.items()
-            ],
-            labels=("site",),
-        )
-
-
-class ConfigLoadCollector(Collector):
-    """Prometheus collector for the work of loading configurations.
-
-    Args:
-        read: Returns the number of compiled sites and the number of parsed certificates.
-    """
-
-    def __init__(self, read: Callable[[], tuple[int, int]]) -> None:
-        self._read = read
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield both counters."""
-        sites, certificates = self._read()
-        yield counter(
-            "config_sites_compiled",
-            "Sites compiled at the start, or because a reload or revision has changed them",
-            sites,
-        )
-        yield counter(
-            "config_certificates_parsed",
-            "Server certificates parsed from files at the start, or because they were new",
-            certificates,
-        )
-
-
-class DnsCollector(Collector):
-    """Prometheus collector for the node's DNS server."""
-
-    def __init__(self, describe: Callable[[], Dns | None]) -> None:
-        self._describe = describe
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield the DNS metrics, or nothing if no zone is configured."""
-        if (dns := self._describe()) is None:
-            return
-        yield gauge(
-            "dns_listening", "1 if the node's name server is listening", dns["is_listening"]
-        )
-        text = "DNS queries: `udp`, `tcp` and `limited` (rate limited)"
-        yield labeled_counter("dns_queries", text, "kind", dns["queries"].items())
-        nodes = GaugeMetricFamily(
-            "neurocache_dns_nodes",
-            "Nodes of the DNS zone by state; `live` nodes are in DNS rotation",
-            labels=["state"],
-        )
-        for state, count in Counter(node["state"] for node in dns["nodes"]).items():
-            nodes.add_metric([state], count)
-        yield nodes
+def _name_counts(counts: Counts) -> _Site:
+    return {
+        "requests": counts[REQUESTS],
+        "bytes": counts[BYTES],
+        "lookups": counts[LOOKUPS],
+        "hits": counts[HITS],
+        "responses": {f"{2 + index}xx": counts[STATUS_2XX + index] for index in range(4)},
+        "duration": list(counts[TIMES:]),
+        "duration_sum_us": counts[TIME_SUM_US],
+    }

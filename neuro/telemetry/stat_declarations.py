@@ -1,57 +1,101 @@
 """Declare a statistic once for the admin API, its OpenAPI schema and Prometheus.
 
-A statistic is a field of a `TypedDict` that describes a JSON document:
+A statistic is a field of a `TypedDict`, which is called its schema:
 
     shed: Annotated[int, "Requests rejected with 503", Counter("requests_shed")]
+    queries: Annotated[dict[str, int], Counter("dns_queries", "DNS queries", by="kind")]
+    origins: Annotated[list[Origin], Nested(Origin, by="origin", key="url")]
 
 The field gives the JSON key and type, the optional string describes it in the OpenAPI schema, and
-the `Counter` or `Gauge` exports it as a metric. `export_stats` reads these declarations.
-Statistics that are not in any JSON document are listed in their collector instead.
+the declarations export it. A field that is None or absent has no series. A metric that is not in
+the admin API is declared in the same way, on a schema that no route returns.
+
+Label values must come from fixed lists or the configuration, never from clients.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cache
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast, get_type_hints
+from typing import Any, Final, Self, TypeVar, cast
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from prometheus_client.metrics_core import Metric
-
+Stats = tuple[type, Mapping[str, Any] | None]
+"""A schema and its current values. None exports nothing."""
+OTHER: Final = "(other)"
+"""Label value of the series that combines the sites or origins beyond a limit."""
 
 _Schema = TypeVar("_Schema")
 
 
+@dataclass(frozen=True, kw_only=True)
+class Declaration:
+    """An annotation that exports a field.
+
+    Attributes:
+        by: Name of a label. The value is then a mapping whose keys are the label's values. With a
+            tuple of names, the keys are tuples too.
+        read: Computes the value from the dictionary that has the field, in place of the field's.
+        label_value: See `series`.
+    """
+
+    by: str | tuple[str, ...] = ()
+    read: Callable[[Any], object] | None = None
+    label_value: str = ""
+
+    def series(self, label_value: str) -> Self:
+        """Export the field under one value of the label `by`. Other fields provide the others."""
+        return replace(self, label_value=label_value)
+
+
 @dataclass(frozen=True)
-class _Export:
-    """The Prometheus metric of one field.
+class Metric(Declaration):
+    """A Prometheus metric.
 
     Attributes:
         name: Metric name without the `neurocache_` prefix and a counter's `_total` suffix.
         help: Help text. Defaults to the description of the field.
-        key: Key of the value in the raw statistics. Defaults to the name of the field.
     """
 
-    family: ClassVar[type[CounterMetricFamily | GaugeMetricFamily]]
     name: str
     help: str = ""
+
+
+class Counter(Metric):
+    """A value that only increases."""
+
+
+class Gauge(Metric):
+    """A value that can increase and decrease."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Histogram(Metric):
+    """Counts of durations per bucket. For a field `NAME`, the field `NAME_sum_us` has their sum.
+
+    Attributes:
+        bounds_s: Upper bounds of all buckets except the last. By default, the bound of bucket `i`
+            is 2^i microseconds.
+    """
+
+    bounds_s: Sequence[float] = ()
+
+
+@dataclass(frozen=True)
+class Nested(Declaration):
+    """The metrics of another schema, which all get the label `by`.
+
+    Attributes:
+        schema: The type of the value or, with `by`, of each of its items.
+        key: If the value is a list, the field of each item that has the label's value.
+    """
+
+    schema: type
     key: str = ""
 
 
-class Counter(_Export):
-    """An annotation that exports a field as a Prometheus counter."""
-
-    family = CounterMetricFamily
-
-
-class Gauge(_Export):
-    """An annotation that exports a field as a Prometheus gauge."""
-
-    family = GaugeMetricFamily
+def encode_state(current: str, states: Iterable[str]) -> dict[str, bool]:
+    """Return the series of a gauge that is 1 for the current state and 0 for the others."""
+    return {state: state == current for state in states}
 
 
 def copy_stats(schema: type[_Schema], stats: Mapping[str, object]) -> _Schema:
@@ -69,47 +113,9 @@ def read_counter(stats: Mapping[str, object], key: str) -> int:
     return cast("int", stats[key])
 
 
-def export_stats(schema: type, stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Yield an unlabeled metric for each exported field of `schema` whose value is not None."""
-    for export in _read_exports(schema).values():
-        if (value := stats[export.key]) is not None:
-            yield export.family(f"neurocache_{export.name}", export.help, value=float(value))
-
-
-def export_labeled_stats(
-    schema: type, label: str, rows: Mapping[str, Mapping[str, Any]]
-) -> Iterator[Metric]:
-    """Yield a metric for each exported field of `schema`, with one series per row.
-
-    Args:
-        schema: The `TypedDict` that describes one row.
-        label: Name of the label that distinguishes the rows.
-        rows: Raw statistics by label value. A value of None produces no series.
-    """
-    for export in _read_exports(schema).values():
-        family = export.family(f"neurocache_{export.name}", export.help, labels=[label])
-        for label_value, stats in rows.items():
-            if (value := stats[export.key]) is not None:
-                family.add_metric([label_value], value)
-        yield family
-
-
 def _add(first: Any, second: Any) -> Any:
     if isinstance(first, dict):
         return {name: _add(first.get(name, 0), second.get(name, 0)) for name in first | second}
     if isinstance(first, list):
         return [one + other for one, other in zip(first, second, strict=True)]
     return first if isinstance(first, str) else first + second
-
-
-@cache
-def _read_exports(schema: type) -> dict[str, _Export]:
-    """Return the metric annotations of `schema` by field name, with their defaults filled in."""
-    exports = {}
-    for field, hint in get_type_hints(schema, include_extras=True).items():
-        metadata = getattr(hint, "__metadata__", ())
-        description = next((item for item in metadata if isinstance(item, str)), "")
-        for item in metadata:
-            if isinstance(item, _Export):
-                exports[field] = replace(item, help=item.help or description, key=item.key or field)
-    return exports

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from neuro.telemetry.schemas.status import Status
+    from neuro.server.reports.schemas import Status
 
 NODES_MAX: Final = 9
 """Maximum cluster size. More voters add no benefit, and more processes only overload the host."""

@@ -27,7 +27,7 @@ from neuro.testbed.port_reservation import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.telemetry.schemas.status import Status
+    from neuro.server.reports.schemas import Status
     from neuro.testbed.cluster_state import ClusterLocation
 
 NODE_COUNT: Final = 3

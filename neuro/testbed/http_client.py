@@ -15,7 +15,7 @@ from neuro.testbed.demo.origin import STATS_PATH
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.telemetry.schemas.status import Status
+    from neuro.server.reports.schemas import Status
 
 HOST: Final = "127.0.0.1"
 TIMEOUT_S: Final = 10.0

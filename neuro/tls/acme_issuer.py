@@ -40,10 +40,10 @@ if TYPE_CHECKING:
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.config.sections.acme_dns import AcmeDnsConfig
     from neuro.config.sections.https import HttpsConfig
-    from neuro.telemetry.schemas.status import AcmeOrder
     from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
     from neuro.tls.acme_client import AcmeClient
     from neuro.tls.pem import ServerCertificate
+    from neuro.tls.status import AcmeOrder
 
 LOCK_TTL_S: Final = 600
 """TTL of the issuance lock, longer than any order. It is released when the order ends, or when the

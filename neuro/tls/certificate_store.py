@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from neuro.config.file_snapshot import BundledFiles
     from neuro.config.sections.https import HttpsConfig, Source
     from neuro.engine.settings import TlsEngine
-    from neuro.telemetry.schemas.status import Certificate as CertificateDocument
-    from neuro.telemetry.schemas.status import ServedCertificates
     from neuro.tls.pem import ServerCertificate
+    from neuro.tls.status import Certificate as CertificateDocument
+    from neuro.tls.status import ServedCertificates
 
 POLL_S: Final = 10.0
 LOCAL_DAYS_MIN: Final = internal_ca.DAYS / 3

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
-    from neuro.telemetry.schemas.status import Https
     from neuro.tls.acme_issuer import AcmeIssuer
+    from neuro.tls.status import Https
 
 CLUSTER_WAIT_S: Final = 5.0
 """Startup wait for the cluster's certificates. Enough for a joining node; bootstrapping a cluster

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
@@ -66,6 +67,7 @@ def test_a_light_command_loads_nothing_heavy(args: list[str], needed: set[str]) 
     assert loaded[0] == "modules"
     assert "neuro.cli.main" in loaded
     assert not (set(HEAVY) - needed) & set(loaded)
+    assert not [name for name in loaded if re.fullmatch(r"neuro\.\w+\.status", name)]
 
 
 def test_the_check_would_see_a_heavy_module() -> None:

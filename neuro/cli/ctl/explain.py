@@ -13,7 +13,7 @@ from neuro.cli.output_formats import escape, print_json
 from neuro.cli.typer_extensions import App
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.explain import (
+    from neuro.explain.status import (
         CacheEvent,
         Decision,
         EvictionState,

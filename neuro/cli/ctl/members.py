@@ -25,7 +25,7 @@ from neuro.util.units import parse_address
 if TYPE_CHECKING:
     from neuro.kvstore.client.blocking import BlockingClient
     from neuro.kvstore.client_protocol.member_status import MemberStatus
-    from neuro.telemetry.schemas.status import Status
+    from neuro.server.reports.schemas import Status
 
 MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")
 POLL_S: Final = 0.5

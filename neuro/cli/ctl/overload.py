@@ -10,7 +10,7 @@ from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.overload import OriginOverload
+    from neuro.overload.status import OriginOverload
 
 _DAY_S: Final = 86_400
 

@@ -15,14 +15,8 @@ from neuro.cli.typer_extensions import App
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.prediction import (
-        LearningCpu,
-        Next,
-        Outcomes,
-        Prediction,
-        Successor,
-        Training,
-    )
+    from neuro.learning.status.prediction import Next, Outcomes, Prediction, Successor, Training
+    from neuro.telemetry.schemas.node_stats import LearningCpu
 
 _COLUMNS: Final = ("share", "state", "url")
 _Kind = Literal["refresh", "next", "subresources", "sequences", "purged"]

@@ -30,7 +30,7 @@ from neuro.errors import AdminError
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.prediction import KnownModel
+    from neuro.learning.status.prediction import KnownModel
 
 _COLUMNS: Final = (
     "model",

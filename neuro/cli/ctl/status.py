@@ -16,8 +16,8 @@ from neuro.util.units import Address, format_age, format_size_rounded, parse_add
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
     from neuro.kvstore.client.blocking import BlockingClient
+    from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.member_health import MemberHealth
-    from neuro.telemetry.schemas.status import Status
 
 MEMBER_STATUS: Final = (
     "endpoint", "node", "role", "term", "leader", "commit_index", "applied_index", "revision",

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from neuro.cli.admin_client import AdminClient
-    from neuro.telemetry.schemas.prediction import Pattern
+    from neuro.learning.status.prediction import Pattern
 
 _HINTS: Final = {
     "too_little": "pass more access logs, or wait until the node has recorded more sessions",

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.tuning import (
+    from neuro.learning.status.tuning import (
         Knob,
         Learning,
         LearningCurvePoint,

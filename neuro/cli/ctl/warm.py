@@ -19,7 +19,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminRejected
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.cache import WarmResult
+    from neuro.learning.status.prediction import WarmResult
 
 _FETCH_TIMEOUT_MS: Final = 60_000
 """How long a node may take for one URL, which is added to `--timeout`."""

@@ -35,9 +35,9 @@ from neuro.util.units import format_age, format_size_rounded
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from neuro.advice.status import SiteAdvice
     from neuro.config import Config
-    from neuro.telemetry.schemas.advice import SiteAdvice
-    from neuro.telemetry.schemas.status import Status
+    from neuro.server.reports.schemas import Status
 
 Level = Literal["info", "ok", "warn", "fail"]
 

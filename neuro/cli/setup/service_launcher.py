@@ -31,8 +31,9 @@ from neuro.util.config_paths import SYSTEM_FILE
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.kv_stats import Store
-    from neuro.telemetry.schemas.status import AcmeOrder, Status
+    from neuro.tls.status import AcmeOrder
 
 UNIT: Final = "neurocache.service"
 USER: Final = "neurocache"

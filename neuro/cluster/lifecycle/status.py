@@ -185,8 +185,8 @@ class StoreStatus:
         disk = self._driver.status().disk
         return {
             **self.describe(),
-            "sync_us_sum": disk.sync_us_sum,
-            "sync_us_counts": disk.sync_us_counts,
+            "sync_duration_sum_us": disk.sync_us_sum,
+            "sync_duration": disk.sync_us_counts,
         }
 
     def _describe_members(self, status: ReplicaStatus) -> list[Member]:

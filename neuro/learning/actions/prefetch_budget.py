@@ -21,7 +21,7 @@ from dataclasses import asdict, dataclass
 from math import exp, log
 from typing import Final, Literal, Protocol, get_args
 
-from neuro.telemetry.schemas.prediction import Outcomes as OutcomesDocument
+from neuro.learning.status.prediction import Outcomes as OutcomesDocument
 from neuro.telemetry.stat_declarations import copy_stats
 
 Reason = Literal["refresh", "prefetch"]

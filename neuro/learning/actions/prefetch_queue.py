@@ -21,7 +21,7 @@ from neuro.learning.stale.change_history import url_pattern
 from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.prediction import FetchQueue
+    from neuro.learning.status.prediction import FetchQueue
 
 WAITING_MAX: Final = 1_024
 """Queue capacity. Beyond it, the lowest-priority entry is dropped."""

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from neuro.learning.actions.prefetch_budget import Ledger, PrefetchRecord
     from neuro.learning.actions.refresh_ahead import DueRefresh
     from neuro.learning.ppo.learner import Learner
-    from neuro.telemetry.schemas.prediction import Prediction
+    from neuro.learning.status.prediction import Prediction
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")

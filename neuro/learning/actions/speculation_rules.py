@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.candidates.page_reader import Links
     from neuro.learning.predictor import Predictor
+    from neuro.learning.status.prediction import SpeculationHints
     from neuro.native import NextPages, Slab, Url
-    from neuro.telemetry.schemas.prediction import SpeculationHints
     from neuro.util.clock import Clock
 
 TOPIC: Final = "speculation-rules"

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from neuro.explain.query_parser import ExplainQuery
     from neuro.explain.request_dry_run import Explainer
     from neuro.learning.actions.fetcher import PrefetchFetcher
-    from neuro.telemetry.schemas.cache import WarmResult
+    from neuro.learning.status.prediction import WarmResult
 
 TIMEOUT_S: Final = 60
 _RETRY_S: Final = 0.25

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.secrets.local_store import SecretStore
-    from neuro.telemetry.schemas.prediction import Forgotten
+    from neuro.learning.status.prediction import Forgotten
 
 _log = logging.getLogger("neuro.server")
 

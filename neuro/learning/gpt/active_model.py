@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from neuro.learning.gpt.model_store import ModelStore
+    from neuro.learning.status.prediction import LoadedModel
     from neuro.native import NextPages
-    from neuro.telemetry.schemas.prediction import LoadedModel
 
 _log = logging.getLogger("neuro.learning")
 

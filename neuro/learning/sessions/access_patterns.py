@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.engine.cpu_budget import CpuBudget
-    from neuro.telemetry.schemas.prediction import PatternSampling
+    from neuro.learning.status.prediction import PatternSampling
     from neuro.util.clock import Clock
 
 PUBLISH_INTERVAL_S: Final = 30.0

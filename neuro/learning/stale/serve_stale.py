@@ -53,10 +53,10 @@ if TYPE_CHECKING:
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
     from neuro.learning.ppo.agent import OnlineAgent
+    from neuro.learning.status.tuning import Stale
     from neuro.native import Object, Slab
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
-    from neuro.telemetry.schemas.tuning import Stale
     from neuro.util.clock import Clock
 
 SAMPLED_MAX: Final = 32

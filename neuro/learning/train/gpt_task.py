@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
     from neuro.learning.counts.erasure import Erasure
     from neuro.learning.predictor import Predictor
+    from neuro.learning.status.prediction import TrainingState
     from neuro.learning.train.model_sync import ModelSync
     from neuro.learning.train.service import TrainingService
-    from neuro.telemetry.schemas.prediction import TrainingState
 
 _log = logging.getLogger("neuro.learning")
 

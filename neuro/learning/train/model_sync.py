@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
     from neuro.learning.pipeline import Pipeline
+    from neuro.learning.status.prediction import ActiveModel, ModelList
+    from neuro.learning.status.prediction import KnownModel as KnownModelDocument
     from neuro.peers.service import PeerService
-    from neuro.telemetry.schemas.prediction import ActiveModel, ModelList
-    from neuro.telemetry.schemas.prediction import KnownModel as KnownModelDocument
 
 _log = logging.getLogger("neuro.server")
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from neuro.telemetry.schemas.prediction import Training, TrainingState
+    from neuro.learning.status.prediction import Training, TrainingState
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.learning")

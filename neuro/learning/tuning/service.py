@@ -14,7 +14,7 @@ from neuro.engine.settings import PrefetchParameters
 from neuro.learning.eviction.service import EvictionService
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.learning.tuning.core.origin_slowdown_cost import LatencyHistograms
-from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
+from neuro.telemetry.schemas.counters import HIT_OUTCOMES, LOOKUP_OUTCOMES
 from neuro.util.tasks import Changes, Watcher, keep_running
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from neuro.learning.pipeline import Pipeline
     from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.stale.serve_stale import StaleRegistry
+    from neuro.learning.status.tuning import Policy
     from neuro.telemetry.schemas.counters import EdgeStats
-    from neuro.telemetry.schemas.tuning import Policy
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.learning")

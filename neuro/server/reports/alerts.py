@@ -14,11 +14,14 @@ from neuro.util.units import format_age
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from neuro.dns.status import Dns
+    from neuro.overload.status import OriginOverload
+    from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.kv_stats import Store
     from neuro.telemetry.schemas.member_health import MemberHealth
     from neuro.telemetry.schemas.node_stats import Origin
-    from neuro.telemetry.schemas.overload import OriginOverload
-    from neuro.telemetry.schemas.status import Alert, Dns, Https, Status
+    from neuro.telemetry.schemas.status import Alert
+    from neuro.tls.status import Https
 
 ERRORS_SHARE_MAX: Final = 0.01
 """Share of recent responses that may be 5xx. Occasional origin errors below this are normal."""

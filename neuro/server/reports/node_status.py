@@ -8,20 +8,19 @@ from typing import TYPE_CHECKING
 import neuro
 from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
 from neuro.server.reports.alerts import evaluate_alerts
-from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES
 from neuro.telemetry.schemas import SCHEMA_VERSION
+from neuro.telemetry.schemas.counters import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES
 from neuro.telemetry.schemas.node_stats import EdgeCounters, SizeClass, SlabCounters
 from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.server.reports.origin_health import OriginHealth
+    from neuro.server.reports.schemas import LiveEvent, Status
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.schemas.cache import SlabPages
     from neuro.telemetry.schemas.counters import EngineStats, OriginStats, SlabStats
     from neuro.telemetry.schemas.node_stats import Cache, Origin
-    from neuro.telemetry.schemas.stats import LiveEvent
-    from neuro.telemetry.schemas.status import Status
 
 ALERT_WINDOW_MINUTES = 3
 """Minutes of history that alert rules evaluate."""

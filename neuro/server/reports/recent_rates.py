@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
 from neuro.telemetry.request_history_store import RATE_COLUMNS
 from neuro.telemetry.schemas import SCHEMA_VERSION
+from neuro.telemetry.schemas.counters import HIT_OUTCOMES, LOOKUP_OUTCOMES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -38,15 +38,18 @@ class RateCounters(NamedTuple):
     durations: tuple[int, ...]
 
 
-def read_counters(engine: EdgeStats, origins: Mapping[str, OriginStats]) -> RateCounters:
-    """Extract the history's counters from the engine's and the origins' statistics."""
+def read_counters(engine: EdgeStats, origins: Mapping[str, OriginStats], shed: int) -> RateCounters:
+    """Extract the history's counters from the engine's and the origins' statistics.
+
+    The `shed` responses of overload protection do not count as errors.
+    """
     outcomes = engine["outcomes"]
     return RateCounters(
         (
             engine["requests"],
             sum(outcomes[name] for name in LOOKUP_OUTCOMES),
             sum(outcomes[name] for name in HIT_OUTCOMES),
-            engine["status_class"][5] - engine["overload_shed"],
+            engine["status_class"][5] - shed,
             engine["bytes_sent"],
             sum(stats["requests"] for stats in origins.values()),
             sum(stats["bytes_received"] for stats in origins.values()),

@@ -15,7 +15,7 @@ from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.server.reports.origin_health import OriginHealth
 from neuro.server.reports.recent_rates import RateHistory, read_counters
-from neuro.telemetry.metrics import HIT_OUTCOMES, OUTCOMES
+from neuro.telemetry.schemas.counters import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
 from neuro.util.tasks import keep_running, sleep_until_tick
 
@@ -81,7 +81,7 @@ class StatsSampler:
         try:
             while True:
                 origins = edge.upstream_stats()
-                counters = read_counters(edge.stats(), origins)
+                counters = read_counters(edge.stats(), origins, edge.count_shed())
                 self.history.add(loop.time(), self._clock.wall_ms() / _MS_PER_S, counters)
                 self.traffic.tick(loop.time())
                 self.health.sample(origins)

@@ -1,5 +1,7 @@
 """Types of status data and admin API responses, shared by their producers, the API and the CLI.
 
+A feature keeps its own types in its `status` module, which follows the same conventions.
+
 The OpenAPI document, the API reference and the dashboard's TypeScript types are generated from
 these classes, so their names and docstrings are visible to users. A string in `Annotated` describes
 a field. Run `python build/admin_api.py` after a change. `TypedDict` comes from `typing_extensions`,

@@ -1,8 +1,8 @@
-"""Schemas for searching cached objects, inspecting slab pages and purging."""
+"""Schemas for searching cached objects and inspecting slab pages."""
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from typing_extensions import TypedDict
 
@@ -62,38 +62,3 @@ class SlabPages(TypedDict):
         "and for page 0, the superblock); the slots in use (live, filling or still being "
         "read); and 1 while the page is moving to another size class",
     ]
-
-
-class PurgeNodes(TypedDict):
-    """Progress of a purge in the cluster, as lists of node IDs."""
-
-    applied: list[int]
-    pending: list[int]
-    down: list[int]
-
-
-class PurgeReport(TypedDict):
-    """The result of a purge or of its dry run."""
-
-    sequence: Annotated[
-        int | None, "Sequence number in the cluster, or on a node that has never had a peer"
-    ]
-    nodes: Annotated[PurgeNodes | None, "Null on a node without a cluster"]
-    soft: bool
-    dry_run: bool
-    objects: Annotated[
-        int | None,
-        "Matching objects on this node, counting each variant; null if counting takes "
-        "longer than 0.1 s",
-    ]
-    bytes: Annotated[int | None, "Size of these objects; null if `objects` is null"]
-    sample: Annotated[list[str], "Some of the matching URLs"]
-
-
-class WarmResult(TypedDict):
-    """The result of warming one URL."""
-
-    result: Annotated[
-        Literal["fetched", "fresh", "uncacheable", "failed"], "`fresh`: it was in the cache already"
-    ]
-    reason: Annotated[str, "Why the URL is uncacheable or has failed; otherwise empty"]

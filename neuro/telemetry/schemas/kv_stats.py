@@ -11,7 +11,16 @@ from typing import Annotated, Literal
 from typing_extensions import TypedDict
 
 from neuro.kvstore.client_protocol.member_status import Alarm
-from neuro.telemetry.stat_declarations import Counter, Gauge
+from neuro.telemetry.stat_declarations import (
+    Counter,
+    Gauge,
+    Histogram,
+    Nested,
+    encode_state,
+)
+
+ROLES = ("follower", "pre_candidate", "candidate", "leader")
+ALARMS = ("nospace", "corrupt")
 
 
 class Member(TypedDict):
@@ -96,6 +105,9 @@ class StoreQueues(TypedDict):
     ]
 
 
+_TRANSFERS = Counter("store_snapshot_transfers", "Snapshots sent to peers", by="result")
+
+
 class StoreCounts(TypedDict):
     """KV store counters since the node started."""
 
@@ -118,8 +130,8 @@ class StoreCounts(TypedDict):
     channels_refused: Annotated[
         int, Counter("store_channels_rejected", "Raft connections from peers that were rejected")
     ]
-    snapshots_delivered: int
-    snapshots_failed: int
+    snapshots_delivered: Annotated[int, _TRANSFERS.series("delivered")]
+    snapshots_failed: Annotated[int, _TRANSFERS.series("failed")]
 
 
 class TermChange(TypedDict):
@@ -130,6 +142,17 @@ class TermChange(TypedDict):
     leader: Annotated[int, "Node ID; 0 if there was no leader"]
 
 
+def _encode_alarms(store: Store) -> dict[tuple[int, str], bool]:
+    """Return every alarm of every member, so that inactive alarms are reported as 0."""
+    raised = {(alarm["node"], alarm["kind"]) for alarm in store["alarms"]}
+    possible = ((member["node"], kind) for member in store["members"] for kind in ALARMS)
+    return {alarm: alarm in raised for alarm in possible}
+
+
+def _list_peers(store: Store) -> list[Member]:
+    return [member for member in store["members"] if member["node"] != store["node"]]
+
+
 class Store(TypedDict):
     """The state of this node's member of the KV store."""
 
@@ -137,11 +160,26 @@ class Store(TypedDict):
     node: int
     incarnation: int
     ready: Annotated[bool, Gauge("store_ready", "1 if this member is serving KV clients")]
-    reasons: list[str]
+    reasons: Annotated[
+        list[str],
+        Gauge(
+            "store_ended",
+            "1 if the Raft member has failed and the node needs a restart",
+            read=lambda store: "store_ended" in store["reasons"],
+        ),
+    ]
     version: Annotated[
         int, "Protocol version that the cluster uses; rises once all members support a newer one"
     ]
-    role: str
+    role: Annotated[
+        str,
+        Gauge(
+            "store_role",
+            "1 for the current Raft role of this member, 0 for the other roles",
+            by="role",
+            read=lambda store: encode_state(store["role"], ROLES),
+        ),
+    ]
     votes: Annotated[bool, Gauge("store_votes", "1 if this member may vote in elections")]
     term: Annotated[int, Gauge("store_term", "Current Raft term")]
     leader: Annotated[
@@ -166,17 +204,28 @@ class Store(TypedDict):
     ]
     leases: Annotated[int, Gauge("store_leases", "Active leases in the KV store")]
     sessions: Annotated[int, Gauge("store_sessions", "Client sessions of the KV store")]
-    alarms: list[Alarm]
-    snapshot: StoreSnapshot
-    disk: StoreDisk
-    queues: StoreQueues
-    counts: StoreCounts
+    alarms: Annotated[
+        list[Alarm],
+        Gauge(
+            "store_alarm",
+            "1 while the member has this alarm",
+            by=("peer", "kind"),
+            read=_encode_alarms,
+        ),
+    ]
+    snapshot: Annotated[StoreSnapshot, Nested(StoreSnapshot)]
+    disk: Annotated[StoreDisk, Nested(StoreDisk)]
+    queues: Annotated[StoreQueues, Nested(StoreQueues)]
+    counts: Annotated[StoreCounts, Nested(StoreCounts)]
     terms: Annotated[list[TermChange], "Up to 100 leader changes seen by this member"]
-    members: list[Member]
+    members: Annotated[list[Member], Nested(Member, by="peer", key="node", read=_list_peers)]
 
 
 class StoreStats(Store):
     """The state of a member, with the fsync histogram that only the metrics show."""
 
-    sync_us_sum: int
-    sync_us_counts: tuple[int, ...]
+    sync_duration_sum_us: int
+    sync_duration: Annotated[
+        tuple[int, ...],
+        Histogram("store_sync_duration_seconds", "Duration of an fsync of the write-ahead log"),
+    ]

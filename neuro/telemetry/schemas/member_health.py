@@ -9,7 +9,11 @@ from typing import Annotated, Final, Literal, get_args
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.stat_declarations import Gauge
+from neuro.telemetry.stat_declarations import (
+    Gauge,
+    Nested,
+    encode_state,
+)
 
 MemberRole = Literal["leader", "voter", "learner", "node"]
 MemberState = Literal["up", "down", "draining", "lagging", "no_origin", "unknown"]
@@ -27,13 +31,27 @@ class MemberHealth(TypedDict):
         "drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it "
         "reaches no origin, or not one that another member reaches. `unknown`: the responding "
         "node has no current information",
+        Gauge(
+            "member_state",
+            f"1 for the current state of the member, 0 for the others: {', '.join(STATES)}",
+            by="state",
+            read=lambda member: encode_state(member["state"], STATES),
+        ),
     ]
     reasons: Annotated[
         list[str],
         "Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind`",
     ]
     unreachable_origins: Annotated[list[str], "The origins that cause `no_origin`, at most 32"]
-    region: str | None
+    region: Annotated[
+        str | None,
+        Gauge(
+            "member_info",
+            "Always 1; the labels describe the member",
+            by=("region", "version"),
+            read=lambda member: {(member["region"] or "", member["version"] or ""): 1},
+        ),
+    ]
     version: Annotated[str | None, "Null for a build that does not report it"]
     dns: Annotated[str | None, "Its state in the DNS zone; null if it is not in a zone"]
     last_seen_s: Annotated[
@@ -41,3 +59,9 @@ class MemberHealth(TypedDict):
         "Time since its last lease renewal or Raft message; null if none was observed",
         Gauge("member_last_seen_seconds", "Time since the last sign of life of the member"),
     ]
+
+
+class MemberStats(TypedDict):
+    """The health of all members, as seen by this node."""
+
+    members: Annotated[list[MemberHealth], Nested(MemberHealth, by="member", key="node")]

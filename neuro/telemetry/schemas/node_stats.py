@@ -1,4 +1,4 @@
-"""Statistics of the edge engine, the cache and the origins in `GET /api/v1/status`.
+"""Statistics of the edge engine, its CPU budget, the cache and the origins in the admin API.
 
 The JSON fields, their OpenAPI schema and their Prometheus metrics are derived from these classes;
 see `neuro.telemetry.stat_declarations`. Class docstrings appear in the admin API reference.
@@ -10,7 +10,6 @@ from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.schemas.tuning import EvictionPolicy
 from neuro.telemetry.stat_declarations import Counter, Gauge
 
 RecentHealth = Literal["ok", "degraded", "failing", "idle"]
@@ -74,11 +73,7 @@ class Cache(TypedDict):
     """Cache contents and hit ratio."""
 
     objects: int
-    bytes: Annotated[
-        int,
-        "Body bytes of the cached objects",
-        Gauge("cache_bytes", "Body bytes of cached objects", key="body_bytes_live"),
-    ]
+    bytes: Annotated[int, "Body bytes of the cached objects"]
     evictions: Annotated[int, "Objects evicted to free space"]
     hits: Annotated[int, "Lookups served from the cache without waiting for an origin"]
     lookups: Annotated[
@@ -164,13 +159,6 @@ class Capacity(TypedDict):
     warnings: list[Warning]
 
 
-class Slab(SlabCounters, Capacity):
-    """The cache storage: a file that is partly or completely held in memory."""
-
-    eviction: EvictionPolicy
-    size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
-
-
 class Origin(TypedDict):
     """State and counters of one origin."""
 
@@ -187,9 +175,36 @@ class Origin(TypedDict):
         "none: `down` (health checks), `open` or `half-open` (circuit breaker)",
     ]
     weight: int
-    requests: Annotated[int, Counter("origin_requests", "Requests sent to the origin")]
+    requests: int
     errors: Annotated[int, "Connection errors"]
     errors_5xx: int
     connections_open: int
     connections_idle: int
     first_byte_mean_s: float | None
+
+
+class LearningCpu(TypedDict):
+    """The CPU budget that all learning on a node shares."""
+
+    cores: Annotated[
+        float,
+        "Size of the budget",
+        Gauge("learning_cpu_budget_cores", "CPU time per second that learning may use"),
+    ]
+    spent_s: Annotated[
+        float,
+        "CPU time used since the node started",
+        Counter("learning_cpu_seconds", "CPU time that learning has used"),
+    ]
+    is_scarce: Annotated[
+        bool,
+        "Whether the hand rule replaces GPT-2 on the busiest sites",
+        Gauge("learning_cpu_scarce", "1 while that budget makes the hand rule replace GPT-2"),
+    ]
+    sampled: Annotated[
+        float,
+        "Share of the clients of those sites that is processed, 0 to 1",
+        Gauge(
+            "learning_sampled_ratio", "Share of the clients that the budget lets learning process"
+        ),
+    ]

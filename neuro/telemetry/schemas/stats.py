@@ -1,4 +1,4 @@
-"""Schemas for readiness, the dashboard's live stream, traffic statistics and configuration."""
+"""Schemas for readiness, the rate history, traffic statistics and configuration."""
 
 from __future__ import annotations
 
@@ -6,11 +6,7 @@ from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.schemas.overload import Overload
-from neuro.telemetry.schemas.prediction import Prediction
 from neuro.telemetry.schemas.request_history import HistoryGap
-from neuro.telemetry.schemas.status import Alert, Status
-from neuro.telemetry.schemas.tuning import Policy
 
 Point = tuple[float, ...]
 
@@ -38,20 +34,6 @@ class History(TypedDict):
     schema_version: int
     columns: list[str]
     tiers: list[Tier]
-
-
-class LiveEvent(TypedDict):
-    """The event that the dashboard receives every second."""
-
-    now: Annotated[float, "Unix time"]
-    points: Annotated[list[Point | None], "The newest point of each tier of the history"]
-    alerts: list[Alert]
-    status: Status
-    objects_from_peers: Annotated[int, "Objects received from other nodes since the node started"]
-    is_demo: Annotated[bool, "Whether the node belongs to `neurocache test start --demo`"]
-    prediction: Prediction
-    overload: NotRequired[Overload]
-    policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]
 
 
 class Ranked(TypedDict):

@@ -1,15 +1,20 @@
-"""Schema of `GET /api/v1/status`, which reports the current state of one node."""
+"""Sections of `GET /api/v1/status` that belong to no feature, and their metrics."""
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NotRequired
+import time
+from datetime import datetime
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.schemas.kv_stats import Store
-from neuro.telemetry.schemas.member_health import MemberHealth
-from neuro.telemetry.schemas.node_stats import Cache, Edge, Origin, Slab
-from neuro.telemetry.schemas.prediction import PatternStats
+from neuro.telemetry.stat_declarations import (
+    Counter,
+    Gauge,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
 
 
 class Expiry(TypedDict):
@@ -20,16 +25,6 @@ class Expiry(TypedDict):
     expiring_soon: Annotated[bool, "Whether the certificate should be replaced now"]
 
 
-_Source = TypedDict("_Source", {"from": str})
-
-
-class Certificate(_Source, Expiry):
-    """A certificate served to clients. `from` is its file or its issuing CA."""
-
-    names: list[str]
-    remarks: list[str]
-
-
 class CertificateFile(Expiry):
     """A certificate used between nodes or for etcd."""
 
@@ -37,30 +32,49 @@ class CertificateFile(Expiry):
     fix: Annotated[str, "Command that replaces it, if there is one"]
 
 
-class AcmeOrder(TypedDict):
-    """The state of the ACME certificate for one host name."""
+def declare_expiry_gauges(
+    prefix: str, subject: str, label: str, get_label_value: Callable[[Any], str]
+) -> tuple[Gauge, Gauge]:
+    """Return the time-to-expiry and expiring-soon gauges for a list named `certificates`.
 
-    name: str
-    has_certificate: bool
-    failures: int
-    reason: Annotated[str | None, "Why the last attempt failed"]
-    next_try_at: str | None
+    If certificates have the same label value, the most urgent one counts.
+    """
+
+    def read_seconds(stats: Mapping[str, list[Expiry]]) -> dict[str, float]:
+        left_s: dict[str, float] = {}
+        for each in stats["certificates"]:
+            seconds = datetime.fromisoformat(each["expires_at"]).timestamp() - time.time()
+            name = get_label_value(each)
+            left_s[name] = min(seconds, left_s.get(name, seconds))
+        return left_s
+
+    def read_is_soon(stats: Mapping[str, list[Expiry]]) -> dict[str, bool]:
+        soon = {get_label_value(each) for each in stats["certificates"] if each["expiring_soon"]}
+        return {name: name in soon for name in map(get_label_value, stats["certificates"])}
+
+    seconds_help = f"Time until {subject} expires; negative once it has expired"
+    soon_help = (
+        f"1 if {subject} is overdue for replacement: it expires within 14 days or 1/6 of "
+        "its validity period, whichever is shorter"
+    )
+    return (
+        Gauge(f"{prefix}_expires_in_seconds", seconds_help, by=label, read=read_seconds),
+        Gauge(f"{prefix}_expiring_soon", soon_help, by=label, read=read_is_soon),
+    )
 
 
-class ServedCertificates(TypedDict):
-    """The fields of `Https` that the certificate store reports."""
+_EXPIRES_IN, _EXPIRING_SOON = declare_expiry_gauges(
+    "certificate_file",
+    "the cluster, etcd or CA certificate in this file",
+    "file",
+    lambda each: each["file"],
+)
 
-    source: str
-    certificates: list[Certificate]
-    error: str | None
-    http3_error: Annotated[str | None, "Why the UDP port cannot be opened"]
 
+class CertificateFiles(TypedDict):
+    """The certificates that are used within the cluster."""
 
-class Https(ServedCertificates):
-    """The certificates served to clients, and their source."""
-
-    acme: Annotated[list[AcmeOrder] | None, "Null if ACME is not used"]
-    public_url_error: Annotated[str | None, "Why peers do not redirect to `sharing.public_url`"]
+    certificates: Annotated[list[CertificateFile], _EXPIRES_IN, _EXPIRING_SOON]
 
 
 class Admin(TypedDict):
@@ -75,40 +89,6 @@ class Failures(TypedDict):
     count: Annotated[int, "Since the node started"]
     last: Annotated[str, "Type of the last exception; the log has the details"]
     last_ago_s: float
-
-
-class RevisionStatus(TypedDict):
-    """The revision of the cluster configuration that this node runs."""
-
-    revision: Annotated[int, "0 if the node has not applied a revision yet"]
-    is_canary: Annotated[bool, "Whether the node is running a new revision as the canary"]
-    error: Annotated[str | None, "Why the node cannot apply the active revision"]
-    file_error: Annotated[str | None, "Why the node's changed file has not become a revision"]
-
-
-class ZoneNode(TypedDict):
-    """A node in the DNS zone."""
-
-    node: int
-    name: str
-    addresses: list[str]
-    region: str | None
-    is_server: Annotated[bool, "Whether it is listed as a name server of the zone"]
-    state: Annotated[
-        str,
-        "`live`, `silent` (its lease expired), `unready`, or `unreached` (other nodes "
-        "cannot connect to it)",
-    ]
-
-
-class Dns(TypedDict):
-    """The DNS zone and this node's name server."""
-
-    zone: str
-    is_listening: bool
-    error: str | None
-    nodes: list[ZoneNode]
-    queries: Annotated[dict[str, int], "Query counts: `udp`, `tcp` and `limited` (rate limited)"]
 
 
 class Alert(TypedDict):
@@ -126,45 +106,52 @@ class ControlPlane(TypedDict):
     kind: Literal["raft", "etcd"]
     endpoint: NotRequired[str]
     error: NotRequired[str]
-    following: NotRequired[bool]
-    writable: NotRequired[bool]
-    revision: NotRequired[int]
-    log_bytes: NotRequired[int]
-    requests: NotRequired[int]
-    failures: NotRequired[int]
-    restores: NotRequired[int]
-    states_stored: NotRequired[int]
-
-
-class LiveNode(TypedDict):
-    """A node that serves cached objects to its peers."""
-
-    node: int
-    content_address: str
-    load: Annotated[int, "In thousandths"]
-
-
-class Shared(TypedDict):
-    """The state of the shared cache: live nodes, object directory and purges."""
-
-    control_plane: ControlPlane
-    epoch: int
-    nodes: list[LiveNode]
-    entries: Annotated[
-        int, "Entries in the object directory, for all nodes: large, popular and uploaded objects"
+    following: NotRequired[
+        Annotated[
+            bool, Gauge("etcd_following", "1 while the node's etcd watch is receiving updates")
+        ]
     ]
-    entry_bytes: Annotated[int, "Memory used by the object directory"]
-    purge_position: Annotated[int, "Sequence number of the last replicated purge applied here"]
-    purge_last: Annotated[int, "Sequence number of the last known replicated purge"]
-    purge_catchup: Annotated[
-        bool, "Whether objects from before the restart are withheld until missed purges are applied"
+    writable: NotRequired[
+        Annotated[
+            bool,
+            Gauge(
+                "etcd_writable",
+                "0 while etcd rejects the node's writes, for example because it is over its quota",
+            ),
+        ]
     ]
-    purge_revalidating: Annotated[
-        bool, "Whether objects are revalidated because `cluster.purge_lag_max` is exceeded"
+    revision: NotRequired[
+        Annotated[int, Gauge("etcd_revision", "Last etcd revision that the node has applied")]
     ]
-    pending: Annotated[int, "Announcements that are not sent yet"]
-    counts: dict[str, int]
-    patterns: PatternStats
+    log_bytes: NotRequired[
+        Annotated[
+            int,
+            Gauge(
+                "etcd_log_bytes",
+                "Approximate size of the cluster's log in etcd since the last state snapshot",
+            ),
+        ]
+    ]
+    requests: NotRequired[Annotated[int, Counter("etcd_requests", "Requests sent to etcd")]]
+    failures: NotRequired[
+        Annotated[
+            int,
+            Counter(
+                "etcd_failures",
+                "etcd requests that got no response or reached an unavailable member",
+            ),
+        ]
+    ]
+    restores: NotRequired[
+        Annotated[
+            int, Counter("etcd_restores", "Times the node loaded the complete state from etcd")
+        ]
+    ]
+    states_stored: NotRequired[
+        Annotated[
+            int, Counter("etcd_states_stored", "State snapshots that this node wrote to etcd")
+        ]
+    ]
 
 
 class Crash(TypedDict):
@@ -179,40 +166,14 @@ class SupervisorState(TypedDict):
     """The crashes and restarts since `neurocache serve` was started."""
 
     pid: Annotated[int, "Process ID of the supervisor, which a restart does not change"]
-    crashes: int
+    crashes: Annotated[int, Counter("crashes", "Worker processes that crashed or froze")]
     last_crash: Crash | None
-    restart_error: Annotated[str | None, "Why the last restart failed; null if it did not"]
-
-
-class Status(TypedDict):
-    """The current state of a node."""
-
-    schema_version: int
-    id: str
-    version: str
-    started_at: Annotated[str, "RFC 3339"]
-    uptime_s: float
-    ready: bool
-    reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
-    members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
-    report_pending: NotRequired[
-        Annotated[bool, "Whether the cluster has yet to store this node's region and version"]
+    restart_error: Annotated[
+        str | None,
+        "Why the last restart failed; null if it did not",
+        Gauge(
+            "restart_failed",
+            "1 if the last restart failed, so that the node runs the previous version",
+            read=lambda state: state["restart_error"] is not None,
+        ),
     ]
-    alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
-    failures: NotRequired[Failures | None]
-    access_log_error: NotRequired[Annotated[str | None, "Why the access log is not being written"]]
-    history_error: NotRequired[Annotated[str | None, "Why the request history is paused"]]
-    parser_error: NotRequired[Annotated[str | None, "Why pages cannot be parsed for prediction"]]
-    supervisor: NotRequired[SupervisorState | None]
-    edge: Edge
-    https: NotRequired[Https | None]
-    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]
-    site_count: NotRequired[int]
-    certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
-    admin: Admin
-    cache: Cache
-    slab: Slab
-    origins: list[Origin]
-    store: Annotated[Store | None, "Null if the node runs without the KV store"]
-    shared: Annotated[Shared | None, "Null on a node without a cluster"]
-    revision: NotRequired[Annotated[RevisionStatus | None, "Null without a control plane"]]

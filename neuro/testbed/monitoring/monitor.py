@@ -32,7 +32,7 @@ from neuro.util.linux_process import find_worker_pid
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.telemetry.schemas.status import Status
+    from neuro.server.reports.schemas import Status
     from neuro.testbed.cluster_state import ClusterLocation
 
 SAMPLES_BYTES_MAX: Final = 32 << 20

@@ -177,7 +177,8 @@ async def test_ranges_are_served_from_the_owners_complete_object(
     for first in (5 * SLICE + 1, 3):
         assert await read(other, first, first + 9) == body[first : first + 9]
     assert origin.counts[b"/clip"] == 1
-    assert (other.sent["entry_bytes"] < len(body)) == has_validator
+    assert (peers := other.edge.service.peers)
+    assert (peers.stats()["received_bytes"] < len(body)) == has_validator
 
 
 async def test_private_range_is_not_stored(cluster: PeerCluster, video: Video) -> None:

@@ -174,7 +174,7 @@ async def test_overload_challenges_only_page_misses_of_new_browsers(
                 503,
                 b"NeuroCache; detail=overload-challenge",
             )
-        assert site.controller.counts.challenged == site.edge.count("overload_shed") == 3
+        assert site.controller.counts.challenged == site.edge.service.count_shed() == 3
         assert "challenge" in explain(site.edge, b"/page", *BROWSER)["overload"]
         assert (await site.browse(b"/cached")).status == 200
         assert (await site.browse(b"/page", client=returning)).status == 200

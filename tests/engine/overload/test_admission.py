@@ -128,9 +128,10 @@ async def test_shed_request_is_not_a_node_or_revision_error(site: OverloadedSite
     await site.response_after(site.browse(b"/page"), 1)
     await site.start_request(b"/page", b"Sec-Purpose: prefetch")
     await poll_until(lambda: site.edge.service.stats()["status_class"][5] == 3)
-    rates = read_counters(site.edge.service.stats(), {}).rates
+    shed = site.edge.service.count_shed()
+    rates = read_counters(site.edge.service.stats(), {}, shed).rates
     assert dict(zip(RATE_COLUMNS[1:], rates, strict=False))["errors"] == 1
-    assert Counts.from_stats(site.edge.service.stats()) == Counts(requests=1, failures=1)
+    assert Counts.from_stats(site.edge.service.stats(), shed) == Counts(requests=1, failures=1)
 
 
 async def test_queue_is_reviewed_in_time_slices_while_it_changes(

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from neuro.cli.ctl.tuning_report import describe
-from neuro.learning.metrics import learning_metrics
 from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.ppo.learner import Choice, Decision
+from neuro.learning.status.tuning import Learning
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
 from neuro.learning.tuning.core.knobs import OFF
+from tests.operations.telemetry.samples import collect
 
 
 def test_output_shows_who_set_each_knob_and_why() -> None:
@@ -36,7 +37,7 @@ def test_status_and_metrics_compare_the_learned_policy_with_the_baseline() -> No
         "    baseline: reward 32 (64 useful actions, 64 wasted)",
         "    learning curve (gain per 100 outcomes, oldest first): +0.0 +25.0",
     ]
-    active, reward, *_ = learning_metrics(agent.describe()["decisions"])
+    active, *_, reward = collect((Learning, agent.describe()))
     assert [each.value for each in (*active.samples, *reward.samples)] == [1, 32, 48, 32]
     agent.set_learning(is_on=False)
     text = "\n".join(describe(state | {"learning": agent.describe()}))

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from neuro.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
+from neuro.learning.status.tuning import Knob
 from neuro.learning.tuning.core.controller import (
     BUSY_WINDOWS,
     NodeStats,
@@ -22,7 +23,6 @@ from neuro.learning.tuning.core.prefetch_guardrail import (
     Guardrail,
 )
 from neuro.learning.tuning.core.prefetch_reward import CREDIT_START, RewardLedger
-from neuro.telemetry.schemas.tuning import Knob
 
 BUCKETS = 32
 PRICE = 0.25

@@ -14,8 +14,8 @@ from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.learning.counts.erasure import ErasureSync
 from neuro.learning.gpt.model_file import ModelInvalid, hash_model
 from neuro.learning.gpt.model_store import ModelStore
+from neuro.learning.status.prediction import Forgotten
 from neuro.learning.train.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
-from neuro.telemetry.schemas.prediction import Forgotten
 from tests.support.models import make_model
 from tests.support.node_process import served, wait_until
 

@@ -20,7 +20,7 @@ from neuro.server.reports.stats_sampler import (
     NAMES_KEPT,
     TopTraffic,
 )
-from neuro.telemetry.metrics import OUTCOMES
+from neuro.telemetry.schemas.counters import OUTCOMES
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
 from tests.operations.cli.parsing import parse
 from tests.operations.telemetry.samples import engine_stats, slab_stats

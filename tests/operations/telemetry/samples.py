@@ -6,42 +6,53 @@ These are plain mappings with every key of `EdgeService.stats`, `Slab.stats` and
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 from typing import Any, cast
 
 from prometheus_client.metrics_core import Metric
 
+from neuro.dns.status import Dns
 from neuro.engine.cpu_budget import CpuBudget
-from neuro.engine.work_budget import WorkBudget
+from neuro.images.status import ImageStats
 from neuro.learning.actions.prefetch_budget import Outcomes
 from neuro.learning.actions.prefetch_queue import PrefetchQueue
-from neuro.learning.metrics import PolicyCollector, PrefetchCollector, WorkBudgetCollector
 from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.stale.budget import Tally
 from neuro.learning.stale.change_history import DURATION
+from neuro.learning.status.prediction import Hints, PatternStats, Prediction
+from neuro.learning.status.tuning import Policy
 from neuro.learning.tuning.core.controller import PolicySettings, TuningController
-from neuro.overload.metrics import OverloadCollector
+from neuro.overload.status import OverloadStats
 from neuro.parsing.parser import Parser
+from neuro.purge.status import PurgeStats
 from neuro.server.reports.member_health import ClusterView, evaluate_members
-from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
-from neuro.telemetry.loop_lag import LoopLag
-from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
+from neuro.telemetry.loop_lag import LoopLag, LoopLagStats
+from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.metrics_docs_generator import render_metrics_reference
-from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
-from neuro.telemetry.schemas.prediction import Hints
-from neuro.telemetry.site_metrics import (
-    ConfigLoadCollector,
-    DnsCollector,
-    SiteCollector,
-    SiteCounts,
+from neuro.telemetry.schemas.counters import (
+    OUTCOMES,
+    EdgeStats,
+    OriginStats,
+    PeerStats,
+    ProcessStats,
+    SamplingStats,
+    SlabStats,
+    UpstreamStats,
 )
-from neuro.telemetry.supervisor_metrics import SupervisorCollector
-from neuro.tls.metrics import CertificateCollector
+from neuro.telemetry.schemas.kv_stats import StoreStats
+from neuro.telemetry.schemas.member_health import MemberStats
+from neuro.telemetry.schemas.status import CertificateFiles, ControlPlane, SupervisorState
+from neuro.telemetry.site_metrics import (
+    SiteCounts,
+    SiteStats,
+)
+from neuro.telemetry.stat_declarations import Stats
+from neuro.tls.status import CertificateLoads, Https
 
 
 def engine_stats(**changes: Any) -> EdgeStats:
     """All zero, save what is given."""
     stats: dict[str, Any] = dict.fromkeys(EdgeStats.__annotations__, 0)
-    stats["image_results"] = {"converted": 0}
     stats |= {
         "outcomes": dict.fromkeys(OUTCOMES, 0),
         "status_class": [0] * 6,
@@ -103,18 +114,20 @@ def store_stats() -> Any:
         },
         "alarms": [{"node": 2, "kind": "nospace"}],
         "members": [{"node": 1, **alone}, {"node": 2, **peer}],
-        "sync_us_sum": 1_500,
-        "sync_us_counts": (0, 0, 1, 2, 0),
+        "sync_duration_sum_us": 1_500,
+        "sync_duration": (0, 0, 1, 2, 0),
     }
 
 
-def peer_stats() -> dict[str, dict[str, int]]:
+def peer_stats() -> PeerStats:
     """Return peer fetch stats in which every value is different."""
-    results = ("entry", "plain", "miss", "failed", "wrong", "skipped", "entry_bytes")
-    given = ("entry", "plain", "miss", "entry_bytes", "connections")
+    results = ("entry", "plain", "miss", "failed", "wrong", "skipped")
     return {
         "sent": {name: number for number, name in enumerate(results, 1)},
-        "received": {name: number for number, name in enumerate(given, 11)},
+        "received": {name: number for number, name in enumerate(results[:3], 11)},
+        "received_bytes": 7,
+        "sent_bytes": 14,
+        "connections": 15,
     }
 
 
@@ -149,13 +162,6 @@ def etcd_stats() -> Any:
     }
 
 
-class PurgeStats:
-    """A node that may have missed purges."""
-
-    def purge_stats(self) -> dict[str, int]:
-        return {"catchup_active": 1, "lag": 2, "revalidating": 1}
-
-
 def https_state() -> Any:
     """What a node says of its certificates."""
     names = [["example.org", "www.example.org"], []]
@@ -176,62 +182,63 @@ def overload_state() -> Any:
     return {"origins": [{**origin, "counts": {"requests": 9, "waiting_page": 4}}]}
 
 
-class ClusterCertificates:
-    """A control plane that knows of one certificate."""
-
-    def describe_certificates(self) -> list[Any]:
-        life = {"expires_at": "2040-01-01T00:00:00Z", "expiring_soon": False}
-        return [{"file": "/etc/neurocache/node-1.pem", **life}]
-
-
 def make_metrics(
     engine: EdgeStats | None = None,
     slab: SlabStats | None = None,
     origins: dict[str, OriginStats] | None = None,
     lag: LoopLag | None = None,
+    extra: Iterable[Stats] = (),
 ) -> NodeMetrics:
     """The metrics of a node with these stats; of one origin that failed once when none are given."""
-    metrics = NodeMetrics(
-        version="1.2.3",
-        engine_stats=lambda: engine or engine_stats(),
-        slab_stats=lambda: slab or slab_stats(),
-        upstream_stats=lambda: (
-            {"http://o": upstream_stats(errors={"upstream_timeout": 1})}
-            if origins is None
-            else origins
+    if origins is None:
+        origins = {"http://o": upstream_stats(errors={"upstream_timeout": 1})}
+    sources: list[Stats] = [
+        (ProcessStats, {"version": "1.2.3", "log_records_dropped": 4, "unhandled_exceptions": 0}),
+        (LoopLagStats, (lag or LoopLag()).stats()),
+        (EdgeStats, engine or engine_stats()),
+        (SlabStats, slab or slab_stats()),
+        (UpstreamStats, {"origins": origins}),
+        (StoreStats, store_stats()),
+        (PeerStats, peer_stats()),
+        (
+            ImageStats,
+            dict.fromkeys(ImageStats.__annotations__, 0) | {"image_results": {"converted": 0}},
         ),
-        loop_lag=lag or LoopLag(),
-        log_records_dropped=lambda: 4,
-        store_stats=store_stats,
-        peer_stats=peer_stats,
-    )
-    metrics.registry.register(PrefetchCollector(pattern_stats, prediction_stats))
-    metrics.registry.register(WorkBudgetCollector([WorkBudget("top_lists")]))
-    return metrics
+        (PatternStats, pattern_stats()),
+        (Prediction, prediction_stats()),
+        (SamplingStats, {"shares": {"top_lists": 1}, "events": {"top_lists": 0}}),
+        *extra,
+    ]
+    return NodeMetrics(lambda: sources)
+
+
+def collect(*sources: Stats) -> list[Metric]:
+    """Return the metrics of these sources, without those of the process."""
+    families = NodeMetrics(lambda: sources).collect()
+    return [family for family in families if family.name.startswith("neurocache_")]
 
 
 def collect_all() -> list[Metric]:
     """Every metric that a node may have."""
-    registry = make_metrics().registry
-    registry.register(EtcdCollector(etcd_stats))
-    registry.register(CertificateCollector(https_state, ClusterCertificates))
-    registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
-    registry.register(ConfigLoadCollector(lambda: (1, 1)))
-    dns: Any = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
-    registry.register(DnsCollector(lambda: dns))
-    supervisor: Any = {"crashes": 0, "restart_error": None}
-    registry.register(SupervisorCollector(lambda: supervisor))
-    registry.register(OverloadCollector(overload_state))
-    registry.register(PurgeCollector(PurgeStats))
+    life = {"expires_at": "2040-01-01T00:00:00Z", "expiring_soon": False}
     view = ClusterView(own=1, roles={1: "leader"}, reports={})
-    registry.register(MemberCollector(lambda: evaluate_members(view)))
     agent = OnlineAgent(None)
     agent.learner(DURATION)
     parts: Any = {"stale": {"active": Tally().describe()}, "learning": agent.describe()}
-    registry.register(
-        PolicyCollector(lambda: TuningController(PolicySettings(), 0).describe() | parts)
-    )
-    return list(registry.collect())
+    extra: list[Stats] = [
+        (ControlPlane, etcd_stats()),
+        (CertificateFiles, {"certificates": [{"file": "/etc/neurocache/node-1.pem", **life}]}),
+        (Https, https_state()),
+        (CertificateLoads, {"parsed": 1}),
+        (SiteStats, SiteCounts({"": 0}, {}, bytes(128)).stats()),
+        (Dns, {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}),
+        (SupervisorState, {"crashes": 0, "restart_error": None}),
+        (OverloadStats, overload_state() | {"shed": 0}),
+        (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),
+        (MemberStats, {"members": evaluate_members(view)}),
+        (Policy, TuningController(PolicySettings(), 0).describe() | parts),
+    ]
+    return make_metrics(extra=extra).collect()
 
 
 def render_page() -> str:

@@ -12,12 +12,14 @@ from prometheus_client.parser import text_string_to_metric_families
 from neuro.cluster.pki.cert_expiry import describe_expiry
 from neuro.kvstore.replica.interfaces import AlarmKind
 from neuro.raft import Role
-from neuro.telemetry.cluster_metrics import ALARMS, ROLES, peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import LoopLag
-from neuro.telemetry.metrics import OUTCOMES
-from neuro.telemetry.schemas.status import Expiry
-from neuro.tls.metrics import CertificateCollector
+from neuro.telemetry.schemas.counters import OUTCOMES, PeerStats
+from neuro.telemetry.schemas.kv_stats import ALARMS, ROLES, StoreStats
+from neuro.telemetry.schemas.status import ControlPlane, Expiry
+from neuro.tls.status import Https
 from tests.operations.telemetry.samples import (
+    collect,
+    collect_all,
     engine_stats,
     make_metrics,
     peer_stats,
@@ -127,8 +129,27 @@ def test_the_reference_page_is_up_to_date() -> None:
     assert page.read_text(encoding="utf-8") == render_page(), hint
 
 
+def test_every_metric_is_declared_once_and_documented() -> None:
+    declaration = re.compile(r'(?:Counter|Gauge|Histogram)\(\s*"(\w+)"')
+    texts = (file.read_text() for file in (ROOT / "neuro").rglob("*.py"))
+    names = [
+        f"neurocache_{name}"
+        for text in texts
+        if "stat_declarations import" in text
+        for name in declaration.findall(text)
+    ]
+    assert len(names) == len(set(names)) > 200
+    assert set(names) <= {family.name for family in collect_all()}
+
+
+def test_only_optional_fields_may_be_absent() -> None:
+    assert collect((ControlPlane, {"kind": "raft"}), (PeerStats, None)) == []
+    with pytest.raises(KeyError):
+        collect((PeerStats, {}))
+
+
 def test_every_counter_says_what_it_counts() -> None:
-    for family in make_metrics().registry.collect():
+    for family in make_metrics().collect():
         assert family.documentation, family.name
 
 
@@ -151,7 +172,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
     state: Any = {"certificates": rows, "error": None}
     found = {
         (family.name, sample.labels["host"]): sample.value
-        for family in CertificateCollector(lambda: state, lambda: None).collect()
+        for family in collect((Https, state))
         for sample in family.samples
         if "host" in sample.labels
     }
@@ -167,7 +188,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
 def test_each_peer_result_has_its_own_counter() -> None:
     samples = {
         (sample.name, sample.labels.get("result")): sample.value
-        for family in peer_metrics(peer_stats())
+        for family in collect((PeerStats, peer_stats()))
         for sample in family.samples
     }
     assert samples["neurocache_peer_requests_sent_total", "entry"] == 1
@@ -186,7 +207,7 @@ def test_peer_metrics_are_part_of_a_scrape() -> None:
 
 
 def sample(name: str, **labels: str) -> float | None:
-    return make_metrics().registry.get_sample_value(f"neurocache_store_{name}", labels)
+    return scrape().get((f"neurocache_store_{name}", tuple(sorted(labels.items()))))
 
 
 def test_label_values_match_the_kv_store() -> None:
@@ -217,5 +238,5 @@ def test_durations_of_syncs_are_a_histogram_in_seconds() -> None:
 def test_an_unknown_snapshot_age_is_left_out() -> None:
     stats = store_stats()
     stats["snapshot"]["age_s"] = None
-    names = [family.name for family in store_metrics(stats)]
+    names = [family.name for family in collect((StoreStats, stats))]
     assert "neurocache_store_snapshot_age_seconds" not in names

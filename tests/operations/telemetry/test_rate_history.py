@@ -11,8 +11,8 @@ from neuro.server.reports.recent_rates import (
     estimate_quantile,
     read_counters,
 )
-from neuro.telemetry.metrics import OUTCOMES
 from neuro.telemetry.request_history_store import RATE_COLUMNS, HistoryStore
+from neuro.telemetry.schemas.counters import OUTCOMES
 from tests.operations.telemetry.samples import engine_stats, upstream_stats
 
 WALL_S = 1_800_000_000.0
@@ -83,7 +83,7 @@ def test_readings_count_hits_and_errors_as_the_status_document_does() -> None:
         requests=99, outcomes=outcomes, status_class=[0, 0, 0, 0, 0, 4], bytes_sent=7
     )
     found = read_counters(
-        engine, {"a": upstream_stats(requests=2), "b": upstream_stats(requests=3)}
+        engine, {"a": upstream_stats(requests=2), "b": upstream_stats(requests=3)}, shed=0
     )
     assert dict(zip(RATE_COLUMNS[1:8], found.rates, strict=True)) == {
         "requests": 99, "lookups": 12, "hits": 8, "errors": 4, "sent_bytes": 7,

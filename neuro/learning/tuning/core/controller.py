@@ -18,7 +18,7 @@ from neuro.learning.tuning.core.prefetch_reward import RewardLedger
 from neuro.learning.tuning.core.presets import budgets_of, parse_origin_cost
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.tuning import Policy
+    from neuro.learning.status.tuning import Policy
 
 WINDOW_REQUESTS: Final = 250
 WINDOW_S: Final = 5.0

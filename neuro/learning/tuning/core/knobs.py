@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.telemetry.schemas.tuning import Knob as KnobDocument
-    from neuro.telemetry.schemas.tuning import KnobDecision, KnobState
+    from neuro.learning.status.tuning import Knob as KnobDocument
+    from neuro.learning.status.tuning import KnobDecision, KnobState
 
 By = Literal["operator", "baseline", "guardrail"]
 

@@ -11,7 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.tuning import Guardrail as GuardrailDocument
+    from neuro.learning.status.tuning import Guardrail as GuardrailDocument
 
 LOSS_MIN: Final = 10.0
 """Smallest loss that trips, in client waits. On a quiet site, smaller ones occur by chance."""

@@ -14,7 +14,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from neuro.telemetry.schemas.tuning import Reward
+    from neuro.learning.status.tuning import Reward
 
 REPORTED_WINDOWS: Final = 60
 """Number of recent windows whose rewards are reported."""

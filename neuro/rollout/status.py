@@ -118,3 +118,12 @@ class OriginTest(TypedDict):
 
     error: Annotated[str, "Why there is no response; otherwise empty"]
     response: OriginTestResponse | None
+
+
+class RevisionStatus(TypedDict):
+    """The revision of the cluster configuration that this node runs."""
+
+    revision: Annotated[int, "0 if the node has not applied a revision yet"]
+    is_canary: Annotated[bool, "Whether the node is running a new revision as the canary"]
+    error: Annotated[str | None, "Why the node cannot apply the active revision"]
+    file_error: Annotated[str | None, "Why the node's changed file has not become a revision"]

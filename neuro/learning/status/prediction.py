@@ -6,24 +6,56 @@ from typing import Annotated, Literal, NotRequired, get_args
 
 from typing_extensions import TypedDict
 
+from neuro.parsing.status import Parsing
+from neuro.telemetry.schemas.node_stats import LearningCpu
+from neuro.telemetry.stat_declarations import (
+    Counter,
+    Gauge,
+    Nested,
+)
+
 PrefetchKind = Literal["next", "subresources", "sequences", "purged"]
 PREFETCH_KINDS: tuple[PrefetchKind, ...] = get_args(PrefetchKind)
 """The fields of `Prediction` that together count every prefetch once."""
 
 
+_RESULTS = Counter(
+    "prediction_results",
+    "Prefetch results: `confirmed` (the origin returned 304), `late`, `failed`, `used`, "
+    "`wasted`, and `saved` (misses avoided)",
+    by="result",
+)
+_BYTES = Counter(
+    "prediction_bytes",
+    "Prefetched body bytes: `fetched`, and of these `used` and `wasted`",
+    by="result",
+)
+
+
 class Outcomes(TypedDict):
     """Results of one kind of prefetch since the node started."""
 
-    fetched: int
-    confirmed: Annotated[int, "Fetches to which the origin responded with 304"]
-    late: Annotated[int, "Fetches still in progress when a client requested the object"]
-    failed: int
-    used: int
-    wasted: Annotated[int, "Fetches that were never used"]
-    saved: Annotated[int, "Misses avoided"]
-    fetched_bytes: int
-    used_bytes: int
-    wasted_bytes: int
+    fetched: Annotated[
+        int,
+        Counter(
+            "prediction_fetches",
+            "Prefetch requests by kind: `refresh` (refresh-ahead), `next` (predicted next "
+            "request), `subresources`, `sequences` or `purged` (popular pages after a purge)",
+        ),
+    ]
+    confirmed: Annotated[
+        int, "Fetches to which the origin responded with 304", _RESULTS.series("confirmed")
+    ]
+    late: Annotated[
+        int, "Fetches still in progress when a client requested the object", _RESULTS.series("late")
+    ]
+    failed: Annotated[int, _RESULTS.series("failed")]
+    used: Annotated[int, _RESULTS.series("used")]
+    wasted: Annotated[int, "Fetches that were never used", _RESULTS.series("wasted")]
+    saved: Annotated[int, "Misses avoided", _RESULTS.series("saved")]
+    fetched_bytes: Annotated[int, _BYTES.series("fetched")]
+    used_bytes: Annotated[int, _BYTES.series("used")]
+    wasted_bytes: Annotated[int, _BYTES.series("wasted")]
 
 
 class Refresh(Outcomes):
@@ -45,13 +77,28 @@ class LoadedModel(TypedDict):
     error: Annotated[str, "Why the selected model is not in use"]
 
 
+def _count_correct(accuracy: Accuracy) -> dict[str, int]:
+    shares = {"chosen": accuracy["recall"], "baseline": accuracy["rule_recall"]}
+    return {kind: round(share * accuracy["clicks"]) for kind, share in shares.items()}
+
+
 class Accuracy(TypedDict):
     """Next-page prediction since the node started."""
 
     urls: Annotated[int, "URLs in the table of counts"]
     table_bytes: Annotated[int, "Memory of that table"]
-    clicks: Annotated[int, "Page views that followed a prediction"]
-    recall: Annotated[float, "Share of those clicks on one of the 4 likeliest pages, 0 to 1"]
+    clicks: Annotated[int, "Page views that followed a prediction", Counter("prediction_clicks")]
+    recall: Annotated[
+        float,
+        "Share of those clicks on one of the 4 likeliest pages, 0 to 1",
+        Counter(
+            "prediction_correct_clicks",
+            "Clicks on one of the 4 likeliest pages, of the prediction in effect (`chosen`) and "
+            "of the hand rule (`baseline`)",
+            by="kind",
+            read=_count_correct,
+        ),
+    ]
     rule_recall: Annotated[float, "The share that the hand rule alone would have had, 0 to 1"]
     model_share: Annotated[float, "Share of the predictions that GPT-2 has made, 0 to 1"]
     model: LoadedModel
@@ -92,7 +139,16 @@ class FetchQueue(TypedDict):
     waiting: int
     running: int
     held: int
-    rejected: Annotated[dict[str, int], "Dropped prefetches by reason"]
+    rejected: Annotated[
+        dict[str, int],
+        "Dropped prefetches by reason",
+        Counter(
+            "prediction_rejected",
+            "Prefetches dropped from the queue: `twice` (duplicate), `full`, `client` (per-client"
+            " limit), `paused` (origin backoff) or `late`",
+            by="reason",
+        ),
+    ]
     origins: list[PrefetchOrigin]
 
 
@@ -100,37 +156,35 @@ class SpeculationHints(TypedDict):
     """The fields of `Hints` that count speculation rules."""
 
     rules: Annotated[int, "Page views whose rules named at least one predicted page"]
-    prefetched: Annotated[int, "Pages that browsers prefetched, by prediction or on hover"]
-    declined: Annotated[int, "Prefetches that the cache could not serve"]
-    used: Annotated[int, "Prefetched pages that were then displayed"]
-    prefetched_bytes: int
-    used_bytes: int
+    prefetched: Annotated[
+        int,
+        "Pages that browsers prefetched, by prediction or on hover",
+        Counter("browser_prefetches", "Pages sent to browsers before a click"),
+    ]
+    declined: Annotated[
+        int,
+        "Prefetches that the cache could not serve",
+        Counter("browser_prefetches_declined", "Browser prefetches without a hit"),
+    ]
+    used: Annotated[
+        int,
+        "Prefetched pages that were then displayed",
+        Counter("browser_prefetches_used", "Clicks on a page that the browser had"),
+    ]
+    prefetched_bytes: Annotated[
+        int, Counter("browser_prefetch_bytes", "Body bytes of browser prefetches")
+    ]
+    used_bytes: Annotated[
+        int, Counter("browser_prefetch_used_bytes", "Prefetched bytes then displayed")
+    ]
 
 
 class Hints(SpeculationHints):
     """Counts of Early Hints (`early`) and of speculation rules sent to browsers."""
 
-    early: int
-
-
-class LearningCpu(TypedDict):
-    """The CPU budget that all learning on a node shares."""
-
-    cores: Annotated[float, "Size of the budget"]
-    spent_s: Annotated[float, "CPU time used since the node started"]
-    is_scarce: Annotated[bool, "Whether the hand rule replaces GPT-2 on the busiest sites"]
-    sampled: Annotated[float, "Share of the clients of those sites that is processed, 0 to 1"]
-
-
-class Parsing(TypedDict):
-    """The sandboxed worker that parses pages and manifests."""
-
-    results: Annotated[
-        dict[str, int],
-        "Documents that were `parsed`, `dropped` for lack of queue space or CPU time, or that "
-        "`failed`",
+    early: Annotated[
+        int, Counter("early_hints", "103 Early Hints responses that the node has generated")
     ]
-    worker_starts: int
 
 
 TrainingState = Literal[
@@ -151,35 +205,61 @@ class Training(TypedDict):
     next_job_in_s: Annotated[int, "Minimum time until the next job"]
 
 
+_OUTCOMES = Nested(Outcomes, by="kind")
+
+
 class Prediction(TypedDict):
     """Prefetch results and the remaining prefetch budgets."""
 
     enabled: Annotated[bool, "If false, all other fields are absent"]
     threshold: NotRequired[
-        Annotated[float, "Minimum expected benefit of a prefetch; rises as the budgets run out"]
+        Annotated[
+            float,
+            "Minimum expected benefit of a prefetch; rises as the budgets run out",
+            Gauge(
+                "prediction_threshold",
+                "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
+            ),
+        ]
     ]
-    budgets: NotRequired[Annotated[dict[str, float], "Remaining share of each budget, 0 to 1"]]
-    refresh: NotRequired[Refresh]
-    next: NotRequired[Next]
+    budgets: NotRequired[
+        Annotated[
+            dict[str, float],
+            "Remaining share of each budget, 0 to 1",
+            Gauge(
+                "prediction_budget_ratio",
+                "Remaining share of each prefetch budget, 0 to 1",
+                by="kind",
+            ),
+        ]
+    ]
+    refresh: NotRequired[Annotated[Refresh, _OUTCOMES.series("refresh")]]
+    next: NotRequired[Annotated[Next, _OUTCOMES.series("next"), Nested(Accuracy)]]
     from_model: NotRequired[
         Annotated[Outcomes, "The part of `next` to which GPT-2 gave the highest probability"]
     ]
     requests: NotRequired[RequestCounts]
     subresources: NotRequired[
         Annotated[
-            Outcomes, "Prefetches of the scripts, stylesheets and images that pages reference"
+            Outcomes,
+            "Prefetches of the scripts, stylesheets and images that pages reference",
+            _OUTCOMES.series("subresources"),
         ]
     ]
     sequences: NotRequired[
         Annotated[
-            Outcomes, "Prefetches of the next segment or page in a numbered or named sequence"
+            Outcomes,
+            "Prefetches of the next segment or page in a numbered or named sequence",
+            _OUTCOMES.series("sequences"),
         ]
     ]
-    purged: NotRequired[Annotated[Outcomes, "Fetches of popular pages after a purge"]]
-    queue: NotRequired[FetchQueue]
-    hints: NotRequired[Hints]
-    cpu: NotRequired[LearningCpu]
-    parsing: NotRequired[Parsing]
+    purged: NotRequired[
+        Annotated[Outcomes, "Fetches of popular pages after a purge", _OUTCOMES.series("purged")]
+    ]
+    queue: NotRequired[Annotated[FetchQueue, Nested(FetchQueue)]]
+    hints: NotRequired[Annotated[Hints, Nested(Hints)]]
+    cpu: NotRequired[Annotated[LearningCpu, Nested(LearningCpu)]]
+    parsing: NotRequired[Annotated[Parsing, Nested(Parsing)]]
     training: NotRequired[list[Training]]
 
 
@@ -265,16 +345,51 @@ class ActiveModel(TypedDict):
 class PatternSampling(TypedDict):
     """The access patterns that this node has recorded since it started."""
 
-    sampled: Annotated[float, "Share of clients, 0 to 1"]
+    sampled: Annotated[
+        float,
+        "Share of clients, 0 to 1",
+        Gauge("patterns_sampled_ratio", "Share of clients sampled for access patterns, 0 to 1"),
+    ]
     clients: int
-    published: int
-    excluded: Annotated[dict[str, int], "Counts by reason"]
+    published: Annotated[
+        int, Counter("patterns_published", "Sessions published to the other nodes")
+    ]
+    excluded: Annotated[
+        dict[str, int],
+        "Counts by reason",
+        Counter(
+            "patterns_excluded",
+            "Page views and sessions excluded from the published access patterns, by reason",
+            by="reason",
+        ),
+    ]
 
 
 class PatternStats(TypedDict):
     """The access patterns that the cluster stores."""
 
     batches: int
-    bytes: int
-    lost: Annotated[int, "Sessions that could not be published"]
-    sampling: Annotated[PatternSampling | None, "Null if this node records no patterns"]
+    bytes: Annotated[
+        int, Gauge("patterns_bytes", "Size of all nodes' access patterns in the KV store")
+    ]
+    lost: Annotated[
+        int,
+        "Sessions that could not be published",
+        Counter(
+            "patterns_lost",
+            "Sessions that could not be published because there was no quorum or too many were "
+            "pending",
+        ),
+    ]
+    sampling: Annotated[
+        PatternSampling | None, "Null if this node records no patterns", Nested(PatternSampling)
+    ]
+
+
+class WarmResult(TypedDict):
+    """The result of warming one URL."""
+
+    result: Annotated[
+        Literal["fetched", "fresh", "uncacheable", "failed"], "`fresh`: it was in the cache already"
+    ]
+    reason: Annotated[str, "Why the URL is uncacheable or has failed; otherwise empty"]

@@ -1,16 +1,24 @@
 """Overload protection statistics: the response of `GET /api/v1/overload`.
 
-The OpenAPI schema and the per-origin gauges are derived from these classes; see
+The OpenAPI schema and the metrics are derived from these classes; see
 `neuro.telemetry.stat_declarations`. Class docstrings appear in the admin API reference.
 """
 
 from __future__ import annotations
 
+from functools import reduce
 from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.stat_declarations import Gauge
+from neuro.telemetry.schemas.counters import ORIGINS_MAX
+from neuro.telemetry.stat_declarations import (
+    OTHER,
+    Counter,
+    Gauge,
+    Nested,
+    add_stats,
+)
 
 OverloadMode = Literal["auto", "dry-run", "off"]
 
@@ -41,7 +49,15 @@ class OriginOverload(TypedDict):
 
     url: str
     mode: OverloadMode
-    overloaded_for_s: Annotated[float | None, "Null if the origin is not overloaded"]
+    overloaded_for_s: Annotated[
+        float | None,
+        "Null if the origin is not overloaded",
+        Gauge(
+            "origin_overloaded",
+            "1 while the origin is overloaded; for `(other)`, while any of those origins is",
+            read=lambda origin: origin["overloaded_for_s"] is not None,
+        ),
+    ]
     is_active: Annotated[bool, "Whether the concurrency limit is being enforced"]
     baseline_latency_s: Annotated[
         float | None,
@@ -49,6 +65,7 @@ class OriginOverload(TypedDict):
         Gauge(
             "origin_baseline_latency_seconds",
             "Origin's time to first byte under normal load; 0 until measured",
+            read=lambda origin: origin["baseline_latency_s"] or 0,
         ),
     ]
     page_baseline_s: Annotated[
@@ -62,6 +79,7 @@ class OriginOverload(TypedDict):
         Gauge(
             "origin_concurrency_limit",
             "Concurrency limit of the origin; 0 while no limit is enforced",
+            read=lambda origin: origin["concurrency_limit"] or 0,
         ),
     ]
     in_flight: int
@@ -73,11 +91,52 @@ class OriginOverload(TypedDict):
             "Requests waiting for a concurrency slot or a connection to the origin",
         ),
     ]
-    counts: OverloadCounts
+    counts: Annotated[
+        OverloadCounts,
+        Counter(
+            "overload_requests",
+            "Client requests while the origin was overloaded. `requests` is the total; the other "
+            "results overlap and are described under `OverloadCounts` in the admin API reference",
+            by="result",
+        ),
+    ]
+
+
+def _merge_origins(origins: list[OriginOverload]) -> OriginOverload:
+    """Merge origins into one that is overloaded if any is, with the highest baseline."""
+    times_s = [origin["overloaded_for_s"] for origin in origins]
+    return {
+        **origins[0],  # For the fields that are not exported.
+        "url": OTHER,
+        "overloaded_for_s": max((each for each in times_s if each is not None), default=None),
+        "baseline_latency_s": max(origin["baseline_latency_s"] or 0 for origin in origins),
+        "concurrency_limit": sum(origin["concurrency_limit"] or 0 for origin in origins),
+        "waiting": sum(origin["waiting"] for origin in origins),
+        "counts": reduce(add_stats, (origin["counts"] for origin in origins)),
+    }
+
+
+def _limit_origins(overload: Overload) -> list[OriginOverload]:
+    named, others = overload["origins"][:ORIGINS_MAX], overload["origins"][ORIGINS_MAX:]
+    return [*named, _merge_origins(others)] if others else named
 
 
 class Overload(TypedDict):
     """Overload protection state of one node."""
 
     returning: Annotated[int, "Number of returning clients, learned under normal load"]
-    origins: list[OriginOverload]
+    origins: Annotated[
+        list[OriginOverload], Nested(OriginOverload, by="origin", key="url", read=_limit_origins)
+    ]
+
+
+class OverloadStats(Overload):
+    """The state of one node, with the counter that only the metrics show."""
+
+    shed: Annotated[
+        int,
+        Counter(
+            "overload_shed",
+            "Requests shed with 503 by overload protection, including waiting pages",
+        ),
+    ]

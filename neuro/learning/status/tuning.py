@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
+
+from neuro.telemetry.stat_declarations import (
+    Counter,
+    Gauge,
+    Nested,
+)
 
 
 class OriginCost(TypedDict):
@@ -12,7 +19,13 @@ class OriginCost(TypedDict):
 
     operator: Annotated[float, "Cost configured with `policy.origin_cost`"]
     now: Annotated[float, "Cost in effect, which rises when origins slow down"]
-    slowdown: Annotated[float, "Current origin latency divided by the baseline latency"]
+    slowdown: Annotated[
+        float,
+        "Current origin latency divided by the baseline latency",
+        Gauge(
+            "policy_slowdown_ratio", "Origin latency divided by its baseline latency; at least 1"
+        ),
+    ]
 
 
 class Knob(TypedDict):
@@ -21,7 +34,17 @@ class Knob(TypedDict):
     name: str
     text: Annotated[str, "Description"]
     unit: str
-    value: Annotated[float | None, "Value in effect; null means off"]
+    value: Annotated[
+        float | None,
+        "Value in effect; null means off",
+        Gauge(
+            "policy_knob",
+            "Current value of each knob, in the unit shown by `neurocache ctl predict status`; "
+            "`+Inf` means off. `by` names who set it",
+            by="by",
+            read=lambda knob: {knob["set_by"]: inf if knob["value"] is None else knob["value"]},
+        ),
+    ]
     set_by: Literal["operator", "baseline", "guardrail"]
     since: Annotated[str, "Time of the last change, RFC 3339"]
     reason: str
@@ -64,18 +87,33 @@ class Guardrail(TypedDict):
     reason: str
 
 
+_STALE_RESPONSES = Counter(
+    "stale_budget_responses",
+    "Responses served stale under a staleness budget (`served`), and of these the ones "
+    "that revalidation found unchanged (`confirmed`) or changed (`outdated`)",
+    by="result",
+)
+
+
 class StaleTally(TypedDict):
     """Counters of responses served stale under a staleness budget."""
 
     requests: Annotated[int, "Requests covered by the budget since it was set"]
     served_stale: Annotated[
-        int, "Requests that were served stale instead of waiting for the origin"
+        int,
+        "Requests that were served stale instead of waiting for the origin",
+        _STALE_RESPONSES.series("served"),
     ]
-    confirmed: Annotated[int, "Stale responses that revalidation found unchanged"]
+    confirmed: Annotated[
+        int,
+        "Stale responses that revalidation found unchanged",
+        _STALE_RESPONSES.series("confirmed"),
+    ]
     outdated: Annotated[
         int,
         "Stale responses that revalidation found changed. The result of the remaining ones "
         "is unknown",
+        _STALE_RESPONSES.series("outdated"),
     ]
 
 
@@ -93,7 +131,7 @@ class StaleBudget(StaleTally):
 class Stale(TypedDict):
     """Effect of the configured staleness budgets, and a projection for traffic without one."""
 
-    active: StaleTally
+    active: Annotated[StaleTally, Nested(StaleTally)]
     projected: StaleTally
     projected_one_in: Annotated[int, "The budget that the projection assumes"]
     budgets: Annotated[
@@ -106,7 +144,16 @@ class PolicyScore(TypedDict):
 
     successes: Annotated[int, "Times that it chose to act, and acting avoided a wait"]
     failures: Annotated[int, "Times that it chose to act in vain"]
-    reward: Annotated[float, "Misses avoided, weighted by origin latency, minus their cost"]
+    reward: Annotated[
+        float,
+        "Misses avoided, weighted by origin latency, minus their cost",
+        Gauge(
+            "policy_reward",
+            "Misses avoided minus their cost since the node started, for the `learned` and the "
+            "`baseline` policy on the same outcomes, and for the one in effect (`chosen`). For "
+            "`duration`, it is a projection without a staleness budget",
+        ),
+    ]
 
 
 class LearningCurvePoint(TypedDict):
@@ -117,18 +164,38 @@ class LearningCurvePoint(TypedDict):
     learned: float
 
 
+_SCORES = Nested(PolicyScore, by="policy")
+
+
 class LearnedDecision(TypedDict):
     """The learned and the baseline policy of one decision, scored on the same outcomes."""
 
     name: Annotated[str, "`refresh` or `duration`"]
-    policy: Annotated[Literal["baseline", "learned"], "The policy in effect"]
-    samples: Annotated[int, "Outcomes observed since the node started"]
+    policy: Annotated[
+        Literal["baseline", "learned"],
+        "The policy in effect",
+        Gauge(
+            "policy_learned_active",
+            "1 if the learned policy makes the decision (`refresh` or `duration`), 0 if the "
+            "baseline policy does",
+            read=lambda decision: decision["policy"] == "learned",
+        ),
+    ]
+    samples: Annotated[
+        int,
+        "Outcomes observed since the node started",
+        Counter("policy_outcomes", "Outcomes on which the policies were scored"),
+    ]
     learned_samples: Annotated[int, "Outcomes observed while the learned policy was in effect"]
-    updates: Annotated[int, "PPO updates, including those before a restart"]
+    updates: Annotated[
+        int, "PPO updates, including those before a restart", Counter("policy_updates")
+    ]
     recent_gain: Annotated[float, "Recent reward per outcome, learned minus baseline"]
-    baseline: PolicyScore
-    learned: PolicyScore
-    chosen: Annotated[PolicyScore, "Result of whichever policy was in effect"]
+    baseline: Annotated[PolicyScore, _SCORES.series("baseline")]
+    learned: Annotated[PolicyScore, _SCORES.series("learned")]
+    chosen: Annotated[
+        PolicyScore, "Result of whichever policy was in effect", _SCORES.series("chosen")
+    ]
     curve: Annotated[list[LearningCurvePoint], "Up to 64 evenly spaced points, oldest first"]
 
 
@@ -152,7 +219,11 @@ class Learning(TypedDict):
     """The policies that the node learns with PPO."""
 
     is_on: Annotated[bool, "The value of `policy.online_learning`"]
-    decisions: Annotated[list[LearnedDecision], "The decisions that are learned online"]
+    decisions: Annotated[
+        list[LearnedDecision],
+        "The decisions that are learned online",
+        Nested(LearnedDecision, by="decision", key="name"),
+    ]
     savings: Annotated[list[DecisionSavings], "One entry for each kind of decision"]
 
 
@@ -169,7 +240,7 @@ class EvictionPolicy(TypedDict):
 class KnobState(TypedDict):
     """The fields of `Policy` that describe the knobs."""
 
-    knobs: list[Knob]
+    knobs: Annotated[list[Knob], Nested(Knob, by="knob", key="name")]
     decisions: Annotated[list[KnobDecision], "Up to 200 knob changes, newest first"]
 
 
@@ -179,8 +250,8 @@ class Policy(KnobState):
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]
     origin_cost: str
-    cost: OriginCost
+    cost: Annotated[OriginCost, Nested(OriginCost)]
     reward: NotRequired[Reward]
     guardrail: NotRequired[Guardrail]
-    stale: NotRequired[Stale]
-    learning: NotRequired[Learning]
+    stale: NotRequired[Annotated[Stale, Nested(Stale)]]
+    learning: NotRequired[Annotated[Learning, Nested(Learning)]]

@@ -6,9 +6,9 @@ from typing import Annotated
 
 from typing_extensions import TypedDict
 
-from neuro.telemetry.schemas.prediction import Accuracy
+from neuro.learning.status.prediction import Accuracy
+from neuro.learning.status.tuning import DecisionSavings
 from neuro.telemetry.schemas.request_history import HistoryGap
-from neuro.telemetry.schemas.tuning import DecisionSavings
 
 
 class NavigationLink(TypedDict):

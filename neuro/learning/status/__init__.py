@@ -1,0 +1,1 @@
+"""Status types and metrics of learning. `neuro.telemetry.schemas` describes the conventions."""

@@ -1,0 +1,82 @@
+"""Schemas of the documents that combine the status of all features."""
+
+from __future__ import annotations
+
+from typing import Annotated, NotRequired
+
+from typing_extensions import TypedDict
+
+from neuro.dns.status import Dns
+from neuro.learning.status.prediction import Prediction
+from neuro.learning.status.tuning import EvictionPolicy, Policy
+from neuro.overload.status import Overload
+from neuro.rollout.status import RevisionStatus
+from neuro.server.cache_sharing_status import Shared
+from neuro.telemetry.schemas.kv_stats import Store
+from neuro.telemetry.schemas.member_health import MemberHealth
+from neuro.telemetry.schemas.node_stats import (
+    Cache,
+    Capacity,
+    Edge,
+    Origin,
+    SizeClass,
+    SlabCounters,
+)
+from neuro.telemetry.schemas.stats import Point
+from neuro.telemetry.schemas.status import Admin, Alert, CertificateFile, Failures, SupervisorState
+from neuro.tls.status import Https
+
+
+class Slab(SlabCounters, Capacity):
+    """The cache storage: a file that is partly or completely held in memory."""
+
+    eviction: EvictionPolicy
+    size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
+
+
+class Status(TypedDict):
+    """The current state of a node."""
+
+    schema_version: int
+    id: str
+    version: str
+    started_at: Annotated[str, "RFC 3339"]
+    uptime_s: float
+    ready: bool
+    reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
+    members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
+    report_pending: NotRequired[
+        Annotated[bool, "Whether the cluster has yet to store this node's region and version"]
+    ]
+    alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
+    failures: NotRequired[Failures | None]
+    access_log_error: NotRequired[Annotated[str | None, "Why the access log is not being written"]]
+    history_error: NotRequired[Annotated[str | None, "Why the request history is paused"]]
+    parser_error: NotRequired[Annotated[str | None, "Why pages cannot be parsed for prediction"]]
+    supervisor: NotRequired[SupervisorState | None]
+    edge: Edge
+    https: NotRequired[Https | None]
+    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]
+    site_count: NotRequired[int]
+    certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
+    admin: Admin
+    cache: Cache
+    slab: Slab
+    origins: list[Origin]
+    store: Annotated[Store | None, "Null if the node runs without the KV store"]
+    shared: Annotated[Shared | None, "Null on a node without a cluster"]
+    revision: NotRequired[Annotated[RevisionStatus | None, "Null without a control plane"]]
+
+
+class LiveEvent(TypedDict):
+    """The event that the dashboard receives every second."""
+
+    now: Annotated[float, "Unix time"]
+    points: Annotated[list[Point | None], "The newest point of each tier of the history"]
+    alerts: list[Alert]
+    status: Status
+    objects_from_peers: Annotated[int, "Objects received from other nodes since the node started"]
+    is_demo: Annotated[bool, "Whether the node belongs to `neurocache test start --demo`"]
+    prediction: Prediction
+    overload: NotRequired[Overload]
+    policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]
