@@ -270,9 +270,8 @@ def filter_changes(
     changes: list[tuple[int, bytes, int]],
     known: tuple[Container[bytes], ...],
     large_bytes: int,
-    key_prefix: bytes,
 ) -> Iterator[tuple[int, bytes, int]]:
-    """Yield the changes of `known` digests, and the new objects that are large or have a prefix.
+    """Yield the changes of `known` digests, and the new objects that are large.
 
     The caller may update `known` while it iterates.
     """

@@ -529,7 +529,7 @@ def poll_changes(Slab slab not None):
 
 
 def filter_changes(Slab slab not None, list changes not None, tuple known not None,
-                   uint64_t large_bytes, bytes key_prefix not None):
+                   uint64_t large_bytes):
     cdef Object pinned
     cdef int kind
     for change in changes:
@@ -540,8 +540,7 @@ def filter_changes(Slab slab not None, list changes not None, tuple known not No
         if not is_wanted and kind == NC_CHANGE_STORED:
             pinned = slab.pin(handle)
             if pinned is not None:
-                is_wanted = (pinned.describe().body_length >= large_bytes
-                             or (<bytes>pinned.key).startswith(key_prefix))
+                is_wanted = pinned.describe().body_length >= large_bytes
                 pinned.drop()
         if is_wanted:
             yield change

@@ -1,6 +1,6 @@
 """GeoDNS service of one node: publishes its health, probes peers and serves the zone.
 
-Health reports and ACME DNS-01 challenge responses are shared through the cluster's secret store.
+Health reports and ACME DNS-01 challenge responses are shared through the cluster's system table.
 The service is level-triggered: each iteration reads the configuration and the local replica, and
 reconciles the difference. Responses never wait for the cluster. Without a quorum, they are based on
 this node's own probes.
@@ -189,8 +189,8 @@ class DnsService:
         """
         self._own_challenge, revision = text, 0
         if self._plane is not None:
-            await self._plane.secrets.put(f"{_CHALLENGES}{self._node}", text)
-            revision = self._plane.secrets.find(f"{_CHALLENGES}{self._node}")[0]
+            await self._plane.system.put(f"{_CHALLENGES}{self._node}", text)
+            revision = self._plane.system.find(f"{_CHALLENGES}{self._node}")[0]
         deadline_s = self._now_s() + PUBLISH_TIMEOUT_S
         while late := self._find_late(text, revision):
             if self._now_s() > deadline_s:
@@ -206,8 +206,8 @@ class DnsService:
         self._own_challenge = b""
         if self._plane is not None:
             kept = {f"{_CHALLENGES}{node}" for node in self._get_leased_nodes() - {self._node}}
-            for name in self._plane.secrets.items(_CHALLENGES).keys() - kept:
-                await self._plane.secrets.put(name, None)
+            for name in self._plane.system.items(_CHALLENGES).keys() - kept:
+                await self._plane.system.put(name, None)
 
     def _find_late(self, text: bytes, revision: int) -> list[int]:
         server = self._server
@@ -360,7 +360,7 @@ class DnsService:
 
     def _read(self, prefix: str) -> tuple[int, dict[str, bytes]]:
         """Return the newest revision under a key prefix, and the values by key."""
-        found = {} if self._plane is None else self._plane.secrets.find_all(prefix)
+        found = {} if self._plane is None else self._plane.system.find_all(prefix)
         newest = max((revision for revision, _ in found.values()), default=0)
         return newest, {name: value for name, (_, value) in found.items()}
 
@@ -384,12 +384,12 @@ class DnsService:
             if (own := self._reports.get(self._node)) is not None and self._is_cluster_reachable():
                 value = msgpack.packb(astuple(own))
                 removed = self._find_removed()
-                if removed or self._plane.secrets.find(name)[1] != value:
+                if removed or self._plane.system.find(name)[1] != value:
                     with contextlib.suppress(NeuroCacheError):  # Retried in the next iteration.
                         # Write this node's report first, so that the serial never decreases.
-                        await self._plane.secrets.put(name, value)
+                        await self._plane.system.put(name, value)
                         for other in removed:
-                            await self._plane.secrets.put(other, None)
+                            await self._plane.system.put(other, None)
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def _find_removed(self) -> set[str]:

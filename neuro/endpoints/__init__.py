@@ -2,6 +2,5 @@
 
 `router` selects the handler for a request. `object_api` stores objects that have no origin under
 /cache/. In a cluster, `object_cluster` reads and writes them, `object_replica` keeps this node's
-copies current, and `object_repair` restores lost ones. `cluster_blob_transfer` transfers files,
-such as models, between nodes.
+copies current, and `object_repair` restores lost ones.
 """

@@ -28,7 +28,6 @@ from neuro.endpoints.stored_objects import (
 )
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import TIME_MAX_S, CacheRequest, StoredResponse
-from neuro.engine.cache.key import is_blob_key
 from neuro.engine.cache.reply import Reply, build_reply
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.engine.http.caching import CacheStatus, explicit_lifetime_s, response_directives
@@ -166,7 +165,7 @@ class ObjectApi:
 
     async def _read(self, exchange: ClientExchange) -> None:
         request, cluster = exchange.request, self.cluster
-        if cluster is None or cluster.replica.is_standalone or is_blob_key(request.key):
+        if cluster is None or cluster.replica.is_standalone:
             if not await self._send_copy(exchange, self._find(request.key)):
                 self._send_text(exchange, 404, _NOT_FOUND)
             return

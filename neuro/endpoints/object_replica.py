@@ -25,7 +25,7 @@ from neuro.cluster.metadata import object_table
 from neuro.cluster.metadata.object_table import ObjectRecord, Preconditions
 from neuro.endpoints.stored_objects import ObjectUnavailable, read_version
 from neuro.engine.abi_constants import Control
-from neuro.engine.cache.key import OBJECT_PREFIX, is_blob_key
+from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind, pack_rules
 from neuro.engine.storage import StoredObject
 from neuro.errors import ObjectCorrupt, SlabFull
@@ -396,5 +396,5 @@ def _list_object_keys(store: ObjectStore) -> list[bytes]:
     while True:
         count, _, _, keys = sweep(size_bytes, sample_bytes=size_bytes)
         if len(keys) == count:
-            return [key for key in keys if not is_blob_key(key)]
+            return keys
         size_bytes *= 4

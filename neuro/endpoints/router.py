@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.cache import Outcome
-from neuro.engine.cache.key import OBJECT_PATH, is_blob_key
+from neuro.engine.cache.key import OBJECT_PATH
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.http.headers import Headers
 from neuro.engine.synthetic_responses import send_text, text_headers
@@ -124,12 +124,9 @@ class Router:
         return "failure"
 
     async def _handle_object(self, exchange: ClientExchange) -> None:
-        request, now_s = exchange.request, self._clock.wall_s()
+        request = exchange.request
         is_read = request.method in (b"GET", b"HEAD")
-        if is_blob_key(request.key):
-            text = "This path is reserved for cluster nodes"
-            send_text(exchange, 404, text, now_s=now_s)
-        elif is_read and self.objects_require_https and request.scheme == b"http":
+        if is_read and self.objects_require_https and request.scheme == b"http":
             exchange.reason = "https-redirect"
             self._redirect(exchange, b"https://" + request.authority + request.target)
         else:

@@ -3,9 +3,9 @@
 The announcer polls the slab's change ring, hashes bodies on a worker thread and sends batches. It
 rescans the whole cache when a new epoch begins.
 
-Cached responses are listed according to `announce_policy`. Files for other nodes, such as models,
-are always listed immediately. Vary markers and partial responses (206) are never listed, since
-peers cannot request them, and uploaded objects have their own table.
+Cached responses are listed according to `object_announcement_policy`. Vary markers and partial
+responses (206) are never listed, since peers cannot request them, and uploaded objects have their
+own table.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro import native
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, hash_key
-from neuro.engine.cache.key import BLOB_PATH_PREFIX, OBJECT_PREFIX, is_blob_key, object_key
+from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.errors import NativeError, SlabError
 from neuro.peers.object_announcement_policy import (
     LARGE_BYTES,
@@ -51,13 +51,10 @@ HASHED_AT_ONCE: Final = 256
 SCAN_STEP: Final = 512
 ATTACH_POLL_S: Final = 0.05
 PARTIAL: Final = 206
-_BLOB_PREFIX: Final = object_key(BLOB_PATH_PREFIX)
 ArgumentT = TypeVar("ArgumentT")
 ResultT = TypeVar("ResultT")
 HashTask = tuple[bytes, int]
 """Key hash and object handle."""
-Listing = tuple[bytes, int, bool]
-"""Key hash, object handle, and whether the object is a file for other nodes."""
 
 
 class Announcer:
@@ -72,7 +69,7 @@ class Announcer:
         self._metadata = metadata
         self._membership = membership
         self._popular = PopularKeys()
-        self._listed: dict[bytes, bool] = {}  # True for files for other nodes.
+        self._listed: set[bytes] = set()
         self._gone: set[bytes] = set()  # This and `_refreshed` wait for the next batch.
         self._refreshed: dict[bytes, int] = {}
         self._unhashed: dict[bytes, int] = {}
@@ -138,7 +135,7 @@ class Announcer:
         while True:
             changes, dropped = native.poll_changes(self._store.slab)
             for kind, key, handle in native.filter_changes(
-                self._store.slab, changes, (self._listed, self._gone), LARGE_BYTES, _BLOB_PREFIX
+                self._store.slab, changes, (self._listed, self._gone), LARGE_BYTES
             ):
                 self._handle_change(kind, key, handle)
             if dropped:
@@ -179,7 +176,7 @@ class Announcer:
             if key in self._gone:
                 self._withdraw_if_alike(key, pinned)
             if _is_always_listed(pinned):
-                self._list(key, handle, is_blob_key(pinned.key))
+                self._list(key, handle)
         finally:
             pinned.release()
 
@@ -189,23 +186,19 @@ class Announcer:
         if entry and (entry.size_bytes, entry.expires_at) == (pinned.body_length, pinned.expires):
             self._metadata.withdraw(key)
 
-    def _list(self, key: bytes, handle: int, is_blob: bool) -> None:
+    def _list(self, key: bytes, handle: int) -> None:
         if not self.scans:
             return  # A node without peers has no epoch. Its first scan lists the object.
-        self._listed[key] = is_blob
+        self._listed.add(key)
         self._queue(key, handle)
-        if is_blob:
-            self._wakes_hasher.set()
 
     def _unlist(self, key: bytes) -> None:
         self._popular.handles.pop(key, None)
         self._refreshed.pop(key, None)
         self._unhashed.pop(key, None)
         self._hashing.discard(key)
-        if self._listed.pop(key, False):
-            self._metadata.withdraw(key)
-        else:
-            self._gone.add(key)
+        self._listed.discard(key)
+        self._gone.add(key)
 
     def _queue(self, key: bytes, handle: int) -> None:
         self._hashing.discard(key)
@@ -221,7 +214,7 @@ class Announcer:
             self._unlist(key)
         for key, handle in admitted:
             if self._is_small_and_live(handle):
-                self._list(key, handle, False)
+                self._list(key, handle)
             else:
                 self._popular.handles.pop(key, None)
         gone, self._gone = self._gone, set()
@@ -283,7 +276,7 @@ class Announcer:
             self.scans += 1
             self._listed.clear()
             for key, handle in self._popular.handles.items():
-                self._list(key, handle, False)
+                self._list(key, handle)
             cursor: int | None = 0
             while cursor is not None:
                 found, cursor = await self._run(self._scan, cursor)
@@ -300,16 +293,16 @@ class Announcer:
     ) -> asyncio.Future[ResultT]:
         return asyncio.get_running_loop().run_in_executor(self._thread, work, argument)
 
-    def _scan(self, cursor: int) -> tuple[list[Listing], int | None]:
+    def _scan(self, cursor: int) -> tuple[list[HashTask], int | None]:
         """Scan `SCAN_STEP` objects. Return those to list and the next cursor (None at the end)."""
-        found: list[Listing] = []
+        found: list[HashTask] = []
         try:
             for _ in range(SCAN_STEP):
                 pinned, cursor = self._store.slab.scan(cursor)
                 if pinned is None:
                     return found, None
                 if _is_always_listed(pinned):
-                    found.append((hash_key(pinned.key), pinned.handle, is_blob_key(pinned.key)))
+                    found.append((hash_key(pinned.key), pinned.handle))
                 pinned.release()
         except SlabError:  # The slab was closed.
             return [], None
@@ -336,7 +329,7 @@ class Announcer:
 
 def _is_always_listed(pinned: Object) -> bool:
     if pinned.key.startswith(OBJECT_PREFIX):
-        return is_blob_key(pinned.key)
+        return False
     return (pinned.body_length or 0) >= LARGE_BYTES and pinned.status != PARTIAL
 
 

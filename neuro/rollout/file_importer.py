@@ -15,6 +15,7 @@ import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.system.table import is_cluster_traffic_private
 from neuro.config import revision as revisions
 from neuro.config.file_import import (
     RECORD_FILE_NAME,
@@ -30,7 +31,6 @@ from neuro.errors import ConfigError
 from neuro.rollout import state_machine
 from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
-from neuro.tls.service import is_cluster_traffic_private
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:

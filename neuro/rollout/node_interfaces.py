@@ -20,6 +20,13 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.counters import EdgeStats
 
 
+class CertificateLoader(Protocol):
+    """The service that loads the certificates of a configuration."""
+
+    async def prepare(self, config: Config) -> object:
+        """Load the certificates without serving them. Raises `ConfigError` if they are unusable."""
+
+
 class ConfigReloader(Protocol):
     """Holder of the node's active configuration, whose cluster-wide part can be replaced."""
 

@@ -15,6 +15,7 @@ from collections import deque
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.metadata import owners
 from neuro.config import revision as revisions
 from neuro.config.file_import import FileState
 from neuro.errors import ConfigError, NeuroCacheError
@@ -42,10 +43,14 @@ if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.purge.purger import Purger
     from neuro.rollout.dry_run import HandlingChange
-    from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
+    from neuro.rollout.node_interfaces import (
+        CertificateLoader,
+        ConfigReloader,
+        EdgeSettingsFactory,
+        RolloutEdge,
+    )
     from neuro.rollout.state_machine import Entry, State
     from neuro.rollout.status import RevisionStatus
-    from neuro.tls.service import HttpsService
 
 INTERVAL_S: Final = 1.0
 """Interval of the loop during a rollout or after a failure."""
@@ -68,7 +73,7 @@ class ReconcilerDependencies:
     settings_factory: EdgeSettingsFactory
     edge: RolloutEdge
     purger: Purger
-    https: HttpsService
+    https: CertificateLoader
     store: ObjectStore
     has_peers: Callable[[], bool]
 
@@ -103,7 +108,7 @@ class Reconciler:
         self._directory = node.data_dir / revisions.DIRECTORY_NAME
         with contextlib.suppress(OSError):  # A node can start on a full disk.
             self._directory.mkdir(mode=0o700, exist_ok=True)
-        self.revision_store = RevisionStore(parts.plane.secrets)
+        self.revision_store = RevisionStore(parts.plane.system)
         self._changed = asyncio.Event()
         self.importer = FileImporter(
             parts.reloader, self.revision_store, parts.has_peers, self._changed.set
@@ -184,12 +189,14 @@ class Reconciler:
 
     async def run(self) -> None:
         """Reconcile on every change of the cluster's state or the file, until cancelled."""
-        edge, secrets, changed_event = self._parts.edge, self._parts.plane.secrets, self._changed
+        edge, table, changed_event = self._parts.edge, self._parts.plane.system, self._changed
         edge.watch_responses(self._recent.record)
         subscription = edge.access.subscribe(pick=self._recent.pick)
-        unsubscribe = secrets.watch(changed_event.set)
+        watches = contextlib.ExitStack()
+        for owner in (owners.REVISIONS, owners.ROLLOUT_REPORTS):
+            watches.callback(table.watch(owner, lambda _: changed_event.set()))
         try:
-            await secrets.wait_current()
+            await table.wait_current()
             while True:
                 changed_event.clear()
                 if await self._reconcile():
@@ -200,7 +207,7 @@ class Reconciler:
                     async with asyncio.timeout_at(due_s):
                         await changed_event.wait()
         finally:
-            unsubscribe()
+            watches.close()
             edge.access.unsubscribe(subscription)
 
     async def _reconcile(self) -> bool:

@@ -13,6 +13,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.system.table import is_cluster_traffic_private
 from neuro.config.diff import diff_revisions
 from neuro.config.file_import import FileState
 from neuro.config.revision import (
@@ -29,7 +30,6 @@ from neuro.rollout import state_machine
 from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
 from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
-from neuro.tls.service import is_cluster_traffic_private
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class RevisionCommands:
             await asyncio.sleep(RETRY_INTERVAL_S)
         if (shared := self._parts.reloader.loaded.shared) is None:
             return
-        await self._parts.plane.secrets.wait_current()
+        await self._parts.plane.system.wait_current()
         while not self._revision_store.read()[1].stable:
             version, state = self._revision_store.read()
             try:
@@ -332,7 +332,7 @@ class RevisionCommands:
         """Return the version and rollout state, including every acknowledged command."""
         try:
             async with asyncio.timeout(CURRENT_WAIT_S):
-                await self._parts.plane.secrets.wait_current()
+                await self._parts.plane.system.wait_current()
         except TimeoutError:
             text = "the cluster has no quorum: nothing was changed, and all nodes keep serving"
             raise RevisionRejected(text, status=503) from None

@@ -1,6 +1,6 @@
 """Replicated storage of configuration revisions, the rollout state and node reports.
 
-They are kept in the cluster's secret store, which KV clients cannot read and which works on both
+They are kept in the cluster's system table, which KV clients cannot read and which works on both
 etcd and the built-in Raft. A revision is added to the state before its data is written, so data
 that the state does not refer to is garbage.
 """
@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.cluster.backends.replicated_log import CommandRejected, LogUnavailable
-from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.cluster.metadata import owners
+from neuro.cluster.system.table import join_parts, split_parts
 from neuro.config.revision import Revision, hash_bytes, make_config_error
 from neuro.config.shared_sections import digest_settings
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
@@ -35,11 +36,11 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.config.revision import SharedText
 
 _STATE: Final = "config/state"
-_NODES: Final = "config/node/"
+_NODES: Final = owners.ROLLOUT_REPORTS.prefix
 _PARTS: Final = "config/part/"
 _PARTS_IN_FLIGHT_MAX: Final = 8
 """Concurrent writes. The largest revision then takes 32 round trips, 512 KiB at a time."""
@@ -52,30 +53,30 @@ data blocks all other revisions until its rollout times out.
 class RevisionStore:
     """Store of revisions and rollout state. Reads are local; writes may raise `ReplicaError`."""
 
-    def __init__(self, secrets: ClusterSecrets) -> None:
-        self._secrets = secrets
+    def __init__(self, table: ClusterTable) -> None:
+        self._table = table
         self._decoded = "", Revision("")
 
     def read(self) -> tuple[int, State]:
         """Return the version to pass to `swap`, and the rollout state from the local replica."""
-        version, data = self._secrets.find(_STATE)
+        version, data = self._table.find(_STATE)
         return version, _parse_state(data)
 
     async def swap(self, version: int, state: State) -> bool:
         """Compare-and-swap the rollout state. Return False if it has changed since `version`."""
         data = _pack(state)
         try:
-            return await self._secrets.swap(_STATE, data, version)
+            return await self._table.swap(_STATE, data, version)
         except _INTERRUPTIONS:
             # If the first attempt was applied, the second finds a newer version with this state.
-            is_swapped = await self._secrets.swap(_STATE, data, version)
-            return is_swapped or self._secrets.find(_STATE)[1] == data
+            is_swapped = await self._table.swap(_STATE, data, version)
+            return is_swapped or self._table.find(_STATE)[1] == data
 
     async def begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
         """Begin a rollout. Return its number, or 0 if the state has changed since `version`.
 
         Raises:
-            ConfigError: The secret store is full.
+            ConfigError: The quota of the revisions is used up.
         """
         begun = state_machine.begin(state, entry)
         try:
@@ -83,10 +84,7 @@ class RevisionStore:
                 return 0
             await self.write_packed(begun.next, packed)
         except CommandRejected as error:
-            text = (
-                "no space for the revision in the cluster's secret store, which also holds the "
-                "certificates"
-            )
+            text = "no space for the revision in the cluster's system table"
             version, state = self.read()
             if state.next == begun.next:
                 await self.swap(version, state_machine.end(state, text))
@@ -95,7 +93,7 @@ class RevisionStore:
 
     def read_packed(self, entry: Entry) -> bytes | None:
         """Return a revision's packed data, or None until all of it has been replicated here."""
-        return _join_parts(self._secrets.items(f"{_PARTS}{entry.number}/"), entry)
+        return _join_parts(self._table.items(f"{_PARTS}{entry.number}/"), entry)
 
     async def decode(self, entry: Entry, packed: bytes) -> Revision:
         """Deserialize the result of `read_packed`, unless it is the one that was last decoded.
@@ -112,14 +110,9 @@ class RevisionStore:
     async def write_packed(self, number: int, packed: bytes) -> None:
         """Write the data of a revision listed in the state, after deleting unlisted revisions."""
         kept = tuple(f"{_PARTS}{entry.number}/" for entry in self.read()[1].entries)
-        old = [name for name in self._secrets.items(_PARTS) if not name.startswith(kept)]
+        old = [name for name in self._table.items(_PARTS) if not name.startswith(kept)]
         await self._put_all([(name, None) for name in old])
-        await self._put_all(
-            [
-                (f"{_PARTS}{number}/{index:03}", packed[at : at + SECRET_BYTES_MAX])
-                for index, at in enumerate(range(0, len(packed), SECRET_BYTES_MAX))
-            ]
-        )
+        await self._put_all(split_parts(f"{_PARTS}{number}/", packed))
 
     async def _put_all(self, values: Sequence[tuple[str, bytes | None]]) -> None:
         for at in range(0, len(values), _PARTS_IN_FLIGHT_MAX):
@@ -130,14 +123,14 @@ class RevisionStore:
 
     async def _put(self, name: str, value: bytes | None) -> None:
         try:
-            await self._secrets.put(name, value)
+            await self._table.put(name, value)
         except _INTERRUPTIONS:
-            await self._secrets.put(name, value)
+            await self._table.put(name, value)
 
     def read_reports(self) -> dict[int, Report]:
         """Return the last report of each node that has published one, unless it is malformed."""
         reports = {}
-        for name, data in self._secrets.items(_NODES).items():
+        for name, data in self._table.items(_NODES).items():
             # A malformed report stays in the state, so an error here would block every rollout.
             with contextlib.suppress(ValueError, TypeError):
                 reports[int(name.removeprefix(_NODES))] = _parse_report(data)
@@ -146,13 +139,13 @@ class RevisionStore:
     async def report(self, node: int, report: Report) -> None:
         """Publish a node's rollout report to the cluster, if it has changed."""
         name, data = f"{_NODES}{node}", _pack(report)
-        if self._secrets.find(name)[1] != data:
-            await self._secrets.put(name, data)
+        if self._table.find(name)[1] != data:
+            await self._table.put(name, data)
 
     async def wait_for_packed(self, entry: Entry, timeout_s: float) -> bytes | None:
         """Wait until a revision's packed data is replicated here. Return it, or None on timeout."""
         changed_event = asyncio.Event()
-        unsubscribe = self._secrets.watch(changed_event.set)
+        unsubscribe = self._table.watch(owners.REVISIONS, lambda _: changed_event.set())
         try:
             async with asyncio.timeout(timeout_s):
                 while (packed := self.read_packed(entry)) is None:
@@ -188,11 +181,11 @@ async def pack_revision(revision: Revision, node: int) -> tuple[Entry, bytes]:
     return entry, packed
 
 
-def read_stable_revision(secrets: Mapping[str, bytes]) -> Revision | None:
-    """Return the active revision among the secrets of a backup, if there is one."""
-    state = _parse_state(secrets.get(_STATE, b""))
+def read_stable_revision(table: Mapping[str, bytes]) -> Revision | None:
+    """Return the active revision in the system table of a backup, if there is one."""
+    state = _parse_state(table.get(_STATE, b""))
     entry = state.find(state.stable)
-    packed = None if entry is None else _join_parts(secrets, entry)
+    packed = None if entry is None else _join_parts(table, entry)
     return None if packed is None else Revision.from_bytes(packed)
 
 
@@ -221,13 +214,9 @@ def _parse_state(data: bytes) -> State:
     return State(entries=entries, **known)
 
 
-def _join_parts(secrets: Mapping[str, bytes], entry: Entry) -> bytes | None:
-    prefix = f"{_PARTS}{entry.number}/"
-    parts = [part for name, part in sorted(secrets.items()) if name.startswith(prefix)]
-    if sum(map(len, parts)) < entry.size_bytes:
-        return None  # This runs for each part that arrives, so avoid hashing them again.
-    data = b"".join(parts)
-    return data if hash_bytes(data) == entry.digest else None
+def _join_parts(table: Mapping[str, bytes], entry: Entry) -> bytes | None:
+    data = join_parts(table, f"{_PARTS}{entry.number}/", entry.size_bytes)
+    return data if data is not None and hash_bytes(data) == entry.digest else None
 
 
 def _parse_report(data: bytes) -> Report:

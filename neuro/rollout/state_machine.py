@@ -33,9 +33,7 @@ ALL_CHANGED: Final = ""
 KEPT_COUNT_MAX: Final = 20
 KEPT_BYTES_MAX: Final = 48 << 20
 PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
-"""Size limit of one packed revision, so that the active, previous and next ones always fit. The
-rest of the secret store is for ACME certificates.
-"""
+"""Size limit of one packed revision, so that the active, previous and next ones always fit."""
 
 
 class Counts(NamedTuple):

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.advice.collector import AdviceCollector
 from neuro.config.directories import find_local_origin_errors
-from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
 from neuro.endpoints.object_api import ObjectApi
 from neuro.endpoints.object_cluster import ObjectCluster
 from neuro.endpoints.object_repair import ObjectRepair
@@ -166,7 +165,6 @@ class EdgeService:
         self._slot_queries = self._make_slot_queries()
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
-        self.files = ClusterBlobs(store, clock, lambda: self.peers)
         self._cluster_work: dict[str, Callable[[], Coroutine[None, None, None]]] = {}
         self._cluster_tasks: list[asyncio.Task[None]] = []
         self.explainer = Explainer(

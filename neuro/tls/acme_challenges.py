@@ -1,22 +1,22 @@
 """Publishing of ACME challenge responses during validation.
 
-HTTP-01 and TLS-ALPN-01 responses are kept in the secret store, so every node of a cluster can serve
+HTTP-01 and TLS-ALPN-01 responses are kept in the system table, so every node of a cluster can serve
 them. DNS-01 is delegated to the DNS service; `dns_challenge` handles zones at other providers.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.cluster.metadata import owners
 from neuro.engine.settings import Certificate
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.secrets.local_store import SecretStore
-    from neuro.dns.service import DnsService
+    from neuro.cluster.system.table import SystemTable
     from neuro.engine.settings import TlsEngine
 
 HTTP_01: Final = "http-01"
@@ -24,7 +24,7 @@ TLS_ALPN_01: Final = "tls-alpn-01"
 DNS_01: Final = "dns-01"
 METHODS: Final = (HTTP_01, TLS_ALPN_01)
 """Challenge types that a web server can complete without DNS."""
-PREFIX: Final = "acme-challenge/"
+PREFIX: Final = owners.ACME_CHALLENGES.prefix
 _HTTP: Final = "acme-challenge/http/"
 _TLS: Final = "acme-challenge/tls/"
 _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
@@ -55,22 +55,30 @@ class ChallengeResponse:
     is_in_dns: bool = False
 
 
+class DnsChallenges(Protocol):
+    """A name server that can publish one DNS-01 challenge response of this node."""
+
+    async def show(self, text: bytes) -> None: ...
+
+    async def clear(self) -> None: ...
+
+
 class ChallengeResponses:
     """The ACME challenge responses that this node currently serves. Event loop only."""
 
     def __init__(
         self,
-        secret_store: SecretStore,
+        table: SystemTable,
         engine: TlsEngine,
-        dns: DnsService | None = None,
+        dns: DnsChallenges | None = None,
         serve_http: Callable[[dict[bytes, bytes]], None] = lambda _: None,
     ) -> None:
         self._dns = dns
         self._serve_http = serve_http
-        self._secret_store = secret_store
+        self._table = table
         self._engine = engine
         self._published: dict[str, bytes] = {}
-        self.close = secret_store.watch(self._on_store_change)
+        self.close = table.watch(owners.ACME_CHALLENGES, lambda _: self._on_store_change())
         self._on_store_change()
 
     async def show(self, challenge: ChallengeResponse) -> None:
@@ -87,22 +95,22 @@ class ChallengeResponses:
         else:
             name = _TLS + challenge.name
             value = challenge.certificate.chain_pem + challenge.certificate.key_pem
-        await self._secret_store.put(name, value)
+        await self._table.put(name, value)
         # Followers have the entry now, but learn of its commit only with the next one. Write again,
         # because the ACME server may contact one of them first.
-        await self._secret_store.put(name, value)
+        await self._table.put(name, value)
 
     async def clear(self) -> None:
         """Remove all published challenge responses."""
         if self._dns is not None:
             await self._dns.clear()
-        for name in self._secret_store.items(PREFIX):
-            await self._secret_store.put(name, None)
+        for name in self._table.items(PREFIX):
+            await self._table.put(name, None)
 
     def _on_store_change(self) -> None:
-        pending = self._secret_store.items(_HTTP).items()
+        pending = self._table.items(_HTTP).items()
         self._serve_http({name.removeprefix(_HTTP).encode(): text for name, text in pending})
-        published = self._secret_store.items(_TLS)
+        published = self._table.items(_TLS)
         if published != self._published:
             self._published = published
             self._engine.set_challenges(

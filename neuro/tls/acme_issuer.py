@@ -3,7 +3,7 @@
 Each name has its own certificate, so a name that no longer resolves does not block the others.
 `acme_client` implements the protocol, and certificates are passed to a callback for serving.
 
-In a cluster, the secret store is shared: one node at a time holds a lock and orders, and all nodes
+In a cluster, the system table is shared: one node at a time holds a lock and orders, and all nodes
 serve the result.
 """
 
@@ -25,19 +25,21 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from neuro.cluster.metadata import owners
 from neuro.config.option_declaration import HIDDEN
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import NeuroCacheError
 from neuro.tls.acme_challenges import DNS_01, METHODS, AcmeFailed
+from neuro.tls.certificate_cleanup import encode_host
 from neuro.tls.dns_challenge import publish_record
 from neuro.tls.pem import make_server_certificate
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
     from random import Random
 
-    from neuro.cluster.secrets.local_store import SecretStore
+    from neuro.cluster.system.table import SystemTable
     from neuro.config.sections.acme_dns import AcmeDnsConfig
     from neuro.config.sections.https import HttpsConfig
     from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
@@ -93,7 +95,7 @@ class AcmeIssuer:
         self,
         config: HttpsConfig,
         names: Sequence[str],
-        secret_store: SecretStore,
+        table: SystemTable,
         challenges: ChallengeResponses,
         deliver: Callable[[Sequence[ServerCertificate]], None],
         former: asyncio.Task[None] | None = None,
@@ -111,17 +113,18 @@ class AcmeIssuer:
         self._zone = zone
         self._external_dns = external_dns
         self._config = config
-        self._secret_store = secret_store
+        self._table = table
         self._challenges = challenges
         self._deliver = deliver
         # Each server has accounts and certificates of its own.
         self._server_key = re.sub(r"[^A-Za-z0-9.-]", "-", urlsplit(config.acme_directory).netloc)
         self._names = {name: _NameState() for name in names}
+        self._names_by_key = {encode_host(name): name for name in names}
         self._server: AcmeClient | None = None
         self._renewal_info_at = datetime.min.replace(tzinfo=UTC)
         self._random = random.Random()
         self._changed_event = asyncio.Event()
-        self._unsubscribe: Callable[[], None] | None = None
+        self._watches = contextlib.ExitStack()
         self._task: asyncio.Task[None] | None = None
         self._order = former
         self._is_new = True
@@ -132,7 +135,7 @@ class AcmeIssuer:
 
         Thousands of certificates take seconds.
         """
-        await asyncio.to_thread(self._load_certificates, self._find_certificates())
+        await asyncio.to_thread(self._load_certificates, self._find_certificates(self._names))
 
     def start(self) -> None:
         """Deliver the stored certificates, and start ordering missing ones.
@@ -140,11 +143,11 @@ class AcmeIssuer:
         Earlier failures are retried immediately, because a restart suggests that something was
         fixed.
         """
-        failures = self._find_failures()
         for name, state in self._names.items():
-            state.failure_record = failures.get(_name_file(name), b"")
-        self._unsubscribe = self._secret_store.watch(self._on_store_change)
-        self._on_store_change()
+            state.failure_record = self._table.get(self._make_key(owners.ACME_FAILURES, name))
+        for owner in (owners.CERTIFICATES, owners.ACME_FAILURES):
+            self._watches.callback(self._table.watch(owner, self._on_table_change))
+        self._load_stored(self._names)
         self._task = keep_running(self._run, "ACME issuer")
 
     async def retire(self) -> asyncio.Task[None] | None:
@@ -155,8 +158,7 @@ class AcmeIssuer:
         Returns:
             The task of the latest order, for the next issuer to wait for, or None if there is none.
         """
-        if self._unsubscribe is not None:
-            self._unsubscribe()
+        self._watches.close()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -184,27 +186,31 @@ class AcmeIssuer:
 
     # ------------------------------------------------------------------ stored state
 
-    def _on_store_change(self) -> None:
-        """Load certificates and failures from the secret store, including those of other nodes."""
-        failures = self._find_failures()
-        for name, state in self._names.items():
-            self._adopt_failure(failures.get(_name_file(name), b""), state)
-        self._load_certificates(self._find_certificates())
+    def _make_key(self, owner: owners.Owner, name: str) -> str:
+        return f"{owner.prefix}{self._server_key}/{encode_host(name)}"
+
+    def _on_table_change(self, keys: list[str]) -> None:
+        names = (self._names_by_key.get(key.rpartition("/")[2]) for key in keys)
+        self._load_stored([name for name in names if name is not None])
+
+    def _load_stored(self, names: Collection[str]) -> None:
+        """Load the certificates and failures of these host names, also those of other nodes."""
+        for name in names:
+            record = self._table.get(self._make_key(owners.ACME_FAILURES, name))
+            self._adopt_failure(record, self._names[name])
+        self._load_certificates(self._find_certificates(names))
         if self._is_undelivered:
             self._is_undelivered = False
             self._deliver([each.served for each in self._names.values() if each.served])
             self._changed_event.set()
 
-    def _find_certificates(self) -> dict[str, bytes]:
-        prefix = f"certificate/{self._server_key}/"
-        return {
-            name.removeprefix(prefix): pem for name, pem in self._secret_store.items(prefix).items()
-        }
+    def _find_certificates(self, names: Collection[str]) -> dict[str, bytes]:
+        return {name: self._table.get(self._make_key(owners.CERTIFICATES, name)) for name in names}
 
     def _load_certificates(self, found: Mapping[str, bytes]) -> None:
-        for name, state in self._names.items():
-            pem = found.get(_name_file(name))
-            if pem is None or pem == state.pem:
+        for name, pem in found.items():
+            state = self._names[name]
+            if pem in (b"", state.pem):
                 continue
             try:
                 served = _load(pem, name, urlsplit(self._config.acme_directory).hostname or "")
@@ -219,13 +225,6 @@ class AcmeIssuer:
                 state.renew_at = choose_renewal(
                     served.not_before, served.not_after, None, self._random
                 )
-
-    def _find_failures(self) -> dict[str, bytes]:
-        prefix = f"failure/{self._server_key}/"
-        return {
-            name.removeprefix(prefix): failure_record
-            for name, failure_record in self._secret_store.items(prefix).items()
-        }
 
     def _adopt_failure(self, failure_record: bytes, state: _NameState) -> None:
         """Adopt another node's backoff: the order would fail here too, and count toward limits."""
@@ -242,9 +241,7 @@ class AcmeIssuer:
         reason = state.reason[:_REASON_LENGTH_MAX]
         state.failure_record = f"{state.failure_count} {until_s} {reason}".encode()
         with contextlib.suppress(OSError, NeuroCacheError):  # Sharing is best effort.
-            await self._secret_store.put(
-                f"failure/{self._server_key}/{_name_file(name)}", state.failure_record
-            )
+            await self._table.put(self._make_key(owners.ACME_FAILURES, name), state.failure_record)
 
     def _due_at(self, state: _NameState) -> datetime:
         due = datetime.min.replace(tzinfo=UTC) if state.renew_at is None else state.renew_at
@@ -258,7 +255,7 @@ class AcmeIssuer:
         if self._is_new:
             # A joining node learns of earlier failures only now, and may have caused them by being
             # in DNS before it served. Reset the backoff.
-            await self._secret_store.wait_current()
+            await self._table.wait_current()
             self._is_new = False
             for state in self._names.values():
                 state.failure_count, state.not_before, state.reason = 0, None, ""
@@ -272,7 +269,7 @@ class AcmeIssuer:
                 await self._poll_renewal_info()
             elif await self._acquire_lock():
                 # Writes made before the lock are visible now, and another node may have ordered.
-                self._on_store_change()
+                self._load_stored([name])
                 if self._due_at(state) <= now:
                     self._order = asyncio.create_task(self._order_certificate(name, state))
                     await asyncio.shield(self._order)
@@ -285,14 +282,14 @@ class AcmeIssuer:
         """Try to take the issuance lock; False if it is held. Retries while there is no leader."""
         while True:
             try:
-                return await self._secret_store.try_lock(LOCK_TTL_S)
+                return await self._table.try_lock(LOCK_TTL_S)
             except (OSError, NeuroCacheError) as error:
                 _log.debug("acme lock unavailable", extra={"reason": str(error)})
                 await asyncio.sleep(_LEADER_RETRY_S)
 
     async def _release_lock(self) -> None:
         with contextlib.suppress(OSError, NeuroCacheError):  # The lock expires anyway.
-            await self._secret_store.unlock()
+            await self._table.unlock()
 
     async def _sleep(self, seconds: float) -> None:
         """Sleep for `seconds`, or until a new certificate arrives."""
@@ -325,9 +322,7 @@ class AcmeIssuer:
                     return server.obtain(name, method, partial(show, records))
 
             chain, key = await _run_in_daemon_thread(obtain)
-            await self._store_certificate(
-                f"certificate/{self._server_key}/{_name_file(name)}", key + chain
-            )
+            await self._store_certificate(self._make_key(owners.CERTIFICATES, name), key + chain)
         except Exception as error:  # noqa: BLE001  (whatever it was, the server is left alone then)
             self._record_failure(name, state, error)
             if isinstance(error, AcmeFailed) and error.is_counted:
@@ -343,7 +338,7 @@ class AcmeIssuer:
         """Store a certificate, retrying until it succeeds, because issuance is rate limited."""
         while True:
             try:
-                await self._secret_store.put(store_key, value)
+                await self._table.put(store_key, value)
             except (OSError, NeuroCacheError) as error:
                 _log.warning("storing certificate failed, retrying", extra={"reason": str(error)})
                 await asyncio.sleep(_STORE_RETRY_S)
@@ -369,15 +364,15 @@ class AcmeIssuer:
         """Return the ACME client, creating it and the persistent account key on first use."""
         if self._server is not None:
             return self._server
-        store_key = f"account/{self._server_key}"
-        key = self._secret_store.items(store_key).get(store_key)
-        if key is None:
+        store_key = owners.ACME_ACCOUNTS.prefix + self._server_key
+        key = self._table.get(store_key)
+        if not key:
             key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
                 serialization.Encoding.PEM,
                 serialization.PrivateFormat.PKCS8,
                 serialization.NoEncryption(),
             )
-            await self._secret_store.put(store_key, key)
+            await self._table.put(store_key, key)
         config = self._config
         self._server = await _run_in_daemon_thread(partial(_make_client, config, key))
         _log.info(
@@ -424,11 +419,6 @@ def _make_client(config: HttpsConfig, account_key: bytes) -> AcmeClient:
         email=config.email or "",
         binding_file=config.acme_eab_file,
     )
-
-
-def _name_file(name: str) -> str:
-    """Return the store key for a host name. `_` replaces `*`, since no CA signs names with it."""
-    return name.replace("*", "_")
 
 
 def _load(pem: bytes, name: str, server: str) -> ServerCertificate:

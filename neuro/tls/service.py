@@ -8,24 +8,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cluster.secrets.local_store import LocalSecretStore
-from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
+from neuro.cluster.system.local_table import LocalTable
+from neuro.cluster.system.mirrored_table import MirroredTable
+from neuro.cluster.system.table import is_cluster_traffic_private
 from neuro.config.sections.https import ACME, certificate_names
 from neuro.errors import StartError
-from neuro.tls.acme_challenges import ChallengeResponses
+from neuro.tls.acme_challenges import ChallengeResponses, DnsChallenges
+from neuro.tls.certificate_cleanup import CertificateCleanup
 from neuro.tls.certificate_store import CertificateStore, PreparedCertificates
 from neuro.tls.public_url import find_public_url_problem
 from neuro.tls.session_tickets import TicketKeys
+from neuro.util.service import run_tasks
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
-    from neuro.cluster.secrets.local_store import SecretStore
+    from neuro.cluster.system.table import SystemTable
     from neuro.config import Config
-    from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
     from neuro.tls.acme_issuer import AcmeIssuer
     from neuro.tls.status import Https
@@ -69,11 +72,12 @@ class HttpsService:
         self._edge = edge
         self._config = config
         self._certificates = CertificateStore(edge.tls, config.node.data_dir)
-        self._secret_store: SecretStore | None = None
-        self._shared_store: ReplicatedSecretStore | None = None  # The same store, if in a cluster.
+        self._table: SystemTable | None = None
+        self._stack = contextlib.AsyncExitStack()
+        self._cleanup = CertificateCleanup()
         self._notice: asyncio.Task[None] | None = None
         self._challenges: ChallengeResponses | None = None
-        self._own = _open_local_secret_store(config)
+        self._own = _open_local_table(config)
         self._tickets = TicketKeys(self._own, edge.tls, edge.set_cookie_keys)
         self._tickets.install_initial()
         self._acme: AcmeIssuer | None = None
@@ -104,24 +108,26 @@ class HttpsService:
             ConfigError: The engine rejected a certificate. The old ones stay in use.
         """
         self._certificates.install(prepared)
+        self._cleanup.configure(config)
         before, self._config = self._config, config
         is_same = (before.https, before.zone.name) == (config.https, config.zone.name)
         if not is_same or _names_of(before) != prepared.names:
             await self._run_acme()
 
-    async def start(self, control: Control | None, dns: DnsService | None = None) -> None:
+    async def start(self, control: Control | None, dns: DnsChallenges | None = None) -> None:
         """Start certificate reloading, ticket key rotation and, if configured, ACME issuance.
 
         Args:
             control: The node's control plane, or None if it is standalone.
             dns: The DNS service that publishes DNS-01 challenge responses.
         """
-        self._secret_store = self._open_secret_store(control)
+        self._table = await self._open_table(control)
+        await self._stack.enter_async_context(run_tasks(partial(self._cleanup.run, self._table)))
         self._challenges = ChallengeResponses(
-            self._secret_store, self._edge.tls, dns, self._edge.serve_acme_challenges
+            self._table, self._edge.tls, dns, self._edge.serve_acme_challenges
         )
         plane = None if control is None else control.plane
-        self._tickets.start(self._secret_store, None if plane is None else plane.secrets)
+        self._tickets.start(self._table, None if plane is None else plane.system)
         self._certificates.start()
         await self._run_acme()
 
@@ -131,28 +137,28 @@ class HttpsService:
         Returns immediately if ACME is off, or if this node already has valid ones.
         """
         is_missing = self._config.https.certificates == ACME and not self._certificates.has_acme
-        if is_missing and self._secret_store is not None:
+        if is_missing and self._table is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLUSTER_WAIT_S):
-                    await self._secret_store.wait_current()
+                    await self._table.wait_current()
 
-    def _open_secret_store(self, control: Control | None) -> SecretStore:
+    async def _open_table(self, control: Control | None) -> SystemTable:
         if control is None or control.plane is None:
             return self._own
         company = control.company
         if not is_cluster_traffic_private(self._config):
             self._notice = asyncio.create_task(_warn_about_plaintext(company))
             company = asyncio.Event()  # Never set, so each node keeps its secrets locally.
-        self._shared_store = ReplicatedSecretStore(self._own, control.plane.secrets, company)
-        self._shared_store.start()
-        return self._shared_store
+        table = MirroredTable(self._own, control.plane.system, company, self._cleanup.is_obsolete)
+        return await self._stack.enter_async_context(table)
 
     async def close(self) -> None:
         """Stop all background tasks, and cancel any ACME order in progress."""
         async with self._acme_lock:
-            for part in (self._acme, self._tickets, self._shared_store, self._certificates):
+            for part in (self._acme, self._tickets, self._certificates):
                 if part is not None:
                     await part.close()
+        await self._stack.aclose()
         for task in (self._order, self._notice):
             if task is not None:
                 task.cancel()
@@ -176,8 +182,8 @@ class HttpsService:
         if self._acme is not None:
             self._order = await self._acme.retire()
             self._acme = None
-        https, secret_store, challenges = self._config.https, self._secret_store, self._challenges
-        if https.certificates != ACME or secret_store is None or challenges is None:
+        https, table, challenges = self._config.https, self._table, self._challenges
+        if https.certificates != ACME or table is None or challenges is None:
             return
         if not _names_of(self._config):
             return
@@ -188,16 +194,16 @@ class HttpsService:
         zone = self._config.zone.name
         external_dns = self._config.acme_dns if self._config.acme_dns.is_enabled else None
         self._acme = AcmeIssuer(
-            https, names, secret_store, challenges, deliver, self._order, zone, external_dns
+            https, names, table, challenges, deliver, self._order, zone, external_dns
         )
         self._order = None
         await self._acme.preload()
         self._acme.start()
 
 
-def _open_local_secret_store(config: Config) -> LocalSecretStore:
+def _open_local_table(config: Config) -> LocalTable:
     try:
-        return LocalSecretStore(config.node.data_dir)
+        return LocalTable(config.node.data_dir)
     except OSError as error:
         raise StartError(
             f"cannot read the HTTPS secrets in `{error.filename}`: {error.strerror}",
@@ -216,17 +222,6 @@ async def _warn_about_plaintext(company: asyncio.Event | None) -> None:
             "fix": "set up cluster TLS with `neurocache ctl ca`",
         },
     )
-
-
-def is_cluster_traffic_private(config: Config) -> bool:
-    """Whether control plane traffic uses TLS or only loopback, so that it can carry secrets."""
-    cluster = config.cluster
-    if cluster.control_plane:
-        is_loopback = all(endpoint.is_loopback for endpoint in cluster.control_plane)
-        return is_loopback or config.etcd.tls_ca_file is not None
-    # Without TLS, any client that reaches the KV store can copy its state.
-    is_loopback = cluster.raft_bind.is_loopback and cluster.client_bind.is_loopback
-    return is_loopback or cluster.tls_certificate_file is not None
 
 
 def _names_of(config: Config) -> tuple[str, ...]:

@@ -18,15 +18,15 @@ import struct
 import time
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.secrets import GENERATION_SECRET
+from neuro.cluster.metadata import owners
 from neuro.errors import NeuroCacheError
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
-    from neuro.cluster.secrets.local_store import SecretStore
+    from neuro.cluster.system.cluster_table import ClusterTable
+    from neuro.cluster.system.table import SystemTable
     from neuro.engine.settings import TlsEngine
 
 KEY_BYTES: Final = 48
@@ -50,17 +50,17 @@ class TicketKeys:
 
     def __init__(
         self,
-        secret_store: SecretStore,
+        table: SystemTable,
         engine: TlsEngine,
         share: Callable[[Sequence[bytes]], None] = lambda _keys: None,
     ) -> None:
         self._share = share
-        self._secret_store = secret_store
+        self._table = table
         self._engine = engine
-        self._records: list[tuple[int, bytes]] = []  # As in the secret store.
+        self._records: list[tuple[int, bytes]] = []  # As in the system table.
         self._spare: tuple[int, bytes] | None = None  # Generated but not yet stored.
         self._installed: list[bytes] = []  # As installed in the engine.
-        self._cluster: ClusterSecrets | None = None
+        self._cluster: ClusterTable | None = None
         self._unsubscribe: list[Callable[[], None]] = []
         self._has_changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -75,24 +75,25 @@ class TicketKeys:
             # Until the cluster is reachable, this node can at least resume its own sessions.
             self._install([self._get_spare(_now_s())[1]])
 
-    def start(
-        self, secret_store: SecretStore | None = None, cluster: ClusterSecrets | None = None
-    ) -> None:
+    def start(self, table: SystemTable | None = None, cluster: ClusterTable | None = None) -> None:
         """Start rotating the ticket keys, and installing those that other nodes store.
 
-        If `secret_store` is given, it replaces the store in which the keys are kept. `cluster`
+        If `table` is given, it replaces the store in which the keys are kept. `cluster`
         announces new generations.
         """
-        self._secret_store = secret_store or self._secret_store
-        self._unsubscribe.append(self._secret_store.watch(self._on_store_change))
+        self._table = table or self._table
+        self._unsubscribe.append(
+            self._table.watch(owners.TICKET_KEYS, lambda _: self._on_store_change())
+        )
         self._cluster = cluster
         if cluster is not None:
-            self._unsubscribe.append(cluster.watch(self._has_changed.set))
+            for owner in (owners.GENERATION, owners.TICKET_KEYS):
+                self._unsubscribe.append(cluster.watch(owner, lambda _: self._has_changed.set()))
         self._on_store_change()
         self._task = keep_running(self._run, "rotate ticket keys")
 
     async def close(self) -> None:
-        """Stop rotating the ticket keys and watching the secret store for new ones."""
+        """Stop rotating the ticket keys and watching the system table for new ones."""
         while self._unsubscribe:
             self._unsubscribe.pop()()
         if self._task is not None:
@@ -100,7 +101,7 @@ class TicketKeys:
             await asyncio.gather(self._task, return_exceptions=True)
 
     def _on_store_change(self) -> None:
-        stored = self._secret_store.items(_NAME).get(_NAME, b"")
+        stored = self._table.get(_NAME)
         records = list(_RECORD.iter_unpack(stored)) if len(stored) % _RECORD.size == 0 else []
         if records and records != self._records:
             self._records = records
@@ -115,7 +116,7 @@ class TicketKeys:
     async def _run(self) -> None:
         self.install_initial()
         # Catch up first, so that this node does not overwrite the cluster's keys.
-        await self._secret_store.wait_current()
+        await self._table.wait_current()
         while True:
             now_s = _now_s()
             # After a backward clock step, a key from the future also counts as old.
@@ -131,8 +132,8 @@ class TicketKeys:
 
     def _find_new_generation(self) -> bytes | None:
         """Return the cluster's generation if the stored keys are from another one."""
-        wanted = self._cluster.find(GENERATION_SECRET)[1] if self._cluster is not None else b""
-        stored = self._secret_store.items(_GENERATION_NAME).get(_GENERATION_NAME)
+        wanted = self._cluster.get(owners.GENERATION.prefix) if self._cluster is not None else b""
+        stored = self._table.get(_GENERATION_NAME)
         return wanted if wanted and wanted != stored else None
 
     async def _rotate(self, now_s: int, generation: bytes | None) -> bool:
@@ -145,12 +146,12 @@ class TicketKeys:
         records = [self._get_spare(now_s), *self._records][: 1 if generation else KEY_COUNT]
         # All nodes of a new cluster make a first key at once. A late one must not replace the key
         # that has already signed cookies.
-        is_first = generation is None and _NAME not in self._secret_store.items(_NAME)
-        write = self._secret_store.create if is_first else self._secret_store.put
+        is_first = generation is None and not self._table.get(_NAME)
+        write = self._table.create if is_first else self._table.put
         try:
             await write(_NAME, b"".join(_RECORD.pack(*each) for each in records))
             if generation is not None:
-                await self._secret_store.put(_GENERATION_NAME, generation)
+                await self._table.put(_GENERATION_NAME, generation)
         except (OSError, NeuroCacheError) as error:
             # The cluster has no leader. The nodes converge once it has one.
             _log.debug("ticket keys not stored yet", extra={"reason": str(error)})

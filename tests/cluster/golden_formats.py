@@ -77,7 +77,7 @@ def make_commands() -> list[bytes]:
         says(told.PURGE, 1, 0, PURGE.to_bytes()),
         says(told.APPLIED, 1, 11, metadata.POSITION.pack(1)),
         says(told.PATTERNS, 1, 0, metadata.STARTED.pack(NOW_S) + b"patterns"),
-        says(told.SECRET, 1, 0, metadata.pack_secret("name", b"secret", 0)),
+        says(told.SYSTEM, 1, 0, metadata.pack_system_value("name", b"secret", 0)),
         says(told.OBJECTS, 1, 0, b"".join(make_object_messages())),
         says(told.PURGE, 1, 0, PURGE.to_bytes() * 2),
         says(told.JOIN, 2, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"b:3"),
@@ -116,9 +116,9 @@ def make_refused() -> list[bytes]:
             says(told.CHANGES, 1, 11, b"\1\0\0\0"),
             says(told.PURGE, 1, 0),
         ),
-        *(says(told.PATTERNS, 1, 0), says(told.SECRET, 1, 0), says(told.SECRET, 1, 0, bytes(9))),
-        says(told.SECRET, 1, 0, metadata.pack_secret("name", b"other", 3)),
-        says(told.SECRET, 1, 0, metadata.pack_secret("name", bytes(99_999), 3)),
+        *(says(told.PATTERNS, 1, 0), says(told.SYSTEM, 1, 0), says(told.SYSTEM, 1, 0, bytes(9))),
+        says(told.SYSTEM, 1, 0, metadata.pack_system_value("name", b"other", 3)),
+        says(told.SYSTEM, 1, 0, metadata.pack_system_value("name", bytes(99_999), 3)),
     ]
 
 

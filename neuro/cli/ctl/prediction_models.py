@@ -40,7 +40,6 @@ _COLUMNS: Final = (
     "recall",
     "previous",
     "hand_rule",
-    "nodes",
 )
 _STEPS: Final = {"read": "1/3 reading", "training": "2/3 training", "evaluating": "3/3 evaluating"}
 _SHORT_ID_LENGTH: Final = 12
@@ -204,7 +203,6 @@ def _make_row(model: "KnownModel") -> dict[str, object]:
         "recall": _format_score(model["recall"].get("model")),
         "previous": _format_score(model["recall"].get("previous")),
         "hand_rule": _format_score(model["recall"].get("rule")),
-        "nodes": ",".join(model["nodes"]),
     }
 
 

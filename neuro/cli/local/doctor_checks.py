@@ -61,6 +61,8 @@ _FIXES: Final = {
     "push the configuration",
     "public_url_unusable": "give the node a certificate for the host of `sharing.public_url`, or "
     "remove that setting; `neurocache ctl status` shows the cause",
+    "system_table_full": "the log event `system table quota reached` names the entries; for "
+    "certificates, remove unused host names",
     "purges_replaying": "wait until the node has applied the purges that it missed while down",
     "purges_lagging": "check this node's disk and its connection to the leader or etcd; until it "
     "receives purges again, it revalidates cached objects",

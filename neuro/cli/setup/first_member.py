@@ -76,7 +76,7 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
     Raises:
         BackupUnusable: The file is damaged, or the options do not fit it.
     """
-    stored = read_backup(backup).metadata.secrets.items("")
+    stored = read_backup(backup).metadata.system.items("")
     revision = read_stable_revision({name: value for name, (_, value) in stored.items()})
     if revision is None:
         if not sites:

@@ -19,7 +19,7 @@ from neuro.cluster.coordination.purge_log import ClusterPurgeLog
 from neuro.cluster.metadata import Op, commands, member_reports
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
-from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class ClusterControlPlane:
         self.purges = ClusterPurgeLog(log, self.member, self._settings)
         self.objects = ObjectLog(log, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
-        self.secrets = ClusterSecrets(log, propose_ms=self._settings.propose_ms)
+        self.system = ClusterTable(log, propose_ms=self._settings.propose_ms)
         self._reports = member_reports.MemberReports()
         self._seen: tuple[NodeRegistry, int] | None = None
         self._seen_nodes: tuple[NodeInfo, ...] = ()
@@ -175,7 +175,7 @@ class ClusterControlPlane:
 
     def read_reports(self) -> Mapping[int, member_reports.MemberReport]:
         """Return the last health report of each current or former member, by ID."""
-        return self._reports.read(self._log.machine.secrets)
+        return self._reports.read(self._log.machine.system)
 
     async def write_report(self, node: int, report: member_reports.MemberReport) -> None:
         """Replace the health report of a member.
@@ -183,7 +183,7 @@ class ClusterControlPlane:
         Raises:
             ReplicaError: The write was not confirmed.
         """
-        await self.secrets.put(f"{member_reports.PREFIX}{node}", report.to_bytes())
+        await self.system.put(f"{member_reports.PREFIX}{node}", report.to_bytes())
 
     # ------------------------------------------------------------- log
 
@@ -193,7 +193,7 @@ class ClusterControlPlane:
         if known is not None and known.epoch == epoch and not known.is_alive:
             self.member.lose_lease(epoch)
         self.purges.on_applied()
-        self.secrets.on_applied()
+        self.system.on_applied()
 
     # ------------------------------------------------------------- channel
 

@@ -46,13 +46,13 @@ if TYPE_CHECKING:
 
     from neuro.cluster.join.join_protocol import JoinRequest
     from neuro.cluster.join.managed_ca import CaState, ManagedCa
-    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.kvstore.driver.raft_driver import Driver
     from neuro.kvstore.mtls.trust_store import TrustStore
     from neuro.kvstore.server.extensions import Message
     from neuro.raft import Configuration
 
-TOKENS_SECRET: Final = "join/tokens"  # noqa: S105 (a key name)
+TOKENS_ENTRY: Final = "join/tokens"
 MEMBER_DAYS: Final = 90
 POLL_S: Final = 0.5
 _REACH_S: Final = 2.0
@@ -69,7 +69,7 @@ class JoinServer:
     def __init__(
         self,
         driver: Driver[Any],
-        secrets: ClusterSecrets,
+        table: ClusterTable,
         trust: TrustStore,
         managed_ca: ManagedCa,
         options: Mapping[str, str],
@@ -77,7 +77,7 @@ class JoinServer:
         """`options` are the settings that all members must share."""
         self._ca = managed_ca
         self._driver = driver
-        self._secrets = secrets
+        self._table = table
         self._trust = trust
         self._options = options
         self._logged_reasons: dict[
@@ -307,17 +307,17 @@ class JoinServer:
         return self._driver.node.configuration
 
     def _read(self) -> TokenRegistry:
-        return TokenRegistry.from_bytes(self._secrets.find(TOKENS_SECRET)[1])
+        return TokenRegistry.from_bytes(self._table.find(TOKENS_ENTRY)[1])
 
     async def _change(self, change: Callable[[TokenRegistry], ResultT]) -> ResultT:
         """Apply `change` to the token registry with compare-and-swap, retrying on conflict."""
         while True:
             await self._driver.read_barrier()
-            revision, before = self._secrets.find(TOKENS_SECRET)
+            revision, before = self._table.find(TOKENS_ENTRY)
             registry = TokenRegistry.from_bytes(before)
             result = change(registry)
             after = registry.to_bytes()
-            if after == before or await self._secrets.swap(TOKENS_SECRET, after, revision):
+            if after == before or await self._table.swap(TOKENS_ENTRY, after, revision):
                 return result
 
 

@@ -16,6 +16,7 @@ from neuro.cluster.join.join_server import POLL_S, JoinServer
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT, PUSH_OP, KeyListSync
 from neuro.cluster.join.managed_ca import CaState, ManagedCa
 from neuro.cluster.join.removal_check import RemovalCheck
+from neuro.cluster.metadata import owners
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import RaftError
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
-    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.config.sections.cluster import ClusterConfig
     from neuro.kvstore.driver.raft_driver import Driver
     from neuro.kvstore.mtls.certificates import TlsFiles
@@ -75,18 +76,18 @@ class JoinService:
             keep_running(RemovalCheck(files, trust, driver).run, "check for removal"),
         ]
 
-    def start_join_server(self, secrets: ClusterSecrets, config: ClusterConfig) -> Issuer:
+    def start_join_server(self, table: ClusterTable, config: ClusterConfig) -> Issuer:
         """Start serving join requests and certificate operations on the client API's port."""
         options = {"cluster.name": config.name, "cluster.transport": config.transport}
-        ca = ManagedCa(self._driver, secrets, self._trust, self._files.ca.parent)
-        server = self._server = JoinServer(self._driver, secrets, self._trust, ca, options)
+        ca = ManagedCa(self._driver, table, self._trust, self._files.ca.parent)
+        server = self._server = JoinServer(self._driver, table, self._trust, ca, options)
         self._extensions.calls.update(
             join_token_create=server.create_token,
             join_token_revoke=server.revoke_tokens,
             client_issue=ca.issue_client,
             client_revoke=ca.revoke_client,
         )
-        self._unsubscribe = secrets.watch(partial(self._on_secrets_change, ca))
+        self._unsubscribe = table.watch(owners.JOIN, lambda _: self._on_table_change(ca))
         self._install_stored_list(ca)
         self._tasks += [
             keep_running(partial(self._import_ca, ca), "replicate cluster CA"),
@@ -120,7 +121,7 @@ class JoinService:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_sendall(client, response)
 
-    def _on_secrets_change(self, ca: ManagedCa) -> None:
+    def _on_table_change(self, ca: ManagedCa) -> None:
         self._driver.member_changes.notify()  # The join tokens may have changed.
         self._install_stored_list(ca)
 

@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
-    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.kvstore.driver.raft_driver import Driver
     from neuro.kvstore.mtls.trust_store import TrustStore
     from neuro.kvstore.server.extensions import Message
 
-CA_SECRET: Final = "join/ca"  # noqa: S105 (a key name)
+CA_ENTRY: Final = "join/ca"
 CLIENT_COUNT_MAX: Final = 64
 """Listed client keys. With those of the members, the list always fits in one secret."""
 _CLIENT_PREFIX: Final = Identity(IdentityKind.CLIENT, "").urn
@@ -59,7 +59,7 @@ class CaState:
     key_list: KeyList | None
 
     def to_bytes(self) -> bytes:
-        """Encode the state as the value of `CA_SECRET`."""
+        """Encode the state as the value of `CA_ENTRY`."""
         pem = ca.encode_key(self.key) + self.certificate.public_bytes(serialization.Encoding.PEM)
         return pem + (self.key_list.sign(self.key).encoded if self.key_list else b"")
 
@@ -68,17 +68,17 @@ class ManagedCa:
     """Reads and changes the cluster's CA on a member. Changes may raise `ReplicaError`."""
 
     def __init__(
-        self, driver: Driver[Any], secrets: ClusterSecrets, trust: TrustStore, directory: Path
+        self, driver: Driver[Any], table: ClusterTable, trust: TrustStore, directory: Path
     ) -> None:
         """`directory` contains `ca.pem` and, on the first member, `ca.key`."""
         self._driver = driver
-        self._secrets = secrets
+        self._table = table
         self._trust = trust
         self._directory = directory
 
     def find(self) -> CaState | None:
         """Return the CA in the local replica, or None if no member has imported one."""
-        data = self._secrets.find(CA_SECRET)[1]
+        data = self._table.find(CA_ENTRY)[1]
         return _decode(data, datetime.now(UTC).year) if data else None
 
     def require(self) -> CaState:
@@ -100,7 +100,7 @@ class ManagedCa:
         await self._driver.read_barrier()
         if self.find() is None and (self._directory / "ca.key").exists():
             imported = CaState(*ca.read_ca(self._directory), None)
-            await self._secrets.import_secret(CA_SECRET, imported.to_bytes(), is_newest=False)
+            await self._table.create(CA_ENTRY, imported.to_bytes())
         if (state := self.find()) is not None and state.key_list is None:
             created = await self._change(lambda key_list: key_list)
             if created.removed and not created.is_enforced:
@@ -238,7 +238,7 @@ class ManagedCa:
         """Apply `change` to the key list with compare-and-swap, retrying on conflict."""
         while True:
             await self._driver.read_barrier()
-            revision, state = self._secrets.find(CA_SECRET)[0], self.require()
+            revision, state = self._table.find(CA_ENTRY)[0], self.require()
             before = state.key_list or self._make_first_list(state.certificate)
             after = change(before)
             own = get_key_list(self._trust)
@@ -251,7 +251,7 @@ class ManagedCa:
                 after = after.with_next_ca(state.key, key.public_key())
             after = replace(after, serial=serial + 1)
             data = CaState(certificate, key, after).to_bytes()
-            if await self._secrets.swap(CA_SECRET, data, revision):
+            if await self._table.swap(CA_ENTRY, data, revision):
                 return after
 
     def _make_first_list(self, certificate: x509.Certificate) -> KeyList:

@@ -15,7 +15,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.join.managed_ca import list_clients
-from neuro.cluster.secrets import GENERATION_SECRET
+from neuro.cluster.metadata import owners
 from neuro.config.revision import Revision, find_referenced_files
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from neuro.cluster.join.join_service import Issuer
-    from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+    from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.kvstore.driver.raft_driver import Driver
     from neuro.kvstore.mtls.trust_store import TrustStore
     from neuro.kvstore.server.extensions import Message
@@ -72,10 +72,10 @@ class SecretRotation:
     It compares the log with the membership, so a new leader completes an interrupted rotation.
     """
 
-    def __init__(self, driver: Driver[Any], secrets: ClusterSecrets, issuer: Issuer | None) -> None:
+    def __init__(self, driver: Driver[Any], table: ClusterTable, issuer: Issuer | None) -> None:
         """`issuer` is None with an operator's own CA."""
         self._driver = driver
-        self._secrets = secrets
+        self._table = table
         self._issuer = issuer
         self._lock = asyncio.Lock()
         self._logged_unprepared: list[int] = []
@@ -105,12 +105,12 @@ class SecretRotation:
     async def list_secrets(self, _message: Message, _timeout_ms: int) -> Message:
         """Handle the `secret_names` operation: name the secrets that every member holds."""
         await self._driver.read_barrier()
-        secrets = self._secrets
+        table = self._table
         state = self._issuer.ca.find() if self._issuer is not None else None
         return {
-            "certificates": sorted({n.rpartition("/")[2] for n in secrets.items("certificate/")}),
-            "acme_account": bool(secrets.items("account/")),
-            "files": await asyncio.to_thread(_list_secret_files, secrets.items("config/part/")),
+            "certificates": sorted({n.rpartition("/")[2] for n in table.items("certificate/")}),
+            "acme_account": bool(table.items("account/")),
+            "files": await asyncio.to_thread(_list_secret_files, table.items("config/part/")),
             "clients": list_clients(state.key_list) if state and state.key_list else [],
         }
 
@@ -135,7 +135,7 @@ class SecretRotation:
                 )
             generation = self._make_generation(is_requested=is_requested)
             if generation != self._read_generation():
-                await self._secrets.put(GENERATION_SECRET, json.dumps(generation).encode())
+                await self._table.put(owners.GENERATION.prefix, json.dumps(generation).encode())
             return unprepared
 
     async def _rotate_ca(self, issuer: Issuer, removed: tuple[int, ...]) -> list[int]:
@@ -154,7 +154,7 @@ class SecretRotation:
 
     def _read_generation(self) -> list[int]:
         """Return how many removals, CA rotations and requests the ticket keys have followed."""
-        return list(json.loads(self._secrets.find(GENERATION_SECRET)[1] or "[0, 0, 0]"))
+        return list(json.loads(self._table.find(owners.GENERATION.prefix)[1] or "[0, 0, 0]"))
 
     def _make_generation(self, *, is_requested: bool = False) -> list[int]:
         state = self._issuer.ca.find() if self._issuer is not None else None
@@ -166,7 +166,7 @@ class SecretRotation:
 
 
 def _list_secret_files(parts: Mapping[str, bytes]) -> list[str]:
-    """Return the secret files of all stored revisions, from their `config/part/N/I` secrets."""
+    """Return the secret files of all stored revisions, from their `config/part/N/I` entries."""
     revisions: dict[str, list[bytes]] = {}
     for name, part in sorted(parts.items()):
         revisions.setdefault(name.rpartition("/")[0], []).append(part)

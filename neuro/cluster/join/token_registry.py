@@ -15,7 +15,7 @@ from neuro.config.sections.node import NODE_ID_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 
 COUNT_MAX: Final = 64
-"""Maximum active tokens, equal to the member limit. They always fit in one secret."""
+"""Maximum active tokens, equal to the member limit. They always fit in one table entry."""
 TTL_S: Final = 3_600
 TTL_S_MAX: Final = 7 * 86_400
 KEPT_S: Final = 86_400

@@ -11,10 +11,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.metadata import Op, commands, make_command
+from neuro.cluster.metadata import Op, commands, make_command, owners
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
-from neuro.cluster.metadata.tables import ANY_REVISION
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.metadata.system_table import ANY_REVISION
+from neuro.cluster.system.local_table import LocalTable
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.log.snapshot_format import SnapshotReader, encode_snapshot
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
 _CONTROL: Final[dict[str, object]] = {"backup": 1}
 """Header field that distinguishes a backup from a member's snapshot."""
-_PREFIXES: Final = ("config/state", "config/part/", "account/", "certificate/")
-"""The secrets in a backup, in the order in which they get the limited space."""
 
 
 class BackupUnusable(NeuroCacheError):
@@ -47,16 +45,16 @@ async def stream_backup(
     """Handle the `backup` operation: yield a summary, then the chunks of the file."""
     try:
         # A single node keeps its certificates only in files.
-        local = await asyncio.to_thread(lambda: LocalSecretStore(data_dir).items(""))
+        local = await asyncio.to_thread(lambda: LocalTable(data_dir).items(""))
     except OSError as error:
         raise ClientError(f"cannot read `{error.filename}`: {error.strerror}") from error
     await driver.read_barrier()
     index, term = driver.applier.applied_index, driver.node.term
-    replicated = {name: value for name, (_, value) in live.metadata.secrets.items("").items()}
-    secrets, state, left_out = local | replicated, ReplicatedState(), 0
-    for name in (name for prefix in _PREFIXES for name in secrets if name.startswith(prefix)):
+    replicated = {name: value for name, (_, value) in live.metadata.system.items("").items()}
+    entries, state, left_out = local | replicated, ReplicatedState(), 0
+    for name in (name for name in entries if owners.get_owner(name).is_backed_up):
         command = make_command(
-            Op.SECRET, 1, 0, commands.pack_secret(name, secrets[name], ANY_REVISION)
+            Op.SYSTEM, 1, 0, commands.pack_system_value(name, entries[name], ANY_REVISION)
         )
         left_out += not state.metadata.apply(index, term, command, 0).is_ok
     state.keys = live.keys
@@ -65,8 +63,8 @@ async def stream_backup(
     yield {
         "ok": True,
         "event": "start",
-        "has_config": "config/state" in secrets,
-        "certificates": len(state.metadata.secrets.items("certificate/")),
+        "has_config": "config/state" in entries,
+        "certificates": len(state.metadata.system.items(owners.CERTIFICATES.prefix)),
         "keys": live.keys.key_count,
         "excluded": left_out,
     }

@@ -163,9 +163,9 @@ class RaftControlPlane:
             self._certificates = watch_certificates(tls, contexts, others, fix)
             stack.push_async_callback(self._certificates.close)
         stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
-        secrets = self._start_plane(stack, driver).secrets
-        issuer = join_service.start_join_server(secrets, config) if join_service else None
-        rotation = SecretRotation(driver, secrets, issuer)
+        table = self._start_plane(stack, driver).system
+        issuer = join_service.start_join_server(table, config) if join_service else None
+        rotation = SecretRotation(driver, table, issuer)
         _keep(stack, rotation.run, "rotate secrets after a removal")
         extensions.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
         data_dir = self._config.node.data_dir

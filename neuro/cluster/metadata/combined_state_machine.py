@@ -3,9 +3,9 @@
 It routes each command to one of the two, and gives them a shared clock, hash and snapshot.
 
 A snapshot is `NCS1`, then frames of kind (1 byte), length (4 bytes, big-endian) and data, then a
-frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns and secrets each have
-a frame after the shards, and the object table has several. They are omitted if never used. Empty
-input restores the empty state.
+frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns and system values
+each have a frame after the shards, and the object table has several. They are omitted if
+never used. Empty input restores the empty state.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ import msgpack
 from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
-from neuro.cluster.metadata.tables import PatternTable, SecretTable
+from neuro.cluster.metadata.system_table import SystemValues
+from neuro.cluster.metadata.tables import PatternTable
 from neuro.kvstore.state_machine import CommandResult, KvStateMachine
 from neuro.kvstore.state_machine.clock_tick_scheduler import LEASE_TICK_MS
 
 MAGIC: Final = b"NCS1"
 HEAD_VERSION: Final = 1
 PATTERNS_VERSION: Final = 1
-SECRETS_VERSION: Final = 1
-_END, _KEYS, _HEAD, _SHARDS, _PATTERNS, _SECRETS, _OBJECTS = range(7)
+SYSTEM_VERSION: Final = 1
+_END, _KEYS, _HEAD, _SHARDS, _PATTERNS, _SYSTEM, _OBJECTS = range(7)
 FRAME_BYTES: Final = 64 << 10
 """Minimum frame size into which shards are grouped, because small writes cost more."""
 _DIGEST_BYTES: Final = 16
@@ -92,9 +93,9 @@ class ReplicatedState:
         keys, metadata = self.keys.snapshot(), self.metadata
         head: bytes = msgpack.packb([HEAD_VERSION, *metadata.head_fields()])
         patterns = metadata.patterns.to_fields() if metadata.patterns.last_sequence else None
-        secrets = metadata.secrets.to_fields() if metadata.secrets.revision else None
+        system = metadata.system.to_fields() if metadata.system.revision else None
         objects = metadata.objects.freeze()
-        return _write(keys, head, metadata.freeze_entries(), patterns, secrets, objects)
+        return _write(keys, head, metadata.freeze_entries(), patterns, system, objects)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with that of a snapshot.
@@ -123,7 +124,7 @@ def _write(
     head: bytes,
     shards: Iterator[bytes],
     patterns: list[Any] | None,
-    secrets: list[Any] | None,
+    system: list[Any] | None,
     objects: Iterator[bytes],
 ) -> Iterator[bytes]:
     digest = blake2b(MAGIC, digest_size=_DIGEST_BYTES)
@@ -141,8 +142,8 @@ def _write(
         yield frame(_SHARDS, piece)
     if patterns is not None:
         yield frame(_PATTERNS, msgpack.packb([PATTERNS_VERSION, *patterns]))
-    if secrets is not None:
-        yield frame(_SECRETS, msgpack.packb([SECRETS_VERSION, *secrets]))
+    if system is not None:
+        yield frame(_SYSTEM, msgpack.packb([SYSTEM_VERSION, *system]))
     for piece in objects:
         yield frame(_OBJECTS, piece)
     yield frame(_END, digest.digest())
@@ -197,8 +198,8 @@ def _read_frames(
     for kind, data in frames:
         if kind == _PATTERNS and number == SHARD_COUNT:
             _load_patterns(metadata, data)
-        elif kind == _SECRETS and number == SHARD_COUNT:
-            _load_secrets(metadata, data)
+        elif kind == _SYSTEM and number == SHARD_COUNT:
+            _load_system(metadata, data)
         elif kind == _OBJECTS and number == SHARD_COUNT:
             metadata.objects.load(data)
         elif kind == _SHARDS:
@@ -218,11 +219,11 @@ def _load_patterns(metadata: MetadataStateMachine, data: bytes) -> None:
     metadata.patterns = PatternTable.from_fields(fields)
 
 
-def _load_secrets(metadata: MetadataStateMachine, data: bytes) -> None:
+def _load_system(metadata: MetadataStateMachine, data: bytes) -> None:
     version, *fields = msgpack.unpackb(data)
-    if version != SECRETS_VERSION:
-        raise ValueError(f"unsupported secret store version {version} in the snapshot")
-    metadata.secrets = SecretTable.from_fields(fields)
+    if version != SYSTEM_VERSION:
+        raise ValueError(f"unsupported system table version {version} in the snapshot")
+    metadata.system = SystemValues.from_fields(fields)
 
 
 def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:

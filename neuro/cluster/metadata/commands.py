@@ -12,7 +12,7 @@ Sizes are in bytes and integers are little-endian:
     PURGE     purge messages, see neuro.engine.cache.purge_rule
     APPLIED   purge position 8
     PATTERNS  Unix start time of the newest pattern 8, patterns, see access_patterns
-    SECRET    expected revision 8, name length 1, name, value; see SecretTable
+    SYSTEM    expected revision 8, name length 1, name, value; see SystemValues
     OBJECTS   messages for the object table, see object_table
 """
 
@@ -37,7 +37,7 @@ STARTED: Final = struct.Struct("<Q")
 DIRECTORY_ENTRY: Final = struct.Struct("<16s32sQI")
 COUNTED: Final = struct.Struct("<16sI")
 KEY_BYTES: Final = 16
-_SECRET_HEAD: Final = struct.Struct("<QB")
+_SYSTEM_HEAD: Final = struct.Struct("<QB")
 
 
 class Op(IntEnum):
@@ -51,7 +51,7 @@ class Op(IntEnum):
     PURGE = 6
     APPLIED = 7
     PATTERNS = 8
-    SECRET = 9
+    SYSTEM = 9
     OBJECTS = 10
 
 
@@ -92,25 +92,25 @@ def pack_changes(announced: list[bytes], withdrawn: list[bytes]) -> bytes:
     return b"".join((COUNT.pack(len(announced)), *announced, *withdrawn))
 
 
-def pack_secret(name: str, value: bytes, expected: int) -> bytes:
-    """Encode the body of a SECRET command with its expected revision."""
+def pack_system_value(name: str, value: bytes, expected: int) -> bytes:
+    """Encode the body of a SYSTEM command with its expected revision."""
     text = name.encode("ascii")
-    return _SECRET_HEAD.pack(expected, len(text)) + text + value
+    return _SYSTEM_HEAD.pack(expected, len(text)) + text + value
 
 
-def split_secret(body: bytes) -> tuple[str, bytes, int]:
-    """Decode the body of a SECRET command into name, value and expected revision.
+def split_system_value(body: bytes) -> tuple[str, bytes, int]:
+    """Decode the body of a SYSTEM command into name, value and expected revision.
 
     Raises:
         ValueError: The body is truncated or has no name.
     """
-    if len(body) < _SECRET_HEAD.size:
+    if len(body) < _SYSTEM_HEAD.size:
         raise ValueError("malformed command: truncated secret")
-    expected, length = _SECRET_HEAD.unpack_from(body)
-    end = _SECRET_HEAD.size + length
+    expected, length = _SYSTEM_HEAD.unpack_from(body)
+    end = _SYSTEM_HEAD.size + length
     if not length or end > len(body):
         raise ValueError("malformed command: the secret has no name")
-    return body[_SECRET_HEAD.size : end].decode("ascii"), body[end:], expected
+    return body[_SYSTEM_HEAD.size : end].decode("ascii"), body[end:], expected
 
 
 def split_changes(body: bytes) -> tuple[bytes, bytes]:

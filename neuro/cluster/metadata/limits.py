@@ -38,9 +38,5 @@ PATTERNS_BYTES_MAX: Final = 8 << 20
 """Total size of retained access patterns: a few hundred thousand sessions."""
 PATTERNS_AGE_S_MAX: Final = 7 * 24 * 3_600
 """Maximum age of access patterns. One week covers daily and weekly cycles."""
-SECRET_BYTES_MAX: Final = 64 << 10
-SECRETS_COUNT_MAX: Final = 4_096
-SECRETS_BYTES_MAX: Final = 64 << 20
-"""Total size of all secrets. Configuration revisions take up to 48 MiB. The rest is enough for
-about 3,000 ACME certificates with their chains and keys.
-"""
+SYSTEM_VALUE_BYTES_MAX: Final = 64 << 10
+"""Size of one value in the system table. `owners` has the quotas."""

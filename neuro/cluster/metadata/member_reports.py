@@ -1,7 +1,7 @@
 """Health reports that the members of a cluster publish to each other.
 
 A lease shows only that a node is running. Its report adds what that node alone knows, such as its
-version and why it is not ready. Reports are values in the replicated secret store, so they need no
+version and why it is not ready. Reports are values in the replicated system table, so they need no
 log command of their own and work with both backends. They are kept after a member is removed; the
 range of node IDs bounds their number.
 """
@@ -12,13 +12,15 @@ import json
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final, get_args, get_origin, get_type_hints
 
+from neuro.cluster.metadata import owners
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from neuro.cluster.metadata import MetadataStateMachine
-    from neuro.cluster.metadata.tables import SecretTable
+    from neuro.cluster.metadata.system_table import SystemValues
 
-PREFIX: Final = "member/"
+PREFIX: Final = owners.MEMBER_REPORTS.prefix
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,19 +79,19 @@ def _convert(value: object, hint: type) -> object:
 
 
 class MemberReports:
-    """Decoder of the reports in a replica's secret store, which caches its last result."""
+    """Decoder of the reports in a replica's system table, which caches its last result."""
 
     def __init__(self) -> None:
-        self._seen: tuple[SecretTable, int] | None = None
+        self._seen: tuple[SystemValues, int] | None = None
         self._reports: dict[int, MemberReport] = {}
 
-    def read(self, secrets: SecretTable) -> Mapping[int, MemberReport]:
+    def read(self, table: SystemValues) -> Mapping[int, MemberReport]:
         """Return the valid reports by node ID."""
-        if self._seen != (secrets, secrets.revision):
-            self._seen = secrets, secrets.revision
+        if self._seen != (current := (table, table.count_changes(owners.MEMBER_REPORTS))):
+            self._seen = current
             self._reports = {
                 int(node): report
-                for name, (_, data) in secrets.items(PREFIX).items()
+                for name, (_, data) in table.items(PREFIX).items()
                 if (node := name.removeprefix(PREFIX)).isdecimal()
                 and (report := MemberReport.from_bytes(data)) is not None
             }
@@ -97,6 +99,6 @@ class MemberReports:
 
     def list_forgotten(self, machine: MetadataStateMachine) -> set[int]:
         """Return the IDs of the nodes that have left and have not registered again."""
-        reports = self.read(machine.secrets)
+        reports = self.read(machine.system)
         forgotten = {node for node, report in reports.items() if report.is_forgotten}
         return forgotten - {record.node for record in machine.registry.live()}

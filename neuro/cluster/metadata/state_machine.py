@@ -17,7 +17,8 @@ from neuro.cluster.metadata.commands import Command, Op
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
 from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
 from neuro.cluster.metadata.object_table import ObjectTable
-from neuro.cluster.metadata.tables import PatternTable, PurgeTable, SecretTable
+from neuro.cluster.metadata.system_table import SystemValues
+from neuro.cluster.metadata.tables import PatternTable, PurgeTable
 from neuro.engine.cache.purge_rule import MESSAGE_BYTES_MAX
 from neuro.kvstore.state_machine import command_result as codes
 from neuro.kvstore.state_machine.command_result import CommandRejected, CommandResult
@@ -28,11 +29,11 @@ _pack = msgpack.Packer().pack
 
 
 class MetadataStateMachine:
-    """Deterministic state machine for nodes, cached and uploaded objects, purges and secrets."""
+    """Deterministic state machine for nodes, objects, purges and the system table."""
 
     __slots__ = (
         *("_cursor", "chain", "entries", "objects"),
-        *("patterns", "purges", "registry", "secrets"),
+        *("patterns", "purges", "registry", "system"),
     )
 
     def __init__(self, *, entry_count_max: int = limits.ENTRY_COUNT_MAX) -> None:
@@ -40,7 +41,7 @@ class MetadataStateMachine:
         self.registry = NodeRegistry()
         self.purges = PurgeTable()
         self.patterns = PatternTable()
-        self.secrets = SecretTable()
+        self.system = SystemValues()
         self.objects = ObjectTable()
         self.chain = CHAIN_START
         self._cursor = 0
@@ -154,11 +155,11 @@ class MetadataStateMachine:
         self.patterns.append(head.unpack_from(body)[0], body[head.size :])
         return _NOTHING
 
-    def _store_secret(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
-        name, value, expected = commands.split_secret(command.body)
-        if len(value) > limits.SECRET_BYTES_MAX:
+    def _store_system_value(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
+        name, value, expected = commands.split_system_value(command.body)
+        if len(value) > limits.SYSTEM_VALUE_BYTES_MAX:
             raise ValueError("the secret is too large")
-        self.secrets.put(index, name, value, expected)
+        self.system.put(index, name, value, expected)
         return _NOTHING
 
     def _find(self, command: Command) -> NodeRecord:
@@ -231,7 +232,7 @@ _STEPS: Final[dict[int, Step]] = {
     Op.PURGE: MetadataStateMachine._purge,
     Op.APPLIED: MetadataStateMachine._record_position,
     Op.PATTERNS: MetadataStateMachine._store_patterns,
-    Op.SECRET: MetadataStateMachine._store_secret,
+    Op.SYSTEM: MetadataStateMachine._store_system_value,
     Op.OBJECTS: MetadataStateMachine._change_objects,
 }
 

@@ -1,4 +1,4 @@
-"""Bounded tables of the metadata state: recent purges, access patterns and secrets.
+"""Bounded tables of the metadata state: recent purges and access patterns.
 
 Their contents are opaque here. Purges are retained in order so that nodes that were down can catch
 up.
@@ -10,7 +10,6 @@ from collections import deque
 from itertools import islice
 from typing import Any
 
-from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.limits import (
     PATTERNS_AGE_S_MAX,
     PATTERNS_BYTES_MAX,
@@ -18,12 +17,9 @@ from neuro.cluster.metadata.limits import (
     PURGE_BYTES_MAX,
     PURGE_COUNT_MAX,
 )
-from neuro.kvstore.state_machine import command_result as codes
-from neuro.kvstore.state_machine.command_result import CommandRejected
 
 Batch = tuple[int, bytes]
 """The Unix start time of a batch's newest session, and the encoded batch."""
-ANY_REVISION = (1 << 64) - 1
 
 
 class PurgeTable:
@@ -127,67 +123,4 @@ class PatternTable:
         for newest_s, data in batches:
             record._batches.append((int(newest_s), bytes(data)))
             record.size_bytes += len(data)
-        return record
-
-
-# -- Shared secrets, such as TLS session ticket keys and certificates with their keys. KV clients
-# cannot read them, but anyone with a member's disk or a snapshot can.
-
-
-class SecretTable:
-    """Replicated table of named secrets, each versioned by the log index of its last change."""
-
-    __slots__ = ("_values", "revision", "size_bytes")
-
-    def __init__(self) -> None:
-        self._values: dict[str, tuple[int, bytes]] = {}
-        self.size_bytes = 0
-        self.revision = 0
-        """Log index of the latest change, including deletions."""
-
-    def put(self, index: int, name: str, value: bytes, expected: int) -> None:
-        """Store a secret at log index `index`, or delete it if `value` is empty.
-
-        Args:
-            expected: The revision that the secret must have: 0 for absent, or `ANY_REVISION`.
-
-        Raises:
-            CommandRejected: The revision does not match, or the table is full.
-        """
-        revision, old = self._values.get(name, (0, b""))
-        if expected not in (ANY_REVISION, revision):
-            raise CommandRejected(codes.COMPARE_FAILED, revision=revision)
-        size_bytes = self.size_bytes + len(value) - len(old)
-        is_full = size_bytes > limits.SECRETS_BYTES_MAX
-        if value and (is_full or (not revision and len(self) >= limits.SECRETS_COUNT_MAX)):
-            raise CommandRejected(codes.LIMIT_REACHED, limit="secrets")
-        self._values.pop(name, None)
-        if value:
-            self._values[name] = index, value
-        self.size_bytes, self.revision = size_bytes, index
-
-    def __len__(self) -> int:
-        return len(self._values)
-
-    def items(self, prefix: str) -> dict[str, tuple[int, bytes]]:
-        """Return the revision and value of each secret whose name starts with `prefix`."""
-        return {name: found for name, found in self._values.items() if name.startswith(prefix)}
-
-    def to_fields(self) -> list[Any]:
-        """Serialize the table for a snapshot."""
-        return [self.revision, [[name, *found] for name, found in self._values.items()]]
-
-    @classmethod
-    def from_fields(cls, fields: list[Any]) -> SecretTable:
-        """Rebuild the table from the output of `to_fields`.
-
-        Raises:
-            ValueError, TypeError: The input is malformed.
-        """
-        revision, values = fields
-        record = cls()
-        record.revision = int(revision)
-        for name, index, value in values:
-            record._values[str(name)] = int(index), bytes(value)
-            record.size_bytes += len(value)
         return record

@@ -24,8 +24,6 @@ _IMPLICIT_VARY_SUFFIX: Final = b"#"
 # No site or object key has this prefix, so a client cannot request a variant key directly.
 _VARIANT_PREFIX: Final = b"vary:"
 
-BLOB_PATH_PREFIX: Final = b"/cache/.nodes/"
-
 
 def site_key(
     authority: bytes, target: bytes, *, scheme: bytes = b"http", has_implicit_vary: bool = False
@@ -140,8 +138,3 @@ def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:
 def with_nonce(key: bytes, nonce: int) -> bytes:
     """Return the key that the same variant has under the Vary marker with this nonce."""
     return b"%b%d%b" % (_VARIANT_PREFIX, nonce, key[key.index(b":", len(_VARIANT_PREFIX)) :])
-
-
-def is_blob_key(key: bytes) -> bool:
-    """Whether an object API key is in the internal namespace that only nodes may access."""
-    return key.startswith(object_key(BLOB_PATH_PREFIX))

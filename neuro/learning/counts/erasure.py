@@ -1,6 +1,6 @@
 """Cluster-wide erasure of what the predictors have learned about a URL prefix.
 
-Prefixes are replicated through the cluster's secret store. Each node records on disk which of
+Prefixes are replicated through the cluster's system table. Each node records on disk which of
 them it has applied, so a node that was down erases its saved table when it returns. Client erasure
 is not replicated, because that would write the client's address to every node's disk.
 """
@@ -15,6 +15,7 @@ import time
 from os.path import commonprefix
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.cluster.metadata import owners
 from neuro.errors import NeuroCacheError
 from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import keep_running
@@ -23,12 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from pathlib import Path
 
-    from neuro.cluster.secrets.local_store import SecretStore
+    from neuro.cluster.system.table import SystemTable
     from neuro.learning.status.prediction import Forgotten
 
 _log = logging.getLogger("neuro.server")
 
-_NAME: Final = "models/erased-prefixes/"
+_NAME: Final = owners.ERASURES.prefix
 """Each node writes its own list below this name, so that concurrent requests are all kept."""
 _APPLIED_FILE: Final = "applied-erasures"
 RETRY_S: Final = 1.0
@@ -46,9 +47,9 @@ class Erasure(NamedTuple):
     at_s: float
 
 
-def read_erasures(secret_store: SecretStore) -> list[Erasure]:
+def read_erasures(table: SystemTable) -> list[Erasure]:
     """Return the erasure requests of all nodes."""
-    return [each for value in secret_store.items(_NAME).values() for each in _decode(value)]
+    return [each for value in table.items(_NAME).values() for each in _decode(value)]
 
 
 class ErasureSync:
@@ -56,7 +57,7 @@ class ErasureSync:
 
     def __init__(
         self,
-        secret_store: SecretStore,
+        table: SystemTable,
         forget: Callable[[str], Awaitable[Forgotten | None]],
         directory: Path,
         node: int,
@@ -64,7 +65,7 @@ class ErasureSync:
         self._name = f"{_NAME}{node}"
         self._file = directory / _APPLIED_FILE
         self._lock = asyncio.Lock()
-        self._secret_store = secret_store
+        self._table = table
         self._forget = forget
         self._done: set[str] = set()
         self._has_changed = asyncio.Event()
@@ -73,7 +74,7 @@ class ErasureSync:
 
     def start(self) -> None:
         """Start applying the erasure requests that this node has not applied yet."""
-        self._unsubscribe = self._secret_store.watch(self._has_changed.set)
+        self._unsubscribe = self._table.watch(owners.ERASURES, lambda _: self._has_changed.set())
         self._task = keep_running(self._run, "sync forgotten URLs")
 
     async def stop(self) -> None:
@@ -98,16 +99,16 @@ class ErasureSync:
         is_replicated = True
         try:
             async with self._lock:
-                requests = _decode(self._secret_store.items(_NAME).get(self._name, b"[]"))
+                requests = _decode(self._table.get(self._name) or b"[]")
                 requests.append(Erasure(request_id, prefix, time.time()))
-                await self._secret_store.put(self._name, _encode(requests))
+                await self._table.put(self._name, _encode(requests))
         except (OSError, NeuroCacheError) as error:
             _log.warning("replicating forget request failed", extra={"reason": str(error)})
             is_replicated = False
         return None if found is None else {**found, "is_replicated": is_replicated}
 
     async def _run(self) -> None:
-        await self._secret_store.wait_current()
+        await self._table.wait_current()
         try:
             saved = set((await asyncio.to_thread(self._file.read_text, "latin-1")).split())
         except OSError:
@@ -115,7 +116,7 @@ class ErasureSync:
         self._done |= saved
         while True:
             self._has_changed.clear()
-            requests = read_erasures(self._secret_store)
+            requests = read_erasures(self._table)
             for request_id, prefix, _ in requests:
                 # The result is None until the predictor has started.
                 while request_id not in self._done and await self._forget(prefix) is None:

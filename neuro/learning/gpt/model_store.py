@@ -23,7 +23,7 @@ DIRECTORY_NAME: Final = "models"
 """Name of the model directory inside a node's data directory."""
 _ACTIVE: Final = "active"
 _NAME: Final = re.compile(r"[0-9a-f]{64}")
-FILES_MAX: Final = 32
+FILES_MAX: Final = 8
 """Files kept, twice the size of the cluster's registry. The oldest inactive ones are deleted."""
 
 
@@ -62,10 +62,6 @@ class ModelStore:
         """Return the path of a model's file, which may not exist."""
         return self.directory / (name + SUFFIX)
 
-    def has(self, name: str) -> bool:
-        """Whether a model file with this name exists. Its content is not verified."""
-        return self.get_mtime_ns(name) > 0
-
     def get_mtime_ns(self, name: str) -> int:
         """Return a model file's modification time in nanoseconds, or 0 if it does not exist."""
         try:
@@ -90,10 +86,6 @@ class ModelStore:
         """
         if name:
             decode_model(self.read(name))
-        self.select(name)
-
-    def select(self, name: str) -> None:
-        """Mark a model as active without verifying it. A node reports it if it is damaged."""
         if name != self.find_active():
             self._write(_ACTIVE, f"{name}\n".encode())
 

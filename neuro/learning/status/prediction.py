@@ -318,7 +318,7 @@ class KnownModel(TypedDict):
     """A trained prediction model in the cluster."""
 
     model: Annotated[str, "Model ID: a prefix of its hash"]
-    active: Annotated[bool, "Whether all nodes use the model, or will once they have downloaded it"]
+    active: Annotated[bool, "Whether all nodes use the model"]
     created_s: Annotated[int, "Unix time at which it was trained"]
     size_bytes: int
     recall: Annotated[
@@ -326,7 +326,6 @@ class KnownModel(TypedDict):
         "Share of held-out clicks on the 4 likeliest pages of this `model`, of the `previous` one "
         "and of the hand `rule`",
     ]
-    nodes: Annotated[list[str], "Nodes that have the model"]
 
 
 class ModelList(TypedDict):

@@ -163,7 +163,7 @@ class GptTask:
     # ------------------------------------------------------------- helpers
 
     async def _run(self) -> None:
-        await self._models.secret_store.wait_current()
+        await self._models.table.wait_current()
         while True:
             await sleep_until_tick(POLL_S)
             shared = self._read_shared()
@@ -190,7 +190,7 @@ class GptTask:
         return links
 
     def _find_trainer(self) -> NodeInfo | None:
-        claim = self._models.secret_store.items(_TRAINER).get(_TRAINER)
+        claim = self._models.table.get(_TRAINER)
         nodes = self._plane.metadata.nodes() if claim and self._plane is not None else ()
         return next((node for node in nodes if _make_claim(node) == claim), None)
 
@@ -222,11 +222,11 @@ class GptTask:
         if (patterns := self._patterns) is None:
             return after, iter(())
         sessions = chain.from_iterable(patterns.recent(after))
-        erasures = read_erasures(self._models.secret_store)
+        erasures = read_erasures(self._models.table)
         return patterns.last_sequence, find_page_views(sessions, erasures)
 
     def _read_shared(self) -> _Shared:
-        return _Shared(*json.loads(self._models.secret_store.items(_NAME).get(_NAME, b"[]")))
+        return _Shared(*json.loads(self._models.table.get(_NAME) or b"[]"))
 
     async def _publish(self, **changes: Any) -> None:
         async with self._writing:
@@ -235,7 +235,7 @@ class GptTask:
 
     async def _put(self, name: str, value: bytes | None) -> None:
         try:
-            await self._models.secret_store.put(name, value)
+            await self._models.table.put(name, value)
         except (OSError, NeuroCacheError) as error:
             _log.debug("publishing training state failed", extra={"reason": str(error)})
 

@@ -1,8 +1,8 @@
 """Distribution of trained prediction models across the cluster.
 
-The cluster records which models exist and which one is active. Each node downloads the active model
-by its hash from a peer's cache to its own disk. If the file is missing or corrupt, the node keeps
-its previous model and reports the error.
+The system table holds the last few models, and the name of the active one. Each node copies the
+active model to a file, from which it is loaded without waiting for the cluster. As with revisions,
+a model is listed before its parts are written, so parts of an unlisted model are garbage.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import logging
 import time
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from neuro.cluster.secrets.local_store import LocalSecretStore
-from neuro.endpoints.cluster_blob_transfer import blob_key
+from neuro.cluster.metadata import owners
+from neuro.cluster.system.local_table import LocalTable
+from neuro.cluster.system.table import join_parts, split_parts
 from neuro.errors import NeuroCacheError
 from neuro.learning.counts.erasure import ErasureSync
 from neuro.learning.counts.table_file import FILE_NAME as TABLE_FILE_NAME
 from neuro.learning.gpt.active_model import SHORT_NAME_LENGTH
 from neuro.learning.gpt.model_file import (
-    MODEL_BYTES_MAX,
     ModelInvalid,
     decode_model,
     hash_model,
@@ -34,40 +34,28 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.lifecycle.membership_admin import Control
-    from neuro.cluster.secrets.local_store import SecretStore
+    from neuro.cluster.system.table import SystemTable
     from neuro.config import Config
-    from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
     from neuro.learning.pipeline import Pipeline
     from neuro.learning.status.prediction import ActiveModel, ModelList
     from neuro.learning.status.prediction import KnownModel as KnownModelDocument
-    from neuro.peers.service import PeerService
 
 _log = logging.getLogger("neuro.server")
 
 CHECK_INTERVAL_S: Final = 30.0
-"""Interval between checks that the model is still cached for peers, since it can be evicted."""
-RETRY_S: Final = 1.0
-RETRY_S_MAX: Final = 60.0
-"""Maximum backoff between download attempts."""
-LOGGED_FAILURE: Final = 4
-"""The failed attempt that is logged. Early ones often fail, as the name arrives before the file."""
+"""Interval between checks that the file of the active model is intact."""
 _LOCAL: Final = "record"
 """File in which a standalone node keeps the model registry."""
 _KNOWN: Final = "models/catalog/"
 _IN_USE: Final = "models/in-use"
-MODELS_MAX: Final = 16
-"""Models kept in the registry."""
+_PARTS: Final = "models/part/"
+MODELS_MAX: Final = 4
+"""Newest models kept in the registry. An older one is kept while it is active."""
 REPORT_BYTES_MAX: Final = 16_384
 
 
 class ModelSyncEdge(Protocol):
     """The parts of the edge service needed to distribute and load prediction models."""
-
-    @property
-    def peers(self) -> PeerService | None: ...
-
-    @property
-    def files(self) -> ClusterBlobs: ...
 
     @property
     def prediction(self) -> Pipeline | None: ...
@@ -91,18 +79,13 @@ async def run_model_sync(
         yield None
         return
     plane = None if control is None else control.plane
-    secret_store = LocalSecretStore(directory, _LOCAL) if plane is None else plane.secrets
+    table = LocalTable(directory, _LOCAL) if plane is None else plane.system
 
-    def find_holders(name: str) -> list[str]:
-        return [] if edge.peers is None else [*map(str, edge.peers.find_holders(blob_key(name)))]
-
-    model_sync = ModelSync(
-        ModelStore(directory), secret_store, edge.files, find_holders, config.node.id
-    )
+    model_sync = ModelSync(ModelStore(directory), table, config.node.id)
     model_sync.start()
     if edge.prediction is not None:
         model_sync.erasure = ErasureSync(
-            secret_store, edge.prediction.forget_urls, directory, config.node.id
+            table, edge.prediction.forget_urls, directory, config.node.id
         )
         if is_learning:
             model_sync.erasure.start()
@@ -120,20 +103,11 @@ class ModelSync:
     All methods must be called on the event loop.
     """
 
-    def __init__(
-        self,
-        model_store: ModelStore,
-        secret_store: SecretStore,
-        files: ClusterBlobs,
-        find_holders: Callable[[str], list[str]],
-        node: int,
-    ) -> None:
+    def __init__(self, model_store: ModelStore, table: SystemTable, node: int) -> None:
         self._model_store = model_store
-        self._files = files
-        self._find_holders = find_holders
         self.node_id = node
-        self.secret_store = secret_store
-        self._registry = ModelRegistry(secret_store)
+        self.table = table
+        self._registry = ModelRegistry(table)
         self._has_changed = asyncio.Event()
         self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -152,7 +126,7 @@ class ModelSync:
 
     def start(self) -> None:
         """Start following the cluster's active model in a background task."""
-        self._unsubscribe = self.secret_store.watch(self._has_changed.set)
+        self._unsubscribe = self.table.watch(owners.MODELS, lambda _: self._has_changed.set())
         self._task = keep_running(self._run, "model sync")
 
     async def stop(self) -> None:
@@ -182,9 +156,8 @@ class ModelSync:
         model, name = decode_model(data), hash_model(data)
         await asyncio.to_thread(self._model_store.add, data)
         known = KnownModel(name, int(time.time()), len(data), model.report)
-        await self._registry.add(known)
+        await self._registry.add(known, data)
         if should_activate:
-            await self._files.offer(name, data)
             await self._registry.activate(name)
         return self._describe(self._registry.find(name))
 
@@ -195,71 +168,45 @@ class ModelSync:
         An empty prefix returns to the pretrained model.
 
         Raises:
-            ModelInvalid: The prefix does not match exactly one model.
+            ModelInvalid: The prefix does not match exactly one complete model.
             OSError, NeuroCacheError: The change could not be replicated.
         """
         await self._registry.activate(self._registry.find(id_prefix).name if id_prefix else "")
         return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
     def _describe(self, model: KnownModel) -> KnownModelDocument:
-        holders = set(self._find_holders(model.name))
-        if self._model_store.has(model.name):
-            holders.add(str(self.node_id))
         return {
             "model": model.name[:SHORT_NAME_LENGTH],
             "active": model.name == self._registry.active_name,
             "created_s": model.created_s,
             "size_bytes": model.size_bytes,
             "recall": _read_recall(model.report),
-            "nodes": sorted(holders, key=int),
         }
 
     # ----------------------------------------------------------- the file
 
     async def _run(self) -> None:
-        failures = 0
-        await self.secret_store.wait_current()  # A stale replica would activate an outdated model.
+        await self.table.wait_current()  # A stale replica would activate an outdated model.
         while True:
             self._has_changed.clear()
-            wanted = self._registry.active_name
-            sync_error = await self._sync(wanted)
-            failures = failures + 1 if sync_error else 0
-            if failures == LOGGED_FAILURE:
-                _log.warning("model sync failed", extra={"reason": sync_error})
-            self._sync_error = sync_error
-            pause_s = min(RETRY_S * 2**failures, RETRY_S_MAX)
             try:
-                async with asyncio.timeout(pause_s if sync_error else CHECK_INTERVAL_S):
+                await self._install(self.active_name)
+                self._sync_error = ""
+            except (OSError, NeuroCacheError) as error:
+                if not self._sync_error:
+                    _log.warning("model sync failed", extra={"reason": str(error)})
+                self._sync_error = str(error)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL_S):
                     await self._has_changed.wait()
-            except TimeoutError:
-                continue
 
-    async def _sync(self, name: str) -> str:
-        """Download and activate a model locally. Return an error message, or "" on success."""
+    async def _install(self, name: str) -> None:
+        """Activate a model on this node, and first write its file if that is missing or corrupt."""
         try:
-            if name and not await self._has(name):
-                data = await self._files.fetch(name, MODEL_BYTES_MAX)
-                if data is None and self._model_store.has(name):
-                    await asyncio.to_thread(self._model_store.select, name)
-                    return f"model `{name[:12]}` is corrupt, and no other node has a copy"
-                if data is None:
-                    return f"cannot download model `{name[:12]}` from any node"
-                await asyncio.to_thread(self._model_store.add, data)
-                _log.info("model downloaded", extra={"model": name[:12]})
             await asyncio.to_thread(self._model_store.activate, name)
-            if name and not self._files.is_offered(name):
-                await self._files.offer(name, await asyncio.to_thread(self._model_store.read, name))
-        except (OSError, NeuroCacheError) as error:
-            return str(error)
-        return ""
-
-    async def _has(self, name: str) -> bool:
-        """Whether the model file exists locally and is intact."""
-        try:
-            await asyncio.to_thread(self._model_store.read, name)
         except (ModelInvalid, FileNotFoundError):
-            return False
-        return True
+            await asyncio.to_thread(self._model_store.add, self._registry.read(name))
+            await asyncio.to_thread(self._model_store.activate, name)
 
 
 # The replicated registry of models.
@@ -275,17 +222,17 @@ class KnownModel(NamedTuple):
 
 
 class ModelRegistry:
-    """Replicated list of trained models, and the name of the active one.
+    """The trained models in the system table, and the name of the active one.
 
     Reads never block. Writes raise the errors of the underlying store.
     """
 
-    def __init__(self, secret_store: SecretStore) -> None:
-        self._secret_store = secret_store
+    def __init__(self, table: SystemTable) -> None:
+        self._table = table
 
     def list_all(self) -> list[KnownModel]:
         """Return all registered models, newest first."""
-        found = self._secret_store.items(_KNOWN)
+        found = self._table.items(_KNOWN)
         models = [_read(name.removeprefix(_KNOWN), value) for name, value in found.items()]
         return sorted(models, key=lambda model: (model.created_s, model.name), reverse=True)
 
@@ -304,9 +251,20 @@ class ModelRegistry:
     @property
     def active_name(self) -> str:
         """Name of the active model, or "" if there is none."""
-        return self._secret_store.items(_IN_USE).get(_IN_USE, b"").decode("ascii")
+        return self._table.get(_IN_USE).decode("ascii")
 
-    async def add(self, model: KnownModel) -> None:
+    def read(self, name: str) -> bytes:
+        """Return a model's file.
+
+        Raises:
+            ModelInvalid: The model is not listed, or its upload was interrupted.
+        """
+        data = join_parts(self._table.items(_PARTS), f"{_PARTS}{name}.", self.find(name).size_bytes)
+        if data is None or hash_model(data) != name:
+            raise ModelInvalid(f"model `{name[:SHORT_NAME_LENGTH]}` is incomplete: upload it again")
+        return data
+
+    async def add(self, model: KnownModel, data: bytes) -> None:
         """Register a model, dropping the oldest beyond `MODELS_MAX` except the active one."""
         attributes = model._asdict()
         del attributes["name"]
@@ -319,13 +277,21 @@ class ModelRegistry:
         known = [each for each in self.list_all() if each.name != model.name]
         for old in known[MODELS_MAX - 1 :]:
             if old.name != self.active_name:
-                await self._secret_store.put(_KNOWN + old.name, None)
-        await self._secret_store.put(_KNOWN + model.name, value)
+                await self._table.put(_KNOWN + old.name, None)
+        await self._table.put(_KNOWN + model.name, value)
+        listed = tuple(_PARTS + each.name for each in self.list_all())
+        for name in self._table.items(_PARTS):
+            if not name.startswith(listed):
+                await self._table.put(name, None)
+        for name, part in split_parts(f"{_PARTS}{model.name}.", data):
+            await self._table.put(name, part)
 
     async def activate(self, name: str) -> None:
         """Record `name` as the active model. An empty name deactivates the current one."""
         if name != self.active_name:
-            await self._secret_store.put(_IN_USE, name.encode("ascii") or None)
+            if name:
+                self.read(name)  # Raises unless all nodes can load it.
+            await self._table.put(_IN_USE, name.encode("ascii") or None)
 
 
 def _read_recall(report: dict[str, Any]) -> dict[str, float]:

@@ -107,6 +107,9 @@ class NodeReadiness:
             warnings.append("config_file_not_applied")
         if self._find_public_url_problem():
             warnings.append("public_url_unusable")
+        control = self._cluster.control
+        if control and control.plane and control.plane.system.list_full():
+            warnings.append("system_table_full")
         warnings += [warning.code for warning in self._capacity.warnings]
         for member in members:
             if member["node"] != self._node_id:

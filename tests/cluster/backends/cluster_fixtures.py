@@ -24,7 +24,7 @@ from neuro.cluster.coordination.node_registration import ControlPlaneSettings, N
 from neuro.cluster.metadata.access_patterns import AccessPattern, Patterns
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, ControlPlane, hash_key
-from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.kvstore.driver.clock_tick_proposer import TickProposer
 from neuro.kvstore.driver.raft_driver import Driver
@@ -65,7 +65,7 @@ class Plane(ControlPlane, Protocol):
     def patterns(self) -> Patterns: ...
 
     @property
-    def secrets(self) -> ClusterSecrets: ...
+    def system(self) -> ClusterTable: ...
 
     async def stop(self) -> None: ...
 

@@ -13,20 +13,18 @@ import pytest
 
 from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
-from neuro.cluster.metadata import Op, commands, limits, make_command
+from neuro.cluster.metadata import Op, commands, make_command, owners
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
-from neuro.cluster.metadata.commands import pack_secret
+from neuro.cluster.metadata.commands import pack_system_value
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeRejected,
     PurgeUncertain,
     hash_key,
 )
-from neuro.cluster.metadata.tables import ANY_REVISION, SecretTable
-from neuro.cluster.secrets.cluster_secrets import ClusterSecrets
+from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.kvstore.state_machine import Op as KeyOp
 from neuro.kvstore.state_machine import make_payload
-from neuro.kvstore.state_machine.command_result import CommandRejected
 from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
 from tests.cluster.backends import cluster_fixtures
 from tests.cluster.backends.cluster_fixtures import (
@@ -351,25 +349,25 @@ async def test_pattern_snapshot_is_immutable(group: PlaneCluster) -> None:
     assert [pattern for batch in picture for pattern in batch] == [session(1)]
 
 
-# -- Contract of shared secrets, which KV clients cannot read.
+# -- Contract of the system table, which KV clients cannot read.
 
 
-def secrets_of(group: PlaneCluster, node: int) -> ClusterSecrets:
-    return group.planes[node].secrets
+def table_of(group: PlaneCluster, node: int) -> ClusterTable:
+    return group.planes[node].system
 
 
 @pytest.mark.slow
-async def test_secret_reaches_all_nodes_until_deleted(group: PlaneCluster) -> None:
-    heard: list[int] = []
-    leave = secrets_of(group, 3).watch(lambda: heard.append(1))
-    await secrets_of(group, 1).put("acme-challenge/http/x", b"text")
-    await secrets_of(group, 2).put("tickets", b"\0\1")
-    await wait_for(lambda: len(secrets_of(group, 3).items("")) == 2)
-    assert secrets_of(group, 3).items("acme-challenge/") == {"acme-challenge/http/x": b"text"}
-    assert heard
+async def test_entry_reaches_all_nodes_and_notifies_only_its_owner(group: PlaneCluster) -> None:
+    heard: list[str] = []
+    leave = table_of(group, 3).watch(owners.ACME_CHALLENGES, heard.extend)
+    await table_of(group, 1).put("acme-challenge/http/x", b"text")
+    await table_of(group, 2).put("tickets", b"\0\1")
+    await wait_for(lambda: len(table_of(group, 3).items("")) == 2)
+    assert table_of(group, 3).items("acme-challenge/") == {"acme-challenge/http/x": b"text"}
+    assert heard == ["acme-challenge/http/x"]
     leave()
-    await secrets_of(group, 2).put("acme-challenge/http/x", None)
-    await wait_for(lambda: secrets_of(group, 3).items("") == {"tickets": b"\0\1"})
+    await table_of(group, 2).put("acme-challenge/http/x", None)
+    await wait_for(lambda: table_of(group, 3).items("") == {"tickets": b"\0\1"})
 
 
 async def test_challenge_response_is_on_a_quorum_when_published(
@@ -381,12 +379,12 @@ async def test_challenge_response_is_on_a_quorum_when_published(
     async with running_cluster("raft", tmp_path) as group:
         known = []
         for node in (1, 2, 3):  # one of them leads
-            secret_store = secrets_of(group, node)
-            await ChallengeResponses(secret_store, NoEngine()).show(
+            table = table_of(group, node)
+            await ChallengeResponses(table, NoEngine()).show(
                 ChallengeResponse("a.test", f"token{node}", b"text")
             )
             name = f"acme-challenge/http/token{node}"
-            known.append(sum(name in secrets_of(group, each).items(name) for each in (1, 2, 3)))
+            known.append(sum(name in table_of(group, each).items(name) for each in (1, 2, 3)))
     assert min(known) >= 2
 
 
@@ -394,24 +392,24 @@ async def test_challenge_response_is_on_a_quorum_when_published(
 async def test_only_one_node_holds_the_lock(group: PlaneCluster) -> None:
     now = [1_000.0]
     for node in (1, 2):
-        secrets_of(group, node)._now_s = lambda: now[0]
-    assert await secrets_of(group, 1).try_lock(60)
-    await wait_for(lambda: secrets_of(group, 2).items("lock"))
-    assert not await secrets_of(group, 2).try_lock(60)
+        table_of(group, node)._now_s = lambda: now[0]
+    assert await table_of(group, 1).try_lock(60)
+    await wait_for(lambda: table_of(group, 2).items("lock"))
+    assert not await table_of(group, 2).try_lock(60)
     now[0] += 1
-    assert await secrets_of(group, 1).try_lock(60)
+    assert await table_of(group, 1).try_lock(60)
     # A node that has not applied this yet would be rejected and retry later.
-    await wait_for(lambda: secrets_of(group, 2).items("lock") == {"lock": b"1 1061"})
+    await wait_for(lambda: table_of(group, 2).items("lock") == {"lock": b"1 1061"})
     now[0] += 61
-    assert await secrets_of(group, 2).try_lock(60)
+    assert await table_of(group, 2).try_lock(60)
     # Node 1 may not have applied this yet, so its claim is checked against the log.
-    assert not await secrets_of(group, 1).try_lock(60)
+    assert not await table_of(group, 1).try_lock(60)
 
 
 @pytest.mark.slow
 @on_all_kinds_at_once(SHORT_LEASES)
 async def test_lock_expires_by_timeout_or_with_its_nodes_lease(group: PlaneCluster) -> None:
-    first, second = secrets_of(group, 1), secrets_of(group, 2)
+    first, second = table_of(group, 1), table_of(group, 2)
     assert await first.try_lock(600)
     await wait_for(lambda: second.items("lock"))
     await second.unlock()  # This node does not hold the lock.
@@ -419,41 +417,23 @@ async def test_lock_expires_by_timeout_or_with_its_nodes_lease(group: PlaneClust
     await first.unlock()
     await wait_for(lambda: not second.items("lock"))
     assert await second.try_lock(600)
-    await wait_for(lambda: secrets_of(group, 3).items("lock"))
-    assert not await secrets_of(group, 3).try_lock(600)
+    await wait_for(lambda: table_of(group, 3).items("lock"))
+    assert not await table_of(group, 3).try_lock(600)
     await group.kill(2)
     async with asyncio.timeout(60):
-        while not await secrets_of(group, 3).try_lock(600):
+        while not await table_of(group, 3).try_lock(600):
             await asyncio.sleep(0.05)
-
-
-def test_secrets_have_bounds_and_a_rejected_one_changes_nothing(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(limits, "SECRETS_COUNT_MAX", 2)
-    monkeypatch.setattr(limits, "SECRETS_BYTES_MAX", 10)
-    record = SecretTable()
-    record.put(5, "a", b"12345", 0)
-    for name, value, expected in (("a", b"x", 4), ("a", b"x", 0), ("b", b"123456", ANY_REVISION)):
-        with pytest.raises(CommandRejected):
-            record.put(6, name, value, expected)
-    record.put(7, "b", b"12345", ANY_REVISION)
-    with pytest.raises(CommandRejected):
-        record.put(8, "c", b"", 3)
-    record.put(9, "a", b"", 5)
-    assert record.items("") == {"b": (7, b"12345")}
-    assert (record.size_bytes, record.revision) == (5, 9)
 
 
 def test_a_snapshot_has_them_and_a_key_of_the_same_name_is_another_thing() -> None:
     state = ReplicatedState()
-    command = make_command(Op.SECRET, 1, 0, pack_secret("tickets", b"value", 0))
+    command = make_command(Op.SYSTEM, 1, 0, pack_system_value("tickets", b"value", 0))
     assert state.apply(1, 1, command).is_ok
     restored = ReplicatedState()
     restored.restore(state.snapshot())
-    assert restored.metadata.secrets.items("") == {"tickets": (1, b"value")}
+    assert restored.metadata.system.items("") == {"tickets": (1, b"value")}
     assert b"value" not in b"".join(restored.keys.snapshot())
-    broken = make_command(Op.SECRET, 1, 0, pack_secret("tickets", b"", 0)[:-3])
+    broken = make_command(Op.SYSTEM, 1, 0, pack_system_value("tickets", b"", 0)[:-3])
     assert not state.apply(2, 1, broken).is_ok
 
 

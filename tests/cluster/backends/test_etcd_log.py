@@ -18,7 +18,7 @@ from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient, EtcdCompa
 from neuro.cluster.backends.etcd.key_layout import EtcdStateWrong, Head, KeyLayout
 from neuro.cluster.backends.etcd.snapshots import load_state, put, store_state
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command, object_table
-from neuro.cluster.metadata.commands import pack_secret
+from neuro.cluster.metadata.commands import pack_system_value
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
 from neuro.kvstore.replica.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
 from neuro.util.units import parse_address
@@ -302,11 +302,11 @@ class Pieces:
 async def test_a_state_round_trips_with_or_without_secrets(has_secret: bool) -> None:
     machine = MetadataStateMachine()
     if has_secret:
-        machine.apply(1, 1, make_command(Op.SECRET, 1, 0, pack_secret("a", b"b", 0)), 0)
+        machine.apply(1, 1, make_command(Op.SYSTEM, 1, 0, pack_system_value("a", b"b", 0)), 0)
     pieces = list(snapshots._freeze(machine))
     digest = blake2b(b"".join(pieces), digest_size=16).hexdigest()
     head = Head("test", revision=1, piece_count=len(pieces), digest=digest)
     client = cast("Any", Pieces(pieces))
     loaded = await snapshots.load_state(client, KeyLayout("test"), head, 1)
-    assert loaded.secrets.items("") == machine.secrets.items("")
+    assert loaded.system.items("") == machine.system.items("")
     assert loaded.chain == machine.chain

@@ -41,12 +41,12 @@ CONSTANTS = {
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache join response\x00",
     "cluster.join.join_token:PREFIX": "nc1_",
     # Keys in the Raft log
-    "cluster.join.managed_ca:CA_SECRET": "join/ca",
-    "cluster.join.join_server:TOKENS_SECRET": "join/tokens",
+    "cluster.join.managed_ca:CA_ENTRY": "join/ca",
+    "cluster.join.join_server:TOKENS_ENTRY": "join/tokens",
     "tls.acme_challenges:PREFIX": "acme-challenge/",
     "tls.acme_challenges:_HTTP": "acme-challenge/http/",
     "cluster.pki.key_list:FILE_SUFFIX": ".accepted-keys",
-    "cluster.secrets:GENERATION_SECRET": "generation",
+    "cluster.metadata.owners:GENERATION.prefix": "generation",
     "tls.session_tickets:_GENERATION_NAME": "tickets-generation",
     "tls.acme_challenges:_TLS": "acme-challenge/tls/",
     "tls.session_tickets:_NAME": "tickets",
@@ -66,7 +66,7 @@ CONSTANTS = {
     "server.auth_token_loader:TOKEN_NAME": "token",
     "cluster.lifecycle.raft_control_plane:DIRECTORY_NAME": "raft",
     "tls.internal_ca:DIRECTORY_NAME": "https/ca",
-    "cluster.secrets.local_store:DIRECTORY_NAME": "https/secrets",
+    "cluster.system.local_table:DIRECTORY_NAME": "https/secrets",
     "kvstore.log.member_identity_file:NAME": "identity.json",
     "kvstore.log.member_identity_file:COPY_NAME": "identity-copy.json",
     "cluster.lifecycle.membership_record:FILE_NAME": "members.json",
@@ -104,7 +104,7 @@ JOIN_FIELDS = {
 
 
 class MemoryStore:
-    """Records what is written to the cluster's secret store."""
+    """Records what is written to the cluster's system table."""
 
     def __init__(self) -> None:
         self.values: dict[str, bytes] = {}

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from neuro.cluster.lifecycle.raft_control_plane import RaftControlPlane
+from neuro.cluster.metadata import owners
 from neuro.cluster.pki import ca
-from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.config import load_config
 from neuro.errors import StartError
 from neuro.kvstore.mtls.certificates import make_client_context
@@ -105,5 +105,5 @@ async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path)
         await wait_for(lambda: "store_removed" in cluster.describe(leaving.node)["reasons"])
         kept, left = (cluster.running[host.node].plane for host in (staying, leaving))
         assert kept is not None and left is not None
-        await wait_for(lambda: kept.secrets.find(GENERATION_SECRET)[1])
-        assert not left.secrets.find(GENERATION_SECRET)[1]
+        await wait_for(lambda: kept.system.find(owners.GENERATION.prefix)[1])
+        assert not left.system.find(owners.GENERATION.prefix)[1]

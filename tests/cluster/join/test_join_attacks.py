@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.cluster.join import join_protocol as join_requests
 from neuro.cluster.join.cert_renewer import is_due, renew_at
 from neuro.cluster.join.join_protocol import NoResponse, encode_request, send_request
-from neuro.cluster.join.join_server import POLL_S, TOKENS_SECRET
+from neuro.cluster.join.join_server import POLL_S, TOKENS_ENTRY
 from neuro.cluster.join.join_token import JoinError, derive_token_id, generate_secret
 from neuro.cluster.join.token_registry import TokenRegistry
 from neuro.cluster.pki import ca
@@ -115,7 +115,7 @@ async def test_traffic_and_log_reveal_no_join_credentials(
             )
     plane = group.running[1].plane
     assert plane is not None
-    assert plane.secrets.find("join/tokens")[0] <= written
+    assert plane.system.find("join/tokens")[0] <= written
     assert await owner.redeem(token) == 2
 
 
@@ -215,14 +215,14 @@ async def test_redeemed_but_unused_token_expires(group: InProcessMembers) -> Non
     await thief.redeem(await group.create_token())
     await group.grow()
     assert plane is not None
-    aged = TokenRegistry.from_bytes(plane.secrets.find(TOKENS_SECRET)[1])
+    aged = TokenRegistry.from_bytes(plane.system.find(TOKENS_ENTRY)[1])
     aged.known = {name: replace(each, expires_at_s=1) for name, each in aged.known.items()}
     tls = make_client_context(thief.files)
     reader, writer = await asyncio.open_connection(*group.first.raft, ssl=tls)
     member = Member("neurocache", thief.node, 1)
     writer.write(encode_hello(Hello(PROTOCOL_VERSION, member, 1, ChannelType.MESSAGES, "", "")))
     assert b"welcome" in await reader.read(1_000)
-    await plane.secrets.put(TOKENS_SECRET, aged.to_bytes())
+    await plane.system.put(TOKENS_ENTRY, aged.to_bytes())
     with contextlib.closing(writer), contextlib.suppress(ConnectionError):
         assert not await asyncio.wait_for(reader.read(), 60)
 

@@ -12,7 +12,7 @@ from neuro.cluster.join.token_registry import (
     TokenRegistry,
     plan_changes,
 )
-from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 from neuro.raft.configuration import change_configuration, leave_joint
 from neuro.util.units import Address
@@ -110,7 +110,7 @@ def test_maximum_of_open_tokens_fits_the_log_and_expired_ones_are_pruned() -> No
     for number in range(COUNT_MAX):
         token_records.add(name := f"{number:064}", TokenRecord(100), THREE, 0)
         token_records.redeem(name, "k" * 66, f"{number:0260} {number:0260}", THREE, 0)
-    assert len(token_records.to_bytes()) < SECRET_BYTES_MAX
+    assert len(token_records.to_bytes()) < SYSTEM_VALUE_BYTES_MAX
     assert TokenRegistry.from_bytes(token_records.to_bytes()) == token_records
     with pytest.raises(JoinError, match="too many active join tokens"):
         token_records.add("more", TokenRecord(200), THREE, 100)

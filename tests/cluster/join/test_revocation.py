@@ -17,7 +17,7 @@ from neuro.cluster.join.cert_renewer import renew_at
 from neuro.cluster.join.join_protocol import encode_request, exchange_line
 from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
-from neuro.cluster.join.managed_ca import CA_SECRET
+from neuro.cluster.join.managed_ca import CA_ENTRY
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import (
     KeyList,
@@ -248,4 +248,4 @@ async def test_rotation_waits_for_a_member_whose_key_is_not_listed(
     assert not await client.is_admitted(first)
     plane = group.running[1].plane
     assert plane is not None
-    assert ca.encode_key(group.authority[1]) not in plane.secrets.find(CA_SECRET)[1]
+    assert ca.encode_key(group.authority[1]) not in plane.system.find(CA_ENTRY)[1]

@@ -95,6 +95,12 @@ async def running(store: ObjectStore, group: FakeMetadata) -> AsyncIterator[Anno
     await announcer.stop()
 
 
+@pytest.fixture
+def lists_small_objects(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(announcer_module, "LARGE_BYTES", 1)
+    monkeypatch.setattr(announcer_module, "compute_batch_interval_s", lambda _: 0)
+
+
 def put(store: ObjectStore, key: bytes, body: bytes, *, status: int = 200, flags: int = 0) -> None:
     head = ObjectHead(status=status, headers=[], born=1, expires=2_000, flags=flags)
     fill = store.begin(key, head, len(body))
@@ -162,25 +168,23 @@ async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same
 async def test_announcements_are_batched_unless_they_would_mislead(
     store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
-    for key in (b"http://a/gone", b"http://a/alike", b"cache:/cache/.nodes/gone"):
+    for key in (b"http://a/gone", b"http://a/alike"):
         put(store, key, bytes(MIB))
-    await wait_for(lambda: len(group.held) == 3)
+    await wait_for(lambda: len(group.held) == 2)
     group.node_count = 100_000  # the next batch is hours away
     store.delete(b"http://a/gone")
     put(store, b"http://a/new", bytes(MIB))
     put(store, b"http://a/alike", b"x" * MIB)
-    store.delete(b"cache:/cache/.nodes/gone")
-    await wait_for(lambda: hash_key(b"cache:/cache/.nodes/gone") not in group.held)
+    await wait_for(lambda: hash_key(b"http://a/alike") not in group.held)
     assert set(group.held) == {hash_key(b"http://a/gone")}
-    put(store, b"cache:/cache/.nodes/new", b"x")
-    await wait_for(lambda: hash_key(b"cache:/cache/.nodes/new") in group.held)
 
 
+@pytest.mark.usefixtures("lists_small_objects")
 async def test_evictions_are_withdrawn(
     store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     for number in range(400):
-        put(store, b"cache:/cache/.nodes/%d" % number, bytes(100_000))
+        put(store, b"http://a/%d" % number, bytes(100_000))
         if number % 50 == 0:
             await asyncio.sleep(0.02)
     held = {hash_key(found.key) for found in store.scan()}
@@ -188,39 +192,39 @@ async def test_evictions_are_withdrawn(
     await wait_for(lambda: set(group.held) == held)
 
 
+@pytest.mark.usefixtures("lists_small_objects")
 async def test_markers_and_parts_are_not_announced(
     store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     from neuro.native import VARIANTS
 
-    put(store, b"cache:/cache/.nodes/marker", b"1 x accept", flags=VARIANTS)
-    put(store, b"cache:/cache/.nodes/part", b"x", status=206)
-    put(store, b"cache:/cache/.nodes/whole", b"x")
-    await wait_for(lambda: hash_key(b"cache:/cache/.nodes/whole") in group.held)
+    put(store, b"http://a/marker", b"1 x accept", flags=VARIANTS)
+    put(store, b"http://a/part", b"x", status=206)
+    put(store, b"http://a/whole", b"x")
+    await wait_for(lambda: hash_key(b"http://a/whole") in group.held)
     assert len(group.held) == 1
 
 
+@pytest.mark.usefixtures("lists_small_objects")
 async def test_new_freshness_is_announced_without_rereading_the_body(
     store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
-    put(store, b"cache:/cache/.nodes/k", b"body")
-    await wait_for(lambda: hash_key(b"cache:/cache/.nodes/k") in group.held)
+    put(store, b"http://a/k", b"body")
+    await wait_for(lambda: hash_key(b"http://a/k") in group.held)
     before = running.announced
-    found = store.find(b"cache:/cache/.nodes/k")
+    found = store.find(b"http://a/k")
     assert found is not None
     with found:
         found.pinned.refresh(5, 9_000, 0, 0)
-    await wait_for(lambda: group.held[hash_key(b"cache:/cache/.nodes/k")].expires_at == 9_000)
+    await wait_for(lambda: group.held[hash_key(b"http://a/k")].expires_at == 9_000)
     assert running.announced == before
-    assert (
-        group.held[hash_key(b"cache:/cache/.nodes/k")].content_hash
-        == hashlib.sha256(b"body").digest()
-    )
+    assert group.held[hash_key(b"http://a/k")].content_hash == hashlib.sha256(b"body").digest()
 
 
+@pytest.mark.usefixtures("lists_small_objects")
 async def test_new_epoch_announces_everything(store: ObjectStore, group: FakeMetadata) -> None:
     for number in range(1_200):  # Stored before the start.
-        put(store, b"cache:/cache/.nodes/%d" % number, b"%d" % number)
+        put(store, b"http://a/%d" % number, b"%d" % number)
     announcer = Announcer(store, group, group, Changes())
     announcer.start()
     await wait_for(lambda: len(group.held) == 1_200)
@@ -230,6 +234,7 @@ async def test_new_epoch_announces_everything(store: ObjectStore, group: FakeMet
     await announcer.stop()
 
 
+@pytest.mark.usefixtures("lists_small_objects")
 async def test_missed_changes_cause_a_full_announcement(
     store: ObjectStore, group: FakeMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -238,10 +243,10 @@ async def test_missed_changes_cause_a_full_announcement(
     announcer.start()
     await wait_for(lambda: announcer.scans)
     for number in range(100):
-        put(store, b"cache:/cache/.nodes/%d" % number, b"x")
+        put(store, b"http://a/%d" % number, b"x")
     for number in range(50):
-        store.delete(b"cache:/cache/.nodes/%d" % number)
-    expected = {hash_key(b"cache:/cache/.nodes/%d" % number) for number in range(50, 100)}
+        store.delete(b"http://a/%d" % number)
+    expected = {hash_key(b"http://a/%d" % number) for number in range(50, 100)}
     await wait_for(lambda: set(group.held) == expected)
     assert announcer.overflows
     assert group.epoch > 1

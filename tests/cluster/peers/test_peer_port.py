@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import random
 from functools import partial
 from pathlib import Path
@@ -12,11 +11,8 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, hash_key
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_list import revoke_file
-from neuro.endpoints.cluster_blob_transfer import blob_key
-from neuro.engine.cache.key import BLOB_PATH_PREFIX
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
 from neuro.kvstore.mtls.trust_store import TrustStore
 from neuro.peers.listener import identify_node
@@ -163,20 +159,6 @@ async def test_revocation_ends_transfers_in_both_directions(
                 assert await asyncio.wait_for(client.reader.read(), 15) == b""
         reply = await cluster[1].edge.get(b"/a")
         assert (reply.body, origin.counts[b"/a"]) == (b"hello", 2)
-
-
-async def test_files_are_served_to_nodes_but_not_to_clients(start_edge: Any) -> None:
-    data = random.Random(1).randbytes(3_000_000)
-    name = hashlib.sha256(data).hexdigest()
-    async with run_cluster(start_edge, lambda _: None, count=2) as cluster:
-        holder, other, key = cluster[1].edge, cluster[2].edge, hash_key(blob_key(name))
-        cluster[2].control.metadata.entries[key] = CacheEntry(key, b"", len(data), (1,), 0, 0)
-        assert await other.service.files.fetch(name, len(data)) is None
-        assert await holder.service.files.offer(name, data)
-        assert await other.service.files.fetch(name, len(data)) == data
-        forged = b"NeuroCache-Peer: object 2 0 0 http 0 192.0.2.1"
-        for edge in (holder, other):
-            assert (await edge.get(BLOB_PATH_PREFIX + name.encode(), forged)).status == 404
 
 
 async def test_idle_peer_connections_are_evicted(start_edge: Any, origin: Any) -> None:

@@ -97,20 +97,12 @@ def test_nodes_share_the_directory_and_catch_up_after_downtime(
     assert origin.request_counts["/c"] == requested  # Objects that were not purged are restored.
     wait_until(lambda: all(len(read_shared(group, n)["nodes"]) == 3 for n in NODES), "all nodes")
     wait_for_model(group, name, 2)
-    wait_until_listed(group, 4, (1, "/a"), (3, "/b"), (2, "/c"))  # The fourth entry is the model.
-
-    def are_known() -> bool:
-        _, known = group.nodes[3].get_json("/api/v1/models")
-        return (known["error"], known["models"][0]["nodes"]) == ("", ["1", "2", "3"])
-
-    wait_until(are_known, "node 3 knows who has the model")
-    # The model contains URLs that clients requested, so it must not be public.
-    assert back.get(f"/cache/.nodes/{name}")[0] == HTTPStatus.NOT_FOUND
+    wait_until_listed(group, 3, (1, "/a"), (3, "/b"), (2, "/c"))
+    assert not back.get_json("/api/v1/models")[1]["error"]
     post_model(group.nodes[3], "/activate", b'{"model": ""}')
     wait_for_model(group, "", *NODES)
     assert purge_everywhere(group.nodes[1], [1, 2, 3], all=True) == ([], [])
-    # The model file is not a cached response, so it stays.
-    wait_until(lambda: all(read_shared(group, n)["entries"] == 1 for n in NODES), "pages withdrawn")
+    wait_until(lambda: all(read_shared(group, n)["entries"] == 0 for n in NODES), "pages withdrawn")
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 from neuro.cluster.join.join_protocol import REQUEST_BYTES_MAX, encode_request
 from neuro.cluster.join.managed_ca import CLIENT_COUNT_MAX, CaState
 from neuro.cluster.join.token_registry import COUNT_MAX
-from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import CA_COUNT_MAX, KeyList, ListedKey, make_node_urn
 from neuro.kvstore.mtls.certificates import CertificateError, make_client_identity
@@ -45,6 +45,6 @@ def test_longest_list_fits_in_a_secret_and_in_a_push() -> None:
     urns = [make_node_urn(100 + node) for node in range(2 * COUNT_MAX)]
     urns += [make_client_identity(f"{n:063}").urn for n in range(CLIENT_COUNT_MAX)]
     key_list = replace(key_list, keys=dict.fromkeys(urns, listed), removed=tuple(range(255)))
-    assert len(CaState(certificate, key, key_list).to_bytes()) < SECRET_BYTES_MAX
+    assert len(CaState(certificate, key, key_list).to_bytes()) < SYSTEM_VALUE_BYTES_MAX
     fields = {"op": "keys", "list": key_list.sign(key).encoded.decode(), "from": "x" * 260}
     assert len(encode_request(fields, key, None)) < REQUEST_BYTES_MAX

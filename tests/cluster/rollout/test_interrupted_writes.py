@@ -23,12 +23,12 @@ async def test_write_with_an_unknown_outcome_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_applied: bool
 ) -> None:
     async with running_cluster("raft", tmp_path) as group:
-        secrets = group.planes[1].secrets
+        secrets = group.planes[1].system
         propose, failures = secrets._log.propose, 0
 
         async def interrupt(op: Op, *args: Any, **options: Any) -> dict[str, Any]:
             nonlocal failures
-            if op is not Op.SECRET or not failures:
+            if op is not Op.SYSTEM or not failures:
                 return await propose(op, *args, **options)
             failures -= 1
             if is_applied:

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.system.local_table import LocalTable
 from neuro.overload.client_history import QueueCookies
 from neuro.tls.session_tickets import TicketKeys
 from tests.engine.overload.overloaded_edge import BROWSER, OverloadedSite
@@ -160,11 +160,11 @@ async def test_browser_retries_with_queue_and_js_cookies(site: OverloadedSite) -
 async def test_nodes_sharing_secrets_accept_each_others_queue_cookies(
     tmp_path: Path, edge: Edge
 ) -> None:
-    secret_store, nodes = (
-        LocalSecretStore(tmp_path),
+    table, nodes = (
+        LocalTable(tmp_path),
         [QueueCookies(ManualClock()), QueueCookies(ManualClock())],
     )
-    rotators = [TicketKeys(secret_store, edge.service.tls, node.set_keys) for node in nodes]
+    rotators = [TicketKeys(table, edge.service.tls, node.set_keys) for node in nodes]
     assert nodes[1].find_age_s(nodes[0].make()) is None
     for rotator in rotators:
         rotator.start()

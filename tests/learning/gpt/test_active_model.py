@@ -52,7 +52,8 @@ def test_active_file_survives_the_deletion_of_old_ones(tmp_path: Path) -> None:
     assert store.find_active() == ""
     store.activate(first := store.add(make_model("first")))
     *_, last = [store.add(make_model(str(number))) for number in range(FILES_MAX)]
-    assert (store.find_active(), store.has(first), store.has(last)) == (first, True, True)
+    assert store.find_active() == first
+    assert store.locate(first).exists() and store.locate(last).exists()
     assert len(list(store.directory.iterdir())) <= FILES_MAX + 2, "no partial file is left"
 
 

@@ -7,18 +7,18 @@ from types import SimpleNamespace
 from typing import Any
 
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.system.local_table import LocalTable
 from neuro.learning.train.gpt_task import GptTask
 
 
 async def test_role_passes_on_when_the_trainer_is_unable_or_down(tmp_path: Path) -> None:
     live = {number: NodeInfo(number, "", 7, is_alive=True) for number in (1, 2, 3)}
-    able, store = {2, 3}, LocalSecretStore(tmp_path)
+    able, store = {2, 3}, LocalTable(tmp_path)
 
     def make_task(node: NodeInfo) -> GptTask:
         parts: Any = SimpleNamespace(
             can_run=lambda _: node.id in able,
-            secret_store=store,
+            table=store,
             patterns=None,
             metadata=SimpleNamespace(nodes=live.values),
             membership=SimpleNamespace(own=node),

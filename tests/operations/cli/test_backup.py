@@ -97,7 +97,7 @@ def test_drill_all_three_hosts_are_lost_and_https_is_served_again(
             assert "ACME certificates: 1, KV keys: 1" in old[2].run(*command)
         (backup,) = backups.iterdir()
         assert backup.stat().st_mode & 0o777 == 0o600
-        names = read_backup(backup).metadata.secrets.items("")
+        names = read_backup(backup).metadata.system.items("")
         assert {name.partition("/")[0] for name in names} == {"config", "account", "certificate"}
         for host in old:
             host.kill()

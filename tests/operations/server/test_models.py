@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from neuro.cli.main import main
-from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
+from neuro.cluster.system.local_table import LocalTable
 from neuro.learning.counts.erasure import ErasureSync
 from neuro.learning.gpt.model_file import ModelInvalid, hash_model
 from neuro.learning.gpt.model_store import ModelStore
@@ -18,94 +18,54 @@ from neuro.learning.status.prediction import Forgotten
 from neuro.learning.train.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
 from tests.support.models import make_model
 from tests.support.node_process import served, wait_until
+from tests.support.waiting import wait_for
 
 
-class Files:
-    """What other nodes have."""
-
-    def __init__(self) -> None:
-        self.known: dict[str, bytes] = {}
-        self.lost = False
-
-    def is_offered(self, name: str) -> bool:
-        return name in self.known
-
-    async def offer(self, name: str, data: bytes) -> bool:
-        self.known[name] = data
-        return True
-
-    async def fetch(self, name: str, _: int) -> bytes | None:
-        return None if self.lost else self.known.get(name)
-
-
-def make_manager(
-    directory: Path, secret_store: LocalSecretStore, files: Any, node: int
-) -> ModelSync:
-    return ModelSync(ModelStore(directory / str(node)), secret_store, files, lambda _: [], node)
-
-
-async def test_a_missing_or_corrupt_file_changes_nothing_but_a_log_line(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    secret_store, files, old, new = (
-        LocalSecretStore(tmp_path),
-        Files(),
-        make_model("/old"),
-        make_model("/new"),
-    )
-    giver = make_manager(tmp_path, secret_store, files, 1)
-    taker, folder = make_manager(tmp_path, secret_store, files, 2), ModelStore(tmp_path / "2")
+async def test_model_arrives_without_its_uploader_and_only_if_complete(tmp_path: Path) -> None:
+    table, old, new = LocalTable(tmp_path), make_model("/old"), make_model("/new")
+    giver, folder = ModelSync(ModelStore(tmp_path / "1"), table, 1), ModelStore(tmp_path / "2")
     await giver.add(old, should_activate=True)
-    giver.start()
+    await giver.add(new, should_activate=False)
+    await table.put(f"models/part/{hash_model(new)}.000", None)
+    taker = ModelSync(folder, table, 2)
     taker.start()
     try:
-        async with asyncio.timeout(30):
-            while folder.find_active() != hash_model(old):
-                await asyncio.sleep(0.01)
-            await giver.stop()
-            files.lost = True
-            await giver.add(
-                new, should_activate=True
-            )  # The node leaves before any peer has the file.
-            while not caplog.records:
-                secret_store._on_change()
-                await asyncio.sleep(0.01)
-            assert "cannot download model" in (await taker.describe())["error"]
-            assert folder.find_active() == hash_model(old)
-            files.lost = False
-            secret_store._on_change()
-            while folder.find_active() != hash_model(new):
-                await asyncio.sleep(0.01)
+        with pytest.raises(ModelInvalid, match="incomplete"):
+            await taker.activate(hash_model(new))
+        await wait_for(lambda: folder.find_active() == hash_model(old))
+        await giver.add(new, should_activate=True)
+        await wait_for(lambda: folder.find_active() == hash_model(new))
     finally:
         await taker.stop()
 
 
 async def test_the_cluster_remembers_its_newest_models_and_the_active_one(tmp_path: Path) -> None:
-    record = ModelRegistry(LocalSecretStore(tmp_path))
-    names = [f"{number:064x}" for number in range(1, MODELS_MAX + 3)]
+    record = ModelRegistry(table := LocalTable(tmp_path))
+    names = [hash_model(bytes([at])) for at in range(MODELS_MAX + 2)]
     for at, name in enumerate(names):
-        await record.add(KnownModel(name, at, 1, {}))
+        await record.add(KnownModel(name, at, 1, {}), bytes([at]))
         if at == 0:
             await record.activate(name)
     known = [model.name for model in record.list_all()]
     assert known == [*reversed(names[2:]), names[0]], "the one in use is not forgotten"
     assert record.active_name == names[0]
+    assert len(table.items("models/part/")) == len(known)
     await record.activate("")
     assert record.active_name == ""
-    for start in ("x", "0"):
+    for start in ("x", ""):
         with pytest.raises(ModelInvalid, match="expected exactly one match"):
             record.find(start)
 
 
 async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -> None:
-    secret_store, forgotten = LocalSecretStore(tmp_path), dict[int, list[str]]()
+    table, forgotten = LocalTable(tmp_path), dict[int, list[str]]()
 
     def make_node(number: int) -> ErasureSync:
         async def forget(prefix: str) -> Forgotten:
             forgotten.setdefault(number, []).append(prefix)
             return {"forgotten": number}
 
-        return ErasureSync(secret_store, forget, tmp_path / str(number), number)
+        return ErasureSync(table, forget, tmp_path / str(number), number)
 
     nodes = [make_node(1), make_node(2)]
     for node in nodes:
@@ -126,14 +86,16 @@ async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Pa
     async def forget(_: str) -> Forgotten:
         return {"forgotten": 0}
 
-    secret_store = LocalSecretStore(tmp_path)
-    forgetting = ErasureSync(secret_store, forget, tmp_path, 1)
+    table = LocalTable(tmp_path)
+    forgetting = ErasureSync(table, forget, tmp_path, 1)
     for letter in "abcd":
         await forgetting.forget_urls("http://site/" + letter * 25_000)
-    (told,) = secret_store.items("models/erased-prefixes").values()
+    (told,) = table.items("models/erased-prefixes").values()
     assert b"/ddd" in told
     assert b'"http://site/"' in told, "a node that was down still erases the older ones"
-    assert len(told) <= SECRET_BYTES_MAX, "the cluster would permanently reject a larger value"
+    assert len(told) <= SYSTEM_VALUE_BYTES_MAX, (
+        "the cluster would permanently reject a larger value"
+    )
 
 
 @pytest.mark.slow
@@ -163,5 +125,6 @@ def test_ctl_activates_a_file_and_returns_to_an_earlier_model(
         def read_model() -> Any:
             return node.get_json("/api/v1/prediction")[1]["next"]["model"]
 
-        wait_until(lambda: "is corrupt" in read_model()["error"], "the damage is reported")
-        assert read_model()["name"] == "pretrained"
+        wait_until(lambda: read_model()["name"] == new, "the model is loaded")
+        file = next(tmp_path.rglob(f"{new}*.model"))
+        wait_until(lambda: file.read_bytes() != b"damaged", "the file is repaired")

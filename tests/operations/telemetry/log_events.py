@@ -33,7 +33,7 @@ COMPONENTS = {
     "Purging": ("neuro/purge/", "neuro/cluster/coordination/purge_log.py"),
     "HTTPS and certificates": (
         "neuro/tls/",
-        "neuro/cluster/secrets/",
+        "neuro/cluster/system/",
         "neuro/cluster/pki/cert_expiry.py",
     ),
     "Cluster membership and peer cache": (

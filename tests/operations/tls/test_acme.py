@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.system.local_table import LocalTable
 from neuro.config import load_config
 from neuro.tls.acme_challenges import AcmeFailed, ChallengeResponse, ChallengeResponses
 from neuro.tls.acme_client import _read_binding
@@ -53,9 +53,9 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
 
     monkeypatch.setattr(AcmeIssuer, "_get_client", find)
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    secret_store = LocalSecretStore(tmp_path)
-    proofs = ChallengeResponses(secret_store, NoEngine())
-    before = AcmeIssuer(config, ["a.test"], secret_store, proofs, lambda _: None)
+    table = LocalTable(tmp_path)
+    proofs = ChallengeResponses(table, NoEngine())
+    before = AcmeIssuer(config, ["a.test"], table, proofs, lambda _: None)
     before.start()
     async with asyncio.timeout(30):
         await server.is_requested.wait()
@@ -66,7 +66,7 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
         delivered.append(certificates)
         is_delivered.set()
 
-    after = AcmeIssuer(config, ["a.test"], secret_store, proofs, deliver, await before.retire())
+    after = AcmeIssuer(config, ["a.test"], table, proofs, deliver, await before.retire())
     after.start()
     server.gate.set()
     async with asyncio.timeout(30):

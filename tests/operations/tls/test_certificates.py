@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.system.local_table import LocalTable
 from neuro.config import Config, load_config
 from neuro.engine.settings import Certificate, ClientVerification
 from neuro.errors import ConfigError
@@ -290,8 +290,8 @@ class KeyEngine:
         raise NotImplementedError
 
 
-class StartingCluster(LocalSecretStore):
-    """Secret store of a cluster that has no leader at first."""
+class StartingCluster(LocalTable):
+    """System table of a cluster that has no leader at first."""
 
     has_leader = False
 
@@ -319,20 +319,20 @@ async def test_nodes_that_start_before_their_cluster_agree_once_it_is_there(
         await node.close()
 
 
-class SlowCluster(LocalSecretStore):
-    """Secret store whose writes take effect one at a time, when the test permits."""
+class SlowCluster(LocalTable):
+    """System table whose writes take effect one at a time, when the test permits."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.pending: list[tuple[asyncio.Event, asyncio.Event]] = []
 
     async def put(self, name: str, value: bytes | None) -> None:
-        await self._delay(LocalSecretStore.put(self, name, value))
+        await self._delay(LocalTable.put(self, name, value))
 
     async def create(self, name: str, value: bytes) -> None:
         async def write() -> None:
             if name not in self.items(name):
-                await LocalSecretStore.put(self, name, value)
+                await LocalTable.put(self, name, value)
 
         await self._delay(write())
 
@@ -367,7 +367,7 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
     monkeypatch.setattr(session_tickets, "_now_s", lambda: int(now))
     engine, seen = KeyEngine(), list[bytes]()
     for _ in range(KEY_COUNT + 2):
-        node = TicketKeys(LocalSecretStore(tmp_path), engine)  # a restart keeps them
+        node = TicketKeys(LocalTable(tmp_path), engine)  # a restart keeps them
         node.start()
         await wait_for(lambda: engine.keys and engine.keys[0] not in seen)
         seen.insert(0, engine.keys[0])
@@ -379,11 +379,11 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
 async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) -> None:
     """Each time it would copy all certificates again."""
     for _ in ("the first start", "the next"):
-        engine, secret_store = KeyEngine(), LocalSecretStore(tmp_path)
-        node = TicketKeys(LocalSecretStore(tmp_path), engine)
+        engine, table = KeyEngine(), LocalTable(tmp_path)
+        node = TicketKeys(LocalTable(tmp_path), engine)
         node.install_initial()
         first = engine.keys
-        node.start(secret_store)
-        await wait_for(partial(secret_store.items, "tickets"))
+        node.start(table)
+        await wait_for(partial(table.items, "tickets"))
         await node.close()
         assert first and engine.keys is first

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.secrets.local_store import DIRECTORY_NAME
+from neuro.cluster.system.local_table import DIRECTORY_NAME
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.util.units import Address

@@ -637,15 +637,13 @@ export interface KnownMember {
 export interface KnownModel {
   /** Model ID: a prefix of its hash */
   model: string;
-  /** Whether all nodes use the model, or will once they have downloaded it */
+  /** Whether all nodes use the model */
   active: boolean;
   /** Unix time at which it was trained */
   created_s: number;
   size_bytes: number;
   /** Share of held-out clicks on the 4 likeliest pages of this `model`, of the `previous` one and of the hand `rule` */
   recall: Record<string, number>;
-  /** Nodes that have the model */
-  nodes: string[];
 }
 
 /** Response time percentiles, within 6.25% of the exact values; null without requests. */

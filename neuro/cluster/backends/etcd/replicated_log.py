@@ -114,7 +114,7 @@ class EtcdLog:
     @property
     def cache_nodes(self) -> Collection[int]:
         """IDs of the nodes that have ever registered, except those that have left."""
-        known = {*self.machine.registry.nodes, *self._reports.read(self.machine.secrets)}
+        known = {*self.machine.registry.nodes, *self._reports.read(self.machine.system)}
         return known - self._reports.list_forgotten(self.machine)
 
     async def wait_removal(self) -> None:

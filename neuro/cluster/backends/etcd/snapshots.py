@@ -21,7 +21,8 @@ from neuro.cluster.backends.etcd.key_layout import EtcdStateWrong, end_of
 from neuro.cluster.metadata import MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
-from neuro.cluster.metadata.tables import PatternTable, SecretTable
+from neuro.cluster.metadata.system_table import SystemValues
+from neuro.cluster.metadata.tables import PatternTable
 from neuro.errors import NeuroCacheError
 from neuro.util.tasks import keep_running
 
@@ -135,10 +136,10 @@ async def load_state(
             size_bytes = _SIZE.size + _SIZE.unpack_from(beginning)[0]
             if len(beginning) >= size_bytes:
                 decoded = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
-                fields, patterns, secrets = decoded
+                fields, patterns, system = decoded
                 machine.restore_head(fields)
                 machine.patterns = PatternTable.from_fields(patterns)
-                machine.secrets = SecretTable.from_fields(secrets)
+                machine.system = SystemValues.from_fields(system)
                 number = 0
     except (ValueError, TypeError, IndexError, struct.error) as error:
         raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
@@ -190,7 +191,7 @@ def chunk_key(start: bytes, number: int) -> bytes:
 
 def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     """Capture the state now and return its chunks, which can be read while it changes."""
-    fields = [machine.head_fields(), machine.patterns.to_fields(), machine.secrets.to_fields()]
+    fields = [machine.head_fields(), machine.patterns.to_fields(), machine.system.to_fields()]
     head: bytes = msgpack.packb(fields)
     framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
     objects = machine.objects.freeze()
@@ -253,9 +254,9 @@ class EtcdMaintenance:
     async def _store_state(self) -> None:
         log = self._replicated_log
         # Wait until the log is as large as the state, so snapshots at most double the writes.
-        objects, secrets = log.machine.objects, log.machine.secrets
+        objects, system = log.machine.objects, log.machine.system
         state_bytes = len(log.machine.entries) * 80 + len(objects) * 100 + objects.key_bytes
-        limit = max(self._log_bytes_min, state_bytes + secrets.size_bytes)
+        limit = max(self._log_bytes_min, state_bytes + system.size_bytes)
         if log.head is None or log.log_bytes < limit:
             return
         state = log.machine, log.revision

@@ -1,18 +1,16 @@
-"""Small secrets stored in the replicated log, plus a cluster-wide lock.
-
-Every node reads its local replica, and any node may write. `neuro.tls` interprets the values.
-"""
+"""The system table in the replicated log. Every node reads its replica, and any node may write."""
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import time
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import CommandRejected
-from neuro.cluster.metadata import Op, commands
-from neuro.cluster.metadata.tables import ANY_REVISION
+from neuro.cluster.metadata import Op, commands, owners
+from neuro.cluster.metadata.system_table import ANY_REVISION
+from neuro.cluster.system.table import SystemTable
 from neuro.kvstore.state_machine.command_result import COMPARE_FAILED
 
 if TYPE_CHECKING:
@@ -20,36 +18,47 @@ if TYPE_CHECKING:
 
     from neuro.cluster.backends.replicated_log import ReplicatedLog
 
-_LOCK: Final = "lock"
+_LOCK: Final = owners.ACME_LOCK.prefix
+_log = logging.getLogger("neuro.cluster")
 
 
-class ClusterSecrets:
-    """Named secrets replicated to all nodes. Any write may raise `ReplicaError`."""
+class ClusterTable(SystemTable):
+    """`SystemTable` that is replicated to all nodes. Any write may raise `ReplicaError`."""
 
     def __init__(
         self, log: ReplicatedLog, *, propose_ms: int, now_s: Callable[[], float] = time.time
     ) -> None:
+        super().__init__()
         self._log = log
         self._propose_ms = propose_ms
         self._now_s = now_s
-        self._on_change: Signal[[]] = Signal()
-        self._seen_revision = 0
+        self._replica = log.machine.system
+        self._logged_full: list[owners.Owner] = []
+
+    def get(self, name: str) -> bytes:
+        return self.find(name)[1]
 
     def items(self, prefix: str) -> dict[str, bytes]:
-        """Return the secrets whose names start with `prefix`, from the local replica."""
-        found = self._log.machine.secrets.items(prefix)
-        return {name: value for name, (_, value) in found.items()}
+        return {name: value for name, (_, value) in self.find_all(prefix).items()}
+
+    def fits(self, name: str, value: bytes) -> bool:
+        """Whether the owner's quota permits this write, according to the local replica."""
+        return self._log.machine.system.fits(name, value)
+
+    def list_full(self) -> list[owners.Owner]:
+        """Return the owners whose quota may not permit another entry."""
+        return self._log.machine.system.list_full()
 
     def find(self, name: str) -> tuple[int, bytes]:
-        """Return a secret's revision and value, or `(0, b"")` if it does not exist."""
-        return self._log.machine.secrets.items(name).get(name, (0, b""))
+        """Return an entry's revision and value, or `(0, b"")` if it does not exist."""
+        return self._log.machine.system.find(name)
 
     def find_all(self, prefix: str) -> dict[str, tuple[int, bytes]]:
-        """Return the revision and value of each secret whose name starts with `prefix`."""
-        return self._log.machine.secrets.items(prefix)
+        """Return the revision and value of each entry whose name starts with `prefix`."""
+        return self._log.machine.system.items(prefix)
 
     async def swap(self, name: str, value: bytes, revision: int) -> bool:
-        """Store a secret if it is still at `revision`, and return whether it was stored."""
+        """Store an entry if it is still at `revision`, and return whether it was stored."""
         try:
             await self._propose(name, value, revision)
         except CommandRejected as error:
@@ -59,31 +68,19 @@ class ClusterSecrets:
         return True
 
     async def put(self, name: str, value: bytes | None) -> None:
-        """Store a secret, or delete it if `value` is None. Returns once a quorum has it."""
+        """Store an entry, or delete it if `value` is None. Returns once a quorum has it."""
         await self._propose(name, value or b"", ANY_REVISION)
 
     async def create(self, name: str, value: bytes) -> None:
-        """Like `put`, but keep an existing secret."""
-        try:
-            await self._propose(name, value, 0)
-        except CommandRejected as error:
-            if error.reason != COMPARE_FAILED:
-                raise
+        await self.swap(name, value, 0)
 
-    async def import_secret(self, name: str, value: bytes, *, is_newest: bool) -> bool:
-        """Copy a local secret into the cluster, overwriting an existing one only if `is_newest`.
-
-        Returns:
-            False if the cluster's secret store is full.
-        """
-        try:
-            await self._propose(name, value, ANY_REVISION if is_newest else 0)
-        except CommandRejected as error:
-            return error.reason == COMPARE_FAILED
-        return True
+    async def discard(self, name: str, value: bytes) -> None:
+        revision, current = self.find(name)
+        if current == value:
+            await self.swap(name, b"", revision)
 
     async def forget(self, names: Iterable[str]) -> None:
-        """Delete secrets, and compact this node's log so that it no longer contains them."""
+        """Delete entries, and compact this node's log so that it no longer contains them."""
         for name in names:
             await self.put(name, None)
         await self._log.compact_history()
@@ -118,23 +115,27 @@ class ClusterSecrets:
         """Wait until the local replica has caught up once since startup."""
         await self._log.wait_current()
 
-    def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` whenever a secret changes; return an unsubscribe function."""
-        return self._on_change.watch(listener)
-
     def on_applied(self) -> None:
-        """Notify listeners if newly applied commands changed a secret."""
-        revision = self._log.machine.secrets.revision
-        if revision != self._seen_revision:
-            self._seen_revision = revision
-            self._on_change()
+        """Notify the owners of the entries that new commands or a snapshot have changed."""
+        old, self._replica = self._replica, self._log.machine.system
+        names = self._replica.pop_changed()
+        if old is not self._replica:
+            names.update(old.items(""))
+            names = {name for name in names if old.find(name) != self.find(name)}
+            names |= old.pop_changed()
+        if names:
+            full = self.list_full()
+            for owner in set(full).difference(self._logged_full):
+                _log.warning("system table quota reached", extra={"prefix": owner.prefix})
+            self._logged_full = full
+            self._notify(names)
 
     def _read_lock(self) -> tuple[int, int, int]:
         """Return the lock's revision, holder and Unix expiry time, or zeros if it is free."""
-        revision, value = self._log.machine.secrets.items(_LOCK).get(_LOCK, (0, b"0 0"))
-        node, until_s = map(int, value.split())
+        revision, value = self.find(_LOCK)
+        node, until_s = map(int, (value or b"0 0").split())
         return revision, node, until_s
 
     async def _propose(self, name: str, value: bytes, expected: int) -> None:
-        body = commands.pack_secret(name, value, expected)
-        await self._log.propose(Op.SECRET, 0, body, timeout_ms=self._propose_ms)
+        body = commands.pack_system_value(name, value, expected)
+        await self._log.propose(Op.SYSTEM, 0, body, timeout_ms=self._propose_ms)

@@ -1,0 +1,256 @@
+"""The system table for private keys: local files on a single node, and the log in a cluster.
+
+A single node keeps them only in files, out of its snapshots. When a second member appears, they are
+uploaded to the log, where all nodes then read and write them. For owners with `is_copied_to_files`,
+the files remain as a copy, because clients connect before there is a quorum and because the log may
+be lost. If a single node finds such entries in its log, from a former cluster or a backup, it moves
+them back to files.
+
+A node uploads each file that the log lacks, unless it considers the entry obsolete. A deletion
+therefore lasts only if all nodes agree. An entry that exceeds its owner's quota stays in its file,
+and is uploaded when there is space.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Final
+
+from neuro.cluster.backends.replicated_log import CommandRejected
+from neuro.cluster.metadata.owners import ACME_LOCK, OWNERS, get_owner
+from neuro.cluster.system.table import SystemTable
+from neuro.errors import NeuroCacheError
+from neuro.util.service import Service, run_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from neuro.cluster.system.cluster_table import ClusterTable
+    from neuro.cluster.system.local_table import LocalTable
+
+_WAIT_S: Final = 5.0
+"""Seconds that a write waits for the cluster before it fails."""
+_UPLOAD_LOCK_S: Final = 60
+"""Seconds to hold the ACME lock during an upload. Thousands of certificates take a few seconds."""
+_BOOTSTRAP_WAIT_S: Final = 2.0
+"""Seconds to wait in an empty cluster, in case another initial member uploads its files."""
+_RETRY_S: Final = 1.0
+_log = logging.getLogger("neuro.server")
+
+
+class MirroredTable(SystemTable, Service):
+    """`SystemTable` that shares entries through the cluster and keeps a copy in local files.
+
+    Args:
+        company: Set once there are other nodes. None assumes that there are.
+        is_obsolete: Whether this node has no more use for an entry, given its name and value.
+    """
+
+    def __init__(
+        self,
+        local: LocalTable,
+        cluster: ClusterTable,
+        company: asyncio.Event | None,
+        is_obsolete: Callable[[str, bytes], bool] = lambda _name, _value: False,
+    ) -> None:
+        super().__init__()
+        self._local = local
+        self._cluster = cluster
+        self._is_obsolete = is_obsolete
+        self._company = company or asyncio.Event()
+        if company is None:
+            self._company.set()
+        self._is_newest = self._is_standalone  # Other nodes' files are from an earlier cluster.
+        self._lock_s = 0  # Duration of the lock taken while standalone.
+        self._pending: set[str] = set()  # Names whose file may differ from the log.
+        self._left_out: set[str] = set()  # Names that exceed their owner's quota.
+        self._is_settled = asyncio.Event()  # Standalone, and the files are complete.
+        self._is_joined = asyncio.Event()
+        self._has_changed = asyncio.Event()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        with contextlib.ExitStack() as stack:
+            for owner in OWNERS:
+                stack.callback(self._local.watch(owner, self._on_local_change))
+                stack.callback(self._cluster.watch(owner, self._on_cluster_change))
+            async with run_tasks(self._run):
+                yield
+
+    def get(self, name: str) -> bytes:
+        if not self._is_joined.is_set():
+            return self._local.get(name)
+        return self._cluster.get(name) or (self._local.get(name) if _is_copied(name) else b"")
+
+    def items(self, prefix: str) -> dict[str, bytes]:
+        local = self._local.items(prefix)
+        if not self._is_joined.is_set():
+            return local
+        copies = {name: value for name, value in local.items() if _is_copied(name)}
+        return copies | self._cluster.items(prefix)
+
+    async def put(self, name: str, value: bytes | None) -> None:
+        if value is None:
+            await self._local.put(name, None)
+        backend = await self._get_backend()
+        try:
+            await backend.put(name, value)
+        except CommandRejected:
+            # The quota is used up. An older value in the log would shadow a local one.
+            if not _is_copied(name) or self._cluster.get(name):
+                raise
+            await self._local.put(name, value)
+            self._on_cluster_change([name])
+
+    async def create(self, name: str, value: bytes) -> None:
+        try:
+            await (await self._get_backend()).create(name, value)
+        except CommandRejected:  # The quota is used up.
+            await self.put(name, value)
+
+    async def discard(self, name: str, value: bytes) -> None:
+        await (await self._get_backend()).discard(name, value)
+        await self._local.discard(name, value)
+
+    async def try_lock(self, seconds: int) -> bool:
+        backend = await self._get_backend()
+        self._lock_s = seconds
+        return await backend.try_lock(seconds)
+
+    async def unlock(self) -> None:
+        self._lock_s = 0
+        await (await self._get_backend()).unlock()
+
+    async def wait_current(self) -> None:
+        """Wait until the local files and the cluster have been synchronized once."""
+        await (self._is_settled if self._is_standalone else self._is_joined).wait()
+
+    @property
+    def _is_standalone(self) -> bool:
+        return not self._company.is_set()
+
+    async def _get_backend(self) -> SystemTable:
+        """Return the table that writes currently go to.
+
+        Raises:
+            TimeoutError: The log is not readable yet, for example for lack of a quorum.
+        """
+        backend = self._local if self._is_standalone else self._cluster
+        async with asyncio.timeout(_WAIT_S):
+            await self.wait_current()
+        return backend
+
+    def _on_local_change(self, names: list[str]) -> None:
+        if self._is_settled.is_set() and not self._is_joined.is_set():
+            self._notify(names)
+
+    def _on_cluster_change(self, names: list[str]) -> None:
+        if not self._is_joined.is_set():  # The replica may be replaying old entries.
+            return
+        if copied := set(filter(_is_copied, names)):
+            self._pending |= copied
+            if self._left_out and not all(map(self._cluster.get, copied)):  # Space was freed.
+                self._pending |= self._left_out
+            self._has_changed.set()
+        self._notify(names)
+
+    async def _run(self) -> None:
+        await self._cluster.wait_current()
+        if self._is_newest:
+            await _retry_forever(self._settle)
+            await self._company.wait()
+            await self._cluster.wait_current()
+        if not self._is_joined.is_set():
+            await _retry_forever(self._upload_all)
+            if not (self._list_copied() or self._cluster.get(ACME_LOCK.prefix)):
+                await asyncio.sleep(_BOOTSTRAP_WAIT_S)
+            self._is_joined.set()
+        self._on_cluster_change([*self._local.items("") | self._cluster.items("")])
+        while True:
+            await self._has_changed.wait()
+            self._has_changed.clear()
+            await _retry_forever(self._sync_pending)
+
+    def _list_copied(self) -> list[str]:
+        return list(filter(_is_copied, self._cluster.items("")))
+
+    async def _settle(self) -> None:
+        """Move entries from the log to files, so that future members cannot read them there.
+
+        If both have a value, the file wins, because it may have changed since the cluster ended.
+        """
+        names, is_complete = self._list_copied(), True
+        for name in names:
+            if is_complete and not self._local.get(name):
+                is_complete = await self._save(name, self._cluster.get(name))
+        self._is_settled.set()
+        self._notify(names)
+        if is_complete and names:
+            await self._cluster.forget(names)
+
+    async def _upload_all(self) -> None:
+        """Upload the entries that only this node has, as after standalone use or a lost log."""
+        local, get = self._local.items(""), self._cluster.get
+        if self._is_newest:
+            missing = [name for name, value in local.items() if get(name) != value]
+        else:
+            missing = [name for name in local if _is_copied(name) and not get(name)]
+        if missing or self._lock_s:
+            await self._cluster.try_lock(self._lock_s or _UPLOAD_LOCK_S)
+            for name in missing:
+                await self._upload(name)
+            if not self._lock_s:
+                await self._cluster.unlock()
+        self._is_newest = False
+
+    async def _sync_pending(self) -> None:
+        """Make the files and the log agree. A failed file is retried with the next change."""
+        is_writable = True
+        for name in list(self._pending):
+            if not (value := self._cluster.get(name)):
+                await self._upload(name)
+            elif is_writable and value != self._local.get(name):
+                is_writable = await self._save(name, value)
+            if self._cluster.get(name) == self._local.get(name):
+                self._left_out.discard(name)
+                self._pending.discard(name)
+
+    async def _upload(self, name: str) -> None:
+        """Copy a file to the log if it fits there, or delete it if it is obsolete."""
+        await asyncio.sleep(0)  # There may be thousands, and not all of them wait for the log.
+        if not (value := self._local.get(name)):
+            return
+        if self._cluster.fits(name, value):  # A rejected attempt would cost a log entry.
+            if self._is_obsolete(name, value):
+                await self._save(name, None)
+                return
+            with contextlib.suppress(CommandRejected):
+                await (self._cluster.put if self._is_newest else self._cluster.create)(name, value)
+                return
+        self._left_out.add(name)
+        self._pending.discard(name)
+
+    async def _save(self, name: str, value: bytes | None) -> bool:
+        """Write or delete a local file, and return whether that worked."""
+        try:
+            await self._local.put(name, value)
+        except OSError as error:
+            _log.warning("saving cluster secret to disk failed", extra={"reason": error.strerror})
+            return False
+        await asyncio.sleep(0)  # Each write blocks on the disk, so yield between them.
+        return True
+
+
+def _is_copied(name: str) -> bool:
+    return get_owner(name).is_copied_to_files
+
+
+async def _retry_forever(work: Callable[[], Awaitable[None]]) -> None:
+    """Retry `work` until the cluster accepts it."""
+    while True:
+        try:
+            return await work()
+        except NeuroCacheError as error:
+            _log.debug("secret not replicated yet", extra={"reason": error.message})
+            await asyncio.sleep(_RETRY_S)
