@@ -75,6 +75,7 @@ from neuro.raft.messages import (
     PreVote,
     RequestVote,
 )
+from neuro.raft.non_member_message_filter import is_accepted
 from tests.kvstore.sim import check_log, check_member, check_messages
 from tests.kvstore.sim.global_state import GlobalState, MemberView, require
 from tests.kvstore.sim.oracle import Oracle
@@ -131,8 +132,10 @@ class Monitor:
             if process.node is not None and message.term == process.node.term:
                 self.ledger.heard[process.id, message.sender] = process.local_now
         elif isinstance(message, (Append, Heartbeat, InstallSnapshot)):
-            # TimeoutNow is excluded: it requests another leader (3.10).
-            if process.node is not None and message.term >= process.node.term:
+            # TimeoutNow is excluded: it requests another leader (3.10). So is the message of an
+            # unknown leader, if the member drops it.
+            node = process.node
+            if node is not None and message.term >= node.term and is_accepted(node._core, message):
                 self.ledger.heard_leader[process.id] = process.local_now
         elif isinstance(message, (PreVote, RequestVote)):
             is_forced = isinstance(message, RequestVote) and message.transfer
