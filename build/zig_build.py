@@ -104,7 +104,8 @@ def build_engine() -> Path:
         finally:
             os.sched_setaffinity(0, cpus)
 
-    entry = _build_cached(f"engine-{optimize_mode()}", [ZIG / "src"], compile_engine)
+    trees = [ZIG / "src", ZIG / "include"]
+    entry = _build_cached(f"engine-{optimize_mode()}", trees, compile_engine)
     return entry / "lib" / "engine.o"
 
 

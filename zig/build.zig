@@ -124,6 +124,7 @@ fn translate(
         .target = target,
         .optimize = .debug,
     });
+    step.addIncludePath(b.path("include"));
     for (used) |library| library.addHeaders(step);
     return step.getOutput();
 }

@@ -9,7 +9,8 @@
  *   slab and fetches the misses. A request for the node itself is queued as an event for
  *   Python, which responds with the nc_request_* functions.
  *
- * Every type and function shared between Zig and Cython is declared here, by hand. Static asserts
+ * Every type and function shared between Zig and Cython is declared here, by hand. Zig takes the
+ * types in shared/abi_types.zig from this file. For the others, static asserts
  * (zig/test/abi_check.c) and nc_abi_version() detect a mismatch between the two sides.
  *
  * Conventions:

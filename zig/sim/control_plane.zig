@@ -226,7 +226,7 @@ pub const ControlPlane = struct {
         defer self.engine.freeEvent(event);
         switch (event.kind) {
             abi_types.EventKind.request => self.failReadinessProbe(event.request),
-            abi_types.EventKind.report => self.reply(event.payload.?[0..event.payload_length]),
+            abi_types.EventKind.report => self.reply(event.payload[0..event.payload_length]),
             abi_types.EventKind.fetch_event => {
                 switch (std.enums.fromInt(abi_types.FetchEvent, event.status).?) {
                     .resolve => self.resolve(event.fetch, @ptrFromInt(event.serial)),

@@ -164,6 +164,7 @@ fn drawOptions() abi_types.Options {
         .body_timeout_ms = timeout_ms,
         .send_timeout_ms = timeout_ms,
         .client_bytes_per_s_min = scenario.pickLimit(0, 1000),
+        .http3 = 1,
         .access_ring_count = 1024,
         .access_text_bytes = 65_536,
         .spill_directory = if (world.oneIn(2)) "." else null,

@@ -38,3 +38,6 @@
 #include <openssl/rand.h>
 #include <openssl/sha2.h>
 #include <openssl/ssl.h>
+
+/* The engine's own C ABI. */
+#include <neurocache.h>

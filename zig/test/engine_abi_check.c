@@ -1,6 +1,5 @@
 /*
- * Checks the C layout of the engine's structs. zig/src/shared/abi_types.zig asserts the same
- * values.
+ * Checks the C layout of the engine's structs. A change requires a new NC_ABI_VERSION.
  *
  * `zig build check` compiles this file.
  */

@@ -52,7 +52,7 @@ pub fn receive(miss: *Miss, blob: *const Blob) void {
     if (self.state == .done or self.state == .broken) return;
     append(
         miss,
-        blob.event.data.?[0..blob.event.data_length],
+        blob.event.data[0..blob.event.data_length],
         blob.event.flags & abi_types.EventFlag.last != 0,
     ) catch {
         self.state = .broken;

@@ -17,6 +17,10 @@ pub const Header = extern struct {
     value_offset: u32,
     value_length: u32,
 
+    comptime {
+        std.debug.assert(@sizeOf(Header) == @sizeOf(@import("c").nc_header));
+    }
+
     pub fn name(self: Header, bytes: []const u8) []const u8 {
         return bytes[self.name_offset..][0..self.name_length];
     }

@@ -106,12 +106,12 @@ pub const Blob = struct {
     /// Copy a request into an event of another kind, without its exchange and snapshot. Also
     /// returns the payload of the copy, for the caller to fill.
     pub fn copyRequest(self: *const Blob, kind: u16, payload_bytes: usize) ?struct { *Blob, []u8 } {
-        const table = std.mem.sliceAsBytes(self.event.headers.?[0..self.event.header_count]);
+        const table = std.mem.sliceAsBytes(self.event.headers[0..self.event.header_count]);
         const payload_at = table.len + self.event.data_length;
         const copy = create(.of(self), kind, null, payload_at + payload_bytes) orelse return null;
         const bytes = copy.tail(payload_at + payload_bytes);
         @memcpy(bytes[0..table.len], table);
-        @memcpy(bytes[table.len..payload_at], self.event.data.?);
+        @memcpy(bytes[table.len..payload_at], self.event.data);
         copy.event = self.event;
         copy.event.kind = kind;
         copy.event.headers = @ptrCast(@alignCast(bytes.ptr));
@@ -273,7 +273,7 @@ pub fn createWithoutClient(
 
 /// Make a parsed request point into its event.
 fn rebaseRequest(parsed: *Request, event: *const abi_types.Event) void {
-    const data = event.data.?;
+    const data = event.data;
     parsed.target = data[event.target_offset..][0..event.target_length];
     parsed.head = .{
         .bytes = data[0..event.key_offset],
@@ -281,7 +281,7 @@ fn rebaseRequest(parsed: *Request, event: *const abi_types.Event) void {
         .target = parsed.target,
         .is_encoded = true,
         .minor_version = event.minor_version,
-        .headers = @constCast(event.headers.?[0..event.header_count]),
+        .headers = @ptrCast(@constCast(event.headers[0..event.header_count])),
     };
 }
 

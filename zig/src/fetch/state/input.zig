@@ -54,7 +54,7 @@ pub const Input = struct {
 
     pub fn primaryKey(self: *const Input) []const u8 {
         const event = &self.event.event;
-        return event.data.?[event.key_offset..][0..event.key_length];
+        return event.data[event.key_offset..][0..event.key_length];
     }
 
     /// Return the ID of the site whose rules and origins this miss uses, also after a reload.

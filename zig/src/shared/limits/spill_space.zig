@@ -28,7 +28,7 @@ pub const SpillSpace = struct {
         _ = std.fmt.bufPrint(
             &self.template,
             "{s}/.spill-XXXXXX",
-            .{options.spill_directory orelse return},
+            .{std.mem.span(options.spill_directory orelse return)},
         ) catch return error.Invalid;
         self.blocks.count_max = std.math.cast(u24, options.spill_bytes_max / block_bytes) orelse {
             return error.Invalid;
