@@ -48,7 +48,7 @@ fn store(slab: *Slab, number: u32, version: u8) !void {
         slab,
         &.{
             .key = &key.text,
-            .owner = 0,
+            .owner = number + 1,
             .body_length = length,
             .born = version,
             .expires = 9000,
@@ -69,6 +69,7 @@ fn store(slab: *Slab, number: u32, version: u8) !void {
 fn isIntact(slab: *Slab, object: *Object, number: u32) bool {
     const version: u8 = @intCast(object.born());
     if (object.bodyLength() != lengthOf(number) or object.flags() != flagsOf(number)) return false;
+    if (object.owner != number + 1) return false;
     var offset: u64 = 0;
     while (offset < lengthOf(number)) {
         const chunk = slab.chunkAt(object, offset);

@@ -345,6 +345,7 @@ pub fn unpinCopy(slab: *Slab, object: *Object) void {
 pub fn copyHead(slab: *Slab, from: *Object, location: Location) *Object {
     const to = slab.pages.objectAt(location);
     revalidation_rounds.copyMark(slab, from, to);
+    to.owner = from.owner;
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
     slab.usageOf(to).copyFrom(slab.usageOf(from));
