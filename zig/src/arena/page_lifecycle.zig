@@ -197,8 +197,8 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64, depth_max: u32) bool {
 fn withdraw(self: *Pages, index: u32, class: u8, depth_max: u32) bool {
     const page = &self.table.items[index];
     // The caller holds all free bits, so only a thread that already decided to can place it.
-    if (!page.placed().is_placed) {
-        const from: Placement = page.placed();
+    const from = page.placed();
+    if (!from.is_placed) {
         const to: Placement = .{ .is_placed = true, .retired_count = from.retired_count };
         const conflict = page.placement.cmpxchgStrong(
             @bitCast(from),
