@@ -33,6 +33,30 @@ pub const Mutex = struct {
     }
 };
 
+/// A mutex that records its holder, for assertions.
+pub const CheckedMutex = struct {
+    mutex: Mutex = .{},
+    /// A thread compares this only with its own ID, which no other thread stores.
+    holder: std.atomic.Value(std.Thread.Id) = .init(0),
+
+    pub fn lock(self: *CheckedMutex) void {
+        std.debug.assert(!self.isHeld());
+        self.mutex.lock();
+        self.holder.store(std.Thread.getCurrentId(), .monotonic);
+    }
+
+    pub fn unlock(self: *CheckedMutex) void {
+        std.debug.assert(self.isHeld());
+        self.holder.store(0, .monotonic);
+        self.mutex.unlock();
+    }
+
+    /// Whether the calling thread holds the mutex.
+    pub fn isHeld(self: *const CheckedMutex) bool {
+        return self.holder.load(.monotonic) == std.Thread.getCurrentId();
+    }
+};
+
 /// Lets one thread sleep until any other reports activity. Further reports cost one load each.
 pub const Activity = struct {
     state: std.atomic.Value(State) align(64) = .init(.active),

@@ -5,6 +5,7 @@
 //! (head_pages.zig), and have one entry per 256 bytes, the smallest slot size. The eviction state
 //! is indexed by slot number, so that a page of large slots touches little of its table.
 const std = @import("std");
+const assert = std.debug.assert;
 const c = @import("c");
 const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
@@ -41,7 +42,8 @@ pub const Pins = extern struct {
 
     /// Reopen the closed count, with one pin held by the caller.
     pub fn openPinned(self: *Pins) void {
-        _ = self.word.fetchSub(closed - 1, .acq_rel);
+        const before = self.word.fetchSub(closed - 1, .acq_rel);
+        assert(before & closed != 0);
     }
 
     /// Close the count so that no new pin succeeds. Returns false if the object is pinned.

@@ -9,6 +9,7 @@
 //! require the slab lock.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const Location = @import("object_layout.zig").Location;
@@ -57,11 +58,14 @@ pub const HeadPages = struct {
 
     /// Give a page a number. The table must not be full.
     pub fn add(self: *HeadPages, page: u32) void {
+        assert(!self.isFull());
+        assert(self.numbers.items[page].load(.monotonic) == 0);
         const number = if (self.unused_count == 0)
             self.end_word.fetchAdd(1, .release)
         else
             self.unused.items[self.unused_count - 1];
         self.unused_count -|= 1;
+        assert(number != 0 and self.pageAt(number) == 0);
         self.numbers.items[page].store(number, .release);
         self.pages.items[number].store(page, .release);
     }
@@ -70,6 +74,7 @@ pub const HeadPages = struct {
     pub fn remove(self: *HeadPages, page: u32) ?u32 {
         const number = self.numbers.items[page].load(.monotonic);
         if (number == 0) return null;
+        assert(self.pageAt(number) == page);
         self.numbers.items[page].store(0, .release);
         self.pages.items[number].store(0, .release);
         self.unused.items[self.unused_count] = number;

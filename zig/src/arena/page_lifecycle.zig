@@ -3,6 +3,8 @@
 //! Everything here requires the slab lock, while other threads keep allocating and freeing slots
 //! lock-free through slot_allocator.zig.
 
+const std = @import("std");
+const assert = std.debug.assert;
 const size_class = @import("../size_class.zig");
 const slot_allocator = @import("slot_allocator.zig");
 const Arena = @import("arena.zig").Arena;
@@ -37,6 +39,7 @@ pub fn allocate(self: *Pages, class: u8) ?Location {
 /// Pop a free page for the class. Returns null if the pool is empty or the class is at its limit.
 pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
     const count = self.pool_count.load(.monotonic);
+    assert(self.stacked_count <= count);
     if (count == 0 or isAtBound(self, class)) return null;
     self.pool_count.store(count - 1, .monotonic);
     if (self.stacked_count == 0) return self.arena.takeUnusedPage();
@@ -46,6 +49,7 @@ pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
 
 /// Push a page onto the free pool.
 pub fn returnToPool(self: *Pages, index: u32) void {
+    assert(self.classAt(index) == size_class.none);
     if (self.heads.remove(index)) |number| self.counters.release(number);
     self.pool.items[self.stacked_count] = index;
     self.stacked_count += 1;
@@ -106,6 +110,7 @@ pub fn headPageCount(self: *const Pages) u32 {
 
 /// Assign a page to a class. The first slot goes to the caller, and the others are free.
 fn assign(self: *Pages, index: u32, class: u8) void {
+    assert(self.classAt(index) == size_class.none);
     const page = &self.table.items[index];
     if (size_class.isHead(class)) {
         self.heads.add(index);
@@ -143,6 +148,7 @@ pub fn beginDrain(self: *Pages, index: u32) void {
 
 /// Resume allocating from a draining page.
 pub fn cancelDrain(self: *Pages, index: u32) void {
+    assert(self.table.items[index].draining.load(.monotonic));
     var link = &self.draining_first;
     while (link.* != index) link = &self.table.items[link.*].next_idle;
     link.* = self.table.items[index].next_idle;
@@ -184,6 +190,7 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64, depth_max: u32) bool {
     self.arena.recordClass(index, size_class.none);
     page.retired_at = epoch;
     page.next_idle = none;
+    assert((self.retired_first == none) == (self.retired_last == none));
     if (self.retired_last == none) {
         self.retired_first = index;
     } else {

@@ -3,6 +3,8 @@
 //! Only the recovery scan (slab/maintenance/recovery_scan.zig) uses this file. The scan reads the
 //! slots.
 
+const std = @import("std");
+const assert = std.debug.assert;
 const size_class = @import("../size_class.zig");
 const slot_allocator = @import("slot_allocator.zig");
 const Arena = @import("arena.zig").Arena;
@@ -38,6 +40,7 @@ pub fn prepare(pages: *Pages) void {
 /// Return a scanned head page to its class. `taken` is the bitmap of slots that hold objects.
 /// Requires the slab lock.
 pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
+    assert(pages.classAt(index) == size_class.none);
     const page = &pages.table.items[index];
     page.class.store(class, .release);
     _ = pages.page_counts[class].fetchAdd(1, .monotonic);

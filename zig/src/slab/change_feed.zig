@@ -5,6 +5,7 @@
 //! until `watch` is called.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const Slab = @import("slab.zig").Slab;
@@ -58,8 +59,10 @@ pub fn watch(slab: *Slab, count: u32) error{ NoMemory, Invalid }!void {
 
 /// Append a change to the feed. Requires the slab lock.
 pub fn record(slab: *Slab, object: *Object, kind: Kind) void {
+    assert(slab.mutex.isHeld());
     const self = &slab.changes;
     if (self.ring.items.len == 0) return;
+    assert(self.head - self.tail <= self.ring.items.len);
     if (self.head - self.tail == self.ring.items.len) {
         self.dropped += 1;
         return;

@@ -4,6 +4,7 @@
 //! here and applied after the thaw. A deleted object leaves the index immediately, because the
 //! index is not in the file. If the queue is full, the caller writes to the file and blocks.
 const std = @import("std");
+const assert = std.debug.assert;
 const Atomic = std.atomic.Value;
 const object_registration = @import("object_registration.zig");
 const fill = @import("fill.zig");
@@ -35,6 +36,7 @@ pub const Queue = struct {
 
 /// Queue the abort of a fill. Returns false if the queue is full. Requires the slab lock.
 pub fn pushAbort(slab: *Slab, object: *Object) bool {
+    assert(slab.mutex.isHeld());
     if (slab.deferred.count.raw == count_max) return false;
     slab.pin(object);
     slab.deferred.push(.{ .abort = object });
@@ -44,6 +46,7 @@ pub fn pushAbort(slab: *Slab, object: *Object) bool {
 /// Hide `object`, if there is one, and queue the delete of its key's `hash`. Returns false if the
 /// queue is full. Requires the slab lock.
 pub fn pushDelete(slab: *Slab, hash: u64, object: ?*Object) bool {
+    assert(slab.mutex.isHeld());
     if (slab.deferred.count.raw == count_max) return false;
     if (object) |one| {
         slab.pin(one);

@@ -14,6 +14,7 @@
 //! so the reader's last loads happen before the next owner's first store.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const Atomic = std.atomic.Value;
 
 const inactive: u64 = 0;
@@ -55,10 +56,12 @@ pub const Epochs = struct {
     }
 
     pub inline fn enter(self: *Epochs, reader: u32) void {
+        assert(self.readers[reader].announced.load(.monotonic) == inactive);
         self.readers[reader].announced.store(self.global.load(.monotonic), .seq_cst);
     }
 
     pub inline fn leave(self: *Epochs, reader: u32) void {
+        assert(self.readers[reader].announced.load(.monotonic) != inactive);
         self.readers[reader].announced.store(inactive, .release);
     }
 
@@ -75,7 +78,8 @@ pub const Epochs = struct {
     }
 
     pub fn leaveGuest(self: *Epochs, ticket: u1) void {
-        _ = self.guests[ticket].fetchSub(1, .release);
+        const count = self.guests[ticket].fetchSub(1, .release);
+        assert(count > 0);
     }
 
     pub fn now(self: *const Epochs) u64 {
@@ -88,6 +92,7 @@ pub const Epochs = struct {
         const epoch = self.global.load(.seq_cst);
         for (self.readers) |*reader| {
             const announced = reader.announced.load(.seq_cst);
+            assert(announced <= epoch);
             if (announced != inactive and announced != epoch) return false;
         }
         const previous: u1 = @truncate(epoch +% 1);

@@ -7,6 +7,8 @@
 //! of unknown length grows by extents, and is copied to better-fitting slots at the end if it is
 //! small or wastes space.
 
+const std = @import("std");
+const assert = std.debug.assert;
 const size_class = @import("../size_class.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const reclaim = @import("maintenance/reclaim.zig");
@@ -177,6 +179,7 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
     const bytes = head + if (is_inline) spec.body_length else object_layout.tableBytes(entries);
     const class = head_classes.choose(slab, @intCast(bytes));
     if (class == size_class.none) return error.TooLarge;
+    assert(bytes <= size_class.slotBytes(class));
     const location = try reclaim.allocate(slab, class, blocking);
     const object = slab.pages.objectAt(location);
     writeHead(slab, object, spec, class, is_inline);
@@ -241,6 +244,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
 
 fn reserve(slab: *Slab, object: *Object, body_length: u64, blocking: Blocking) reclaim.Error!void {
     const plan = Plan.make(slab, body_length);
+    assert(plan.bytes() >= body_length);
     for (0..plan.pages) |_| try append(slab, object, size_class.page_class, blocking);
     for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class, blocking);
 }
@@ -439,6 +443,7 @@ fn tryPublish(slab: *Slab, fill: *Object, copy: ?*Object, condition: ?Preconditi
 
 /// Mark an object LIVE and index it. Requires the slab lock.
 fn enter(slab: *Slab, stored: *Object) void {
+    assert(slab.mutex.isHeld());
     stored.state_word.store(@backingInt(object_layout.State.live), .release);
     object_registration.insert(slab, stored);
     close(slab);
@@ -474,6 +479,7 @@ fn end(slab: *Slab, fill: *Object) void {
 
 /// End an aborted fill. Requires the slab lock.
 pub fn markDead(slab: *Slab, fill: *Object) void {
+    assert(slab.mutex.isHeld());
     fill.state_word.store(@backingInt(object_layout.State.dead), .release);
     reclaim.retire(slab, fill);
     slab.unpin(fill);

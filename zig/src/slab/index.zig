@@ -19,6 +19,7 @@
 //! two epochs after it empties.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 
@@ -98,6 +99,7 @@ pub const Index = struct {
         table: u8,
         count: u64,
     ) anonymous_mappings.Error!void {
+        assert(std.math.isPowerOfTwo(count));
         self.tables[table] = .{
             .memory = try anonymous_mappings.Table(Bucket).init(failpoint, count),
             .mask = @intCast(count - 1),
@@ -114,6 +116,7 @@ pub const Index = struct {
         failpoint: *anonymous_mappings.Failpoint,
         entry_count: u64,
     ) anonymous_mappings.Error!void {
+        assert(self.used.load(.monotonic) == 0);
         const wanted = std.math.ceilPowerOfTwoAssert(
             u64,
             entry_count * 16 / full_sixteenths / entries_per_bucket + 1,
@@ -130,6 +133,9 @@ pub const Index = struct {
     }
 
     fn change(self: *Index, table: u8, is_growing: bool) void {
+        // `find` indexes the tables without bounds checks.
+        assert(table < table_count_max);
+        assert(table > 0 or !is_growing);
         const next: State = .{
             .table = table,
             .is_growing = is_growing,
@@ -236,6 +242,7 @@ pub const Index = struct {
         hash: u64,
         ref: u32,
     ) ?u32 {
+        assert(ref != 0);
         const is_full = self.used.load(.monotonic) >= self.capacity() / 16 * full_sixteenths;
         if (self.now().is_growing) {
             if (self.move(epoch)) |victim| return victim;
@@ -272,7 +279,9 @@ pub const Index = struct {
     fn displace(self: *Index, table: *const Table, bucket: *Bucket) ?*Word {
         for (&bucket.words) |*word| {
             const value = word.load(.monotonic);
+            assert(value != 0);
             const one = table.first(tagOf(value));
+            assert(bucket == one or bucket == table.second(tagOf(value)));
             const other = if (one == bucket) table.second(tagOf(value)) else one;
             if (other == bucket) continue;
             const free = freeWord(other) orelse continue;
@@ -293,6 +302,7 @@ pub const Index = struct {
     }
 
     fn grow(self: *Index, failpoint: *anonymous_mappings.Failpoint) void {
+        assert(!self.now().is_growing);
         const table = self.now().table;
         const count = @as(u64, self.tables[table].mask) + 1;
         if (count >= self.bucket_count_last or self.emptied_at != none) return;
@@ -305,8 +315,11 @@ pub const Index = struct {
 
     /// Migrate a few buckets from the old table. Returns an occupant that did not fit, or null.
     fn move(self: *Index, epoch: u64) ?u32 {
+        assert(self.now().is_growing);
+        assert(!self.hasEmptied());
         const table = self.now().table;
         const old = self.tables[table - 1].memory.items;
+        assert(self.tables[table].memory.items.len == 2 * old.len);
         for (0..moved_per_insert) |_| {
             if (self.moved == old.len) break;
             const bucket = &old[self.moved];
@@ -335,18 +348,23 @@ pub const Index = struct {
     /// Unmap the old table once no reader can be using it. Requires the slab lock.
     pub fn reclaim(self: *Index, epoch: u64) void {
         if (self.emptied_at == none or self.emptied_at + 2 > epoch) return;
+        assert(!self.now().is_growing);
         self.emptied_at = none;
         self.tables[self.now().table - 1].memory.deinit();
     }
 
     /// Point an entry at a new object in one store, so no reader misses. Requires the slab lock.
     pub fn replace(word: *Word, hash: u64, ref: u32) void {
+        assert(ref != 0);
+        assert(word.load(.monotonic) != 0);
         word.store(@as(u64, tagOf(hash)) << 32 | ref, .seq_cst);
     }
 
     /// Clear an entry returned by `find` or `findRef`, with no insertion in between. Requires the
     /// slab lock.
     pub fn remove(self: *Index, word: *Word) void {
+        assert(word.load(.monotonic) != 0);
+        assert(self.used.load(.monotonic) > 0);
         word.store(0, .seq_cst);
         _ = self.used.fetchSub(1, .monotonic);
     }

@@ -2,6 +2,8 @@
 //!
 //! Slots are allocated and freed elsewhere (maintenance/reclaim.zig).
 
+const std = @import("std");
+const assert = std.debug.assert;
 const change_feed = @import("change_feed.zig");
 const size_class = @import("../size_class.zig");
 const slot_allocator = @import("../arena/slot_allocator.zig");
@@ -21,6 +23,7 @@ const Hash = object_layout.Hash;
 
 /// Index a LIVE object, permanently replacing any older one with its key. Requires the slab lock.
 pub fn insert(slab: *Slab, object: *Object) void {
+    assert(slab.mutex.isHeld());
     if (slab.is_detached) return;
     const is_replacement = put(slab, object);
     // During the recovery scan, the object may replace one that has not been found yet.
@@ -32,6 +35,7 @@ pub fn insert(slab: *Slab, object: *Object) void {
 /// Journal this object as the only one of its hash to recover after a host crash. Requires the slab
 /// lock.
 pub fn keep(slab: *Slab, object: *Object) void {
+    assert(slab.mutex.isHeld());
     const tag = slab.locationOf(object).tag();
     slab.journal.append(.keep, object.hash, tag, object.generation.load(.monotonic));
 }
@@ -39,6 +43,7 @@ pub fn keep(slab: *Slab, object: *Object) void {
 /// Add an object to the index and the eviction queue, and return whether it replaced another.
 /// Requires the slab lock.
 pub fn put(slab: *Slab, object: *Object) bool {
+    assert(slab.mutex.isHeld());
     const ref = slab.refOf(object);
     const hash = object.hash;
     var is_replacement = false;
@@ -63,6 +68,7 @@ pub fn put(slab: *Slab, object: *Object) bool {
 /// Remove an object from the index and retire it. It stays LIVE, so pinned readers can finish
 /// sending it. Requires the slab lock.
 pub fn unlink(slab: *Slab, object: *Object) void {
+    assert(slab.mutex.isHeld());
     if (slab.index.findRef(object.hash, slab.refOf(object))) |word| slab.index.remove(word);
     leave(slab, object, .gone);
 }
@@ -110,6 +116,7 @@ pub fn isDurablyAbsent(slab: *Slab, hash: Hash, key: []const u8) bool {
 /// Return the object, or its copy if it was relocated between lookup and pin. Updates must go to
 /// the returned object. Requires the slab lock.
 pub fn current(slab: *Slab, object: *Object) *Object {
+    assert(slab.mutex.isHeld());
     if (object.isIndexed()) return object;
     const found = slab.findMatch(.{ .lo = object.hash, .hi = 0 }, object.key()) orelse {
         return object;
@@ -221,6 +228,7 @@ pub fn refreshUnless(
 }
 
 fn setTimes(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, sie_s: u32) void {
+    assert(slab.mutex.isHeld());
     const object = current(slab, pinned);
     const is_shorter = expires < object.expires();
     object.setBorn(born);

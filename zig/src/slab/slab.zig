@@ -13,11 +13,14 @@
 //! - A slot is reused only after it has left the index, two epochs have passed and it has no pins.
 //! - Each new object gets a new generation.
 //! - Every slot of a head page starts with an object header.
+//!
+//! Assertions cover only state in anonymous memory, such as the lock, the index and the epochs.
+//! Object headers are in the cache file, whose corruption must not abort the process.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
-const Mutex = @import("../threads.zig").Mutex;
+const CheckedMutex = @import("../threads.zig").CheckedMutex;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");
@@ -96,7 +99,7 @@ pub const Slab = struct {
     may_evict: bool = true,
     grain: size_class.Grain,
     failpoint: anonymous_mappings.Failpoint,
-    mutex: Mutex = .{},
+    mutex: CheckedMutex = .{},
     hash_key: [16]u8,
     /// Seed of header checksums, derived from the secret hash key.
     checksum_seed: u32,

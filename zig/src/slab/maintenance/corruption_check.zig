@@ -4,6 +4,8 @@
 //! of corrupt objects are not reused until the next restart, because faulty memory or disk may fail
 //! again.
 
+const std = @import("std");
+const assert = std.debug.assert;
 const body_disk_reads = @import("../body_disk_reads.zig");
 const object_registration = @import("../object_registration.zig");
 const object_layout = @import("../../arena/object_layout.zig");
@@ -119,6 +121,7 @@ pub fn removeCorruptBody(slab: *Slab, object: *Object) void {
 /// Remove an object with a corrupt header. Its links cannot be trusted, so it is only dropped from
 /// the index and pinned until the next restart. Requires the slab lock.
 pub fn removeCorruptHeader(slab: *Slab, object: *Object) void {
+    assert(slab.mutex.isHeld());
     if (!object.isIndexed()) return;
     slab.counters.objects_corrupt.add(1);
     _ = object.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);

@@ -7,6 +7,7 @@
 //! bounded.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const size_class = @import("../../size_class.zig");
 const slot_allocator = @import("../../arena/slot_allocator.zig");
 const relocation = @import("relocation.zig");
@@ -60,6 +61,7 @@ pub const Search = struct {
 
     /// Start moving a page from a class that can spare one, and return whether there was any.
     pub fn moveSparePage(self: *Search, slab: *Slab) bool {
+        assert(slab.mutex.isHeld());
         for (0..size_class.count) |at| {
             const class: u8 = @intCast(at);
             const pages: u64 = slab.pages.page_counts[class].load(.monotonic);
@@ -79,6 +81,7 @@ pub const Search = struct {
 /// For a head class at the memory limit, where the policy's order by total size does not apply:
 /// start moving a page from a class whose objects are far more idle, and return whether one was.
 pub fn moveIdlePage(slab: *Slab, recipient: u8, own_idleness: u32) bool {
+    assert(slab.mutex.isHeld());
     const evictions = &slab.rebalancing.evictions[recipient];
     evictions.* += 1;
     if (evictions.* < size_class.slotCount(recipient) / comparisons_per_page) return false;
@@ -96,6 +99,7 @@ pub fn moveIdlePage(slab: *Slab, recipient: u8, own_idleness: u32) bool {
 
 /// Start moving any page of another class, as the last resort. Returns whether one was found.
 pub fn moveAnyPage(slab: *Slab, recipient: u8) bool {
+    assert(slab.mutex.isHeld());
     var pages: PageScan = .init(slab, slab.pages.isAtBound(recipient));
     while (pages.next(slab)) |page| {
         const class = slab.pages.classAt(page);

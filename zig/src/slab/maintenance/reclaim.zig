@@ -9,6 +9,7 @@
 //! thread that may block.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const sys = @import("../../sys.zig");
 const size_class = @import("../../size_class.zig");
 const slot_allocator = @import("../../arena/slot_allocator.zig");
@@ -82,6 +83,7 @@ pub const Retired = struct {
 
 /// Queue an unindexed object to be freed once readers have left. Requires the slab lock.
 pub fn retire(slab: *Slab, object: *Object) void {
+    assert(slab.mutex.isHeld());
     object.setPrev(@truncate(slab.epochs.now()));
     slab.retired.waiting.push(slab, object);
     slab.counters.objects_retired.add(1);
@@ -90,6 +92,7 @@ pub fn retire(slab: *Slab, object: *Object) void {
 /// Free retired objects that no epoch or pin protects, and return how many. Rechecks at most
 /// `pinned_max` pinned objects. Requires the slab lock.
 pub fn reclaim(slab: *Slab, pinned_max: u32) u64 {
+    assert(slab.mutex.isHeld());
     if (slab.is_detached) return 0;
     const waiting = &slab.retired.waiting;
     if (waiting.count != 0 or slab.pages.hasRetired() or slab.index.hasEmptied()) {
@@ -179,6 +182,7 @@ pub fn ownerOf(slab: *Slab, location: Location) *std.atomic.Value(u32) {
 
 /// Allocate a slot of `class`, evicting if necessary. Call without the lock and outside any epoch.
 pub fn allocate(slab: *Slab, class: u8, blocking: Blocking) Error!Location {
+    assert(!slab.mutex.isHeld());
     if (slab.is_detached) return error.NoSpace;
     if (blocking == .none) _ = slab.maintenance.taken[class].fetchAdd(1, .monotonic);
     slab.maintenance.activity.notify();
@@ -275,6 +279,7 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!Location {
 /// Allocate a slot without evicting. Requires the slab lock, but releases it while a pool page is
 /// read from disk for a head class.
 fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?Location {
+    assert(slab.mutex.isHeld());
     if (slab.pages.allocate(class)) |location| return location;
     const page = slab.pages.takeFromPool(class) orelse return null;
     if (blocking == .none) {
@@ -307,6 +312,7 @@ fn pause(waits: u32) void {
 
 /// Repeat `freeSpace` until it has a result. Requires the slab lock, but releases it between steps.
 fn finishSteps(slab: *Slab, class: u8) Step {
+    assert(slab.mutex.isHeld());
     for (0..unfinished_steps_max) |_| {
         const step = freeSpace(slab, class);
         if (step != .unfinished) return step;
@@ -322,6 +328,7 @@ fn finishSteps(slab: *Slab, class: u8) Step {
 
 /// Take one step toward freeing a slot of `class`. Requires the slab lock.
 fn freeSpace(slab: *Slab, class: u8) Step {
+    assert(slab.mutex.isHeld());
     if (slab.mover.isActive()) {
         relocation.abandon(slab);
         return .freed;
@@ -379,6 +386,7 @@ fn evictReleased(slab: *Slab, class: u8) bool {
 
 /// Evict an object and update the counters. Requires the slab lock.
 pub fn evict(slab: *Slab, object: *Object) void {
+    assert(slab.mutex.isHeld());
     slab.counters.classes[findLargestClass(slab, object)].evictions.add(1);
     slab.counters.evictions.add(1);
     slab.counters.evicted_bytes.add(object.bodyLength());
@@ -403,6 +411,7 @@ pub fn occupant(slab: *Slab, page: u32, class: u8, slot: u32) ?*Object {
 
 /// Whether any object outside quarantine is pinned. Requires the slab lock.
 pub fn anyPinned(slab: *Slab) bool {
+    assert(slab.mutex.isHeld());
     for (1..slab.pages.heads.end()) |number| {
         const index = slab.pages.heads.pageAt(number);
         const class = slab.pages.classAt(index);

@@ -9,6 +9,7 @@
 //! freed after the last head page is scanned.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../../anonymous_mappings.zig");
 const size_class = @import("../../size_class.zig");
@@ -260,6 +261,7 @@ fn prefetchHead(slab: *Slab, location: Location) void {
 /// Index a recovered object. Returns false if it was removed or replaced, or if another object owns
 /// its extents. Requires the slab lock.
 fn restore(slab: *Slab, object: *Object) bool {
+    assert(slab.mutex.isHeld());
     const self = &slab.recovery;
     const generation = object.generation.load(.monotonic);
     var is_stale = false;
@@ -306,6 +308,7 @@ fn supersede(self: *RecoveryScan) bool {
 /// Claim all of an object's extents and tables, or none. After a host crash, the header of a
 /// long-evicted object may refer to slots with a new owner. Requires the slab lock.
 fn claimAll(slab: *Slab, object: *Object) bool {
+    assert(slab.mutex.isHeld());
     if (!object.hasExtents()) return true;
     const owner = slab.refOf(object);
     const extents = slab.extents(object);
@@ -360,5 +363,5 @@ fn unclaim(slab: *Slab, location: Location) void {
 }
 
 comptime {
-    std.debug.assert(size_class.granules_per_page <= 64);
+    assert(size_class.granules_per_page <= 64);
 }

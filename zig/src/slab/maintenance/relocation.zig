@@ -15,6 +15,8 @@
 //! Only extents on the page are copied. The new head takes over the other extents, and stays pinned
 //! until the old head has no readers.
 
+const std = @import("std");
+const assert = std.debug.assert;
 const body_disk_reads = @import("../body_disk_reads.zig");
 const change_feed = @import("../change_feed.zig");
 const object_layout = @import("../../arena/object_layout.zig");
@@ -71,6 +73,7 @@ pub fn evictPage(slab: *Slab, index: u32) bool {
 }
 
 fn claim(slab: *Slab, index: u32) bool {
+    assert(slab.mutex.isHeld());
     const page = &slab.pages.table.items[index];
     if (slab.mover.isActive() or page.draining.load(.monotonic)) return false;
     const class = page.class.load(.monotonic);
@@ -183,6 +186,8 @@ fn slotsOfClass(slab: *Slab, object: *Object, class: u8) u64 {
 /// Relocate as many objects as fit. The move ends when no indexed object remains on the page, and
 /// `reclaim` then frees it. Requires the slab lock.
 pub fn advance(slab: *Slab) void {
+    assert(slab.mutex.isHeld());
+    assert(slab.mover.isActive());
     const self = &slab.mover;
     if (!mayCopy(slab)) return abandon(slab);
     var left: ?u32 = null;
@@ -202,6 +207,8 @@ pub fn advance(slab: *Slab) void {
 /// End the move by evicting what remains on the page. Used if space took too long to appear or
 /// relocation is not allowed. Requires the slab lock.
 pub fn abandon(slab: *Slab) void {
+    assert(slab.mutex.isHeld());
+    assert(slab.mover.isActive());
     const self = &slab.mover;
     for (0..size_class.slotCount(self.class)) |slot| {
         if (indexedOwner(slab, @intCast(slot))) |object| reclaim.evict(slab, object);
@@ -266,6 +273,8 @@ const Slots = struct {
 
 /// Relocate an indexed object that was just seen unpinned. Requires the slab lock.
 fn relocate(slab: *Slab, object: *Object) Outcome {
+    assert(slab.mutex.isHeld());
+    assert(mayCopy(slab));
     // The verification pass after startup could miss an object that moves.
     if (object.isUnverified()) return .impossible;
     // Verify first, so that the new checksum cannot hide existing corruption.
@@ -275,6 +284,7 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     }
     const word = slab.index.findRef(object.hash, slab.refOf(object)) orelse return .impossible;
     const slots = Slots.take(slab, object) orelse return .no_space;
+    assert(slots.head.page != slab.mover.page);
     if (!slots.areInMemory(slab, object)) {
         _ = slots.release(slab);
         return .impossible;
@@ -290,6 +300,7 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
 
 /// Make a complete copy valid in the file (steps 1 and 2). Requires the slab lock.
 pub fn commitCopy(slab: *Slab, object: *const Object, copy: *Object) void {
+    assert(slab.mutex.isHeld());
     copy.state_word.store(@backingInt(object_layout.State.live), .release);
     copy.generation.store(object.generation.load(.monotonic), .release);
     checksum.update(slab, copy);

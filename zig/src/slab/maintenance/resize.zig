@@ -314,9 +314,13 @@ const Batch = struct {
         if (self.count == 0) return;
         const moves = self.moves[0..self.count];
         try sync(slab);
+        slab.lock();
         for (moves) |move| relocation.commitCopy(slab, move.from, move.to);
+        slab.unlock();
         try sync(slab);
         for (moves) |move| {
+            slab.lock();
+            defer slab.unlock();
             _ = object_registration.put(slab, move.to);
             slab.unpin(move.to);
         }
@@ -340,6 +344,8 @@ fn nextUpload(slab: *Slab, cursor: *u64) ?*Object {
 fn evictResponses(slab: *Slab, page: u32) void {
     const class = slab.pages.classAt(page);
     if (class == size_class.none) return;
+    slab.lock();
+    defer slab.unlock();
     for (0..size_class.slotCount(class)) |slot| {
         const object = reclaim.occupant(slab, page, class, @intCast(slot)) orelse continue;
         if (object.isIndexed() and !object.isUpload()) reclaim.evict(slab, object);

@@ -12,6 +12,7 @@
 //! are compared byte for byte, without wildcards.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const Atomic = std.atomic.Value;
 const anonymous_mappings = @import("../../anonymous_mappings.zig");
 const object_registration = @import("../object_registration.zig");
@@ -206,6 +207,7 @@ pub fn enforce(slab: *Slab, rules: *const Rules) anonymous_mappings.Error!void {
 
 /// Free rule sets replaced at least two epochs ago. Requires the slab lock.
 fn dropRetired(slab: *Slab) void {
+    assert(slab.mutex.isHeld());
     _ = slab.epochs.tryAdvance();
     _ = slab.epochs.tryAdvance();
     var link = &slab.purge.retired;
@@ -258,6 +260,7 @@ pub fn applySoftPurge(slab: *Slab, object: *Object) void {
 
 /// Expire a pinned object at `wall_s`, keeping its stale windows. Requires the slab lock.
 fn markStale(slab: *Slab, object: *Object, wall_s: u32) void {
+    assert(slab.mutex.isHeld());
     if (!object.isIndexed() or object.neverExpires()) return;
     _ = object.code_word.fetchOr(object_layout.flag_soft_purged, .monotonic);
     object.setExpires(@min(object.expires(), wall_s));
@@ -293,6 +296,7 @@ fn isMarker(object: *const Object) bool {
 /// Apply `rules` to all objects, or only count matches in a dry run. Call without the lock and
 /// outside any epoch.
 pub fn sweep(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report) void {
+    assert(!slab.mutex.isHeld());
     beginWalk(slab);
     defer endWalk(slab);
     for (1..slab.pages.heads.end()) |number| {
@@ -348,6 +352,7 @@ fn sweepPage(
 
 /// Remove a pinned object or mark it stale, unless it is gone already. Requires the slab lock.
 pub fn applyEffect(slab: *Slab, object: *Object, effect: Effect, wall_s: u32, out: *Report) void {
+    assert(slab.mutex.isHeld());
     if (!object.isIndexed()) return;
     out.record(object);
     if (effect == .soft) return markStale(slab, object, wall_s);

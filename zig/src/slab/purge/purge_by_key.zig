@@ -6,6 +6,7 @@
 //! never served, and are left to eviction.
 
 const std = @import("std");
+const assert = std.debug.assert;
 const msgpack = @import("../../msgpack.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const object_registration = @import("../object_registration.zig");
@@ -22,6 +23,7 @@ const slices_max = 1 << 16;
 /// Apply the key rules, or only count matches in a dry run. Call without the lock and outside any
 /// epoch.
 pub fn apply(slab: *Slab, rules: *const purge.Rules, is_dry_run: bool, report: *purge.Report) void {
+    assert(!slab.mutex.isHeld());
     const run = Run{ .slab = slab, .rules = rules, .is_dry_run = is_dry_run, .report = report };
     for (rules.keys) |*rule| {
         const object = run.purgeKey(rules.textOf(rule)) orelse continue;
