@@ -44,6 +44,7 @@ cdef extern from "neurocache.h" nogil:
     int count_bits "__builtin_popcountll" (uint64_t)
 
 
+include "parts/navigation_model_inputs.pxi"
 include "parts/navigation_counts.pxi"
 include "parts/navigation_sessions.pxi"
 include "parts/navigation_next_pages.pxi"

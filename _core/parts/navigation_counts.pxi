@@ -13,7 +13,6 @@ cdef enum:
     POSITION_BUCKETS = 8
     LINK_SKETCH_SLOTS = 1024
     LINK_SKETCH_PAGES = 64  # parsed pages at which the sketch is halved
-    CLICK_FEATURES = 17
     CANDIDATES = 24
     EVICTION_SAMPLE = 8
     PLACE_REACH = 1024
@@ -164,7 +163,7 @@ cdef class Site:
     cdef uint64_t clock  # page views so far
     cdef double views, clicks, repeats, clicks_in_time  # decayed over POPULARITY_VIEWS
     cdef uint32_t popular[POPULAR_MAX]
-    cdef float profile[CLICK_FEATURES]  # mean features of the recent clicks
+    cdef ClickFeatures profile  # mean features of the recent clicks
     cdef int profile_clicks
     cdef float position_clicks[POSITION_BUCKETS]
     cdef uint8_t link_sketch[LINK_SKETCH_SLOTS]  # pages that link to a URL, by its hash

@@ -3,29 +3,19 @@
 # No input names a URL, so one model serves all sites. A prediction depends only on the history
 # that the caller passes, on links, and on counts that at least two clients have confirmed.
 #
-# Changing an input requires a new INPUT_VERSION and `make models`.
+# navigation_model_inputs.pxi lists the inputs.
 
 cdef enum:
     HISTORY = 8
     CONSIDERED_MAX = 512
     NEIGHBORS_AFTER = 6
     NEIGHBORS_BEFORE = 4
-    SIMILARITIES = 7
-    SHARES = 15
-    FEATURES = 2 * SHARES + 16 + SIMILARITIES
-    VIEW_FEATURES = 12
-    TOKEN = VIEW_FEATURES + 2 * CLICK_FEATURES
 
 # A page's ranking is reused for this long, until the page's views have grown by a quarter.
 cdef double REUSE_S = 30
 cdef float REUSE_VIEWS_MIN = 8, REUSE_GROWTH = 1.25
 
-INPUT_VERSION = 1
-CANDIDATES_MAX, HISTORY_MAX, FEATURE_COUNT, TOKEN_SIZE = CANDIDATES, HISTORY, FEATURES, TOKEN
-
-cdef enum Source:
-    FROM_PAGE, FROM_LAST_TWO, FROM_PREVIOUS, FROM_OLDER, LATER_THAN_PAGE, LATER_THAN_OLDER
-    EARLIER_THAN_PAGE, FROM_DIRECTORY, FROM_SECTION, LINKED, SOURCE_COUNT
+CANDIDATES_MAX, HISTORY_MAX = CANDIDATES, HISTORY
 
 cdef float[10] RULE_WEIGHTS = [1.0, 0.5, 0.15, 0.05, 0.6, 0.2, 0.2, 0.15, 0.05, 0.3]
 
@@ -45,8 +35,8 @@ cdef class NextPages:
     cdef readonly bint has_inputs, is_from_model
     cdef float rule[CANDIDATES]
     cdef float probabilities[CANDIDATES]
-    cdef float tokens[HISTORY][TOKEN]
-    cdef float features[CANDIDATES][FEATURES]
+    cdef ViewFeatures tokens[HISTORY]
+    cdef CandidateFeatures features[CANDIDATES]
     cdef Session session
     cdef uint32_t view_count
     cdef Url start  # the page whose ranking this becomes
@@ -78,8 +68,8 @@ cdef object get_second = itemgetter(1)
 def pack_inputs(list predictions not None):
     cdef NextPages each
     cdef Py_ssize_t i, count = len(predictions)
-    tokens = PyBytes_FromStringAndSize(NULL, count * HISTORY * TOKEN * sizeof(float))
-    features = PyBytes_FromStringAndSize(NULL, count * CANDIDATES * FEATURES * sizeof(float))
+    tokens = PyBytes_FromStringAndSize(NULL, count * HISTORY * sizeof(ViewFeatures))
+    features = PyBytes_FromStringAndSize(NULL, count * CANDIDATES * sizeof(CandidateFeatures))
     for i in range(count):
         each = <NextPages?>predictions[i]
         memcpy(PyBytes_AS_STRING(tokens) + i * sizeof(each.tokens), each.tokens,
@@ -124,8 +114,8 @@ cdef inline float compare_words(Url page, Url other) noexcept:
     return common / <float>max(1, total)
 
 
-cdef void compare_text(Url page, Url other, float *out) noexcept:
-    """Write the SIMILARITIES of two URLs on one host."""
+cdef void compare_text(Url page, Url other, TextFeatures *out) noexcept:
+    """Write the similarities of two URLs on one host."""
     cdef const uint8_t *a = page.text()
     cdef const uint8_t *b = other.text()
     cdef int common = 0
@@ -133,17 +123,17 @@ cdef void compare_text(Url page, Url other, float *out) noexcept:
         common += 1
     cdef bint is_inside = common >= page.directory_end, is_around = common >= other.directory_end
     cdef int longer = max(page.length(), other.length())
-    out[0] = (common - page.path_at) / <float>max(1, longer - page.path_at)
-    out[1] = compare_words(page, other)
-    out[2] = is_inside and is_around
-    out[3] = is_inside and not is_around
-    out[4] = is_around and not is_inside
-    out[5] = page.pattern == other.pattern
-    out[6] = min(3, abs(page.depth - other.depth)) / 3.0
+    out.common_prefix = (common - page.path_at) / <float>max(1, longer - page.path_at)
+    out.common_words = compare_words(page, other)
+    out.is_same_directory = is_inside and is_around
+    out.is_in_subdirectory = is_inside and not is_around
+    out.is_in_parent_directory = is_around and not is_inside
+    out.is_same_pattern = page.pattern == other.pattern
+    out.depth_difference = min(3, abs(page.depth - other.depth)) / 3.0
 
 
-cdef void describe_click(Url page, list history, Py_ssize_t at, float *out) noexcept:
-    """Write the CLICK_FEATURES of the click from `history[at]` to `page`."""
+cdef void describe_click(Url page, list history, Py_ssize_t at, ClickFeatures *out) noexcept:
+    """Write the features of the click from `history[at]` to `page`."""
     cdef Url previous = <Url>history[at]
     cdef int link = previous.find_link(page.key_hash)
     cdef bint is_return = False
@@ -151,17 +141,17 @@ cdef void describe_click(Url page, list history, Py_ssize_t at, float *out) noex
     for i in range(at, len(history)):
         is_return |= history[i] is page
     page.update_popularity()
-    out[0] = 2 * sqrtf(get_share(&previous.relations[<int>NEXT], page.id))
-    out[1] = 2 * sqrtf(get_share(&previous.relations[<int>LATER], page.id))
-    out[2] = 2 * sqrtf(get_share(&previous.relations[<int>EARLIER], page.id))
-    out[3] = 2 * sqrtf(get_share(&previous.directory.counts, page.id))
-    out[4] = 2 * sqrtf(page.recent_clicks / (page.site.clicks + 5))
-    out[5] = is_return
-    out[6] = get_id(history, at + 1) == page.id
-    out[7] = link >= 0
-    out[8] = 1 - link / <float>previous.link_count if link >= 0 else 0
-    out[9] = compare_urls(previous, page) < 0
-    compare_text(previous, page, out + 10)
+    out.next_share = 2 * sqrtf(get_share(&previous.relations[<int>NEXT], page.id))
+    out.later_share = 2 * sqrtf(get_share(&previous.relations[<int>LATER], page.id))
+    out.earlier_share = 2 * sqrtf(get_share(&previous.relations[<int>EARLIER], page.id))
+    out.directory_share = 2 * sqrtf(get_share(&previous.directory.counts, page.id))
+    out.site_share = 2 * sqrtf(page.recent_clicks / (page.site.clicks + 5))
+    out.is_return = is_return
+    out.is_back = get_id(history, at + 1) == page.id
+    out.is_linked = link >= 0
+    out.link_position = 1 - link / <float>previous.link_count if link >= 0 else 0
+    out.is_alphabetically_later = compare_urls(previous, page) < 0
+    compare_text(previous, page, &out.text)
 
 
 cdef inline float to_log_odds(double p) noexcept:
@@ -182,7 +172,7 @@ cdef inline double estimate_staying(Url page) noexcept:
     return min(1, (page.continued + 4 * estimate_click_rate(page.site)) / (page.views + 4))
 
 
-cdef void describe_view(list history, Py_ssize_t at, float *out) noexcept:
+cdef void describe_view(list history, Py_ssize_t at, ViewFeatures *out) noexcept:
     """Write the token of `history[at]`: the view, the click to it, and the site's usual click."""
     cdef Url page = <Url>history[at]
     cdef Site site = page.site
@@ -190,21 +180,21 @@ cdef void describe_view(list history, Py_ssize_t at, float *out) noexcept:
     cdef int i, confirmed = 0
     for i in range(successors.length):
         confirmed += successors.entries[i].count * (successors.entries[i].count > 1)
-    out[0] = 1  # Padding is all zeros.
-    out[1] = at + 1 == len(history)
-    out[2] = log1pf(len(history) - at) / 2
-    out[3] = log1pf(page.views) / 3
-    out[4] = to_log_odds(estimate_staying(page)) / 2
-    out[5] = to_log_odds(estimate_click_rate(site)) / 2
-    out[6] = 2 * sqrtf(estimate_repeat_rate(site))
-    out[7] = confirmed / (successors.total + 2.0)
-    out[8] = log1pf(successors.total) / 3
-    out[9] = page.link_count > 0
-    out[10] = log1pf(page.link_count) / 3
-    out[11] = log1pf(min(site.clicks, 2000)) / 5
+    out.is_present = 1
+    out.is_first_view = at + 1 == len(history)
+    out.position = log1pf(len(history) - at) / 2
+    out.page_views = log1pf(page.views) / 3
+    out.page_click_rate = to_log_odds(estimate_staying(page)) / 2
+    out.site_click_rate = to_log_odds(estimate_click_rate(site)) / 2
+    out.site_repeat_rate = 2 * sqrtf(estimate_repeat_rate(site))
+    out.confirmed_share = confirmed / (successors.total + 2.0)
+    out.page_clicks = log1pf(successors.total) / 3
+    out.has_links = page.link_count > 0
+    out.link_count = log1pf(page.link_count) / 3
+    out.site_clicks = log1pf(min(site.clicks, 2000)) / 5
     if at + 1 < len(history):
-        describe_click(page, history, at + 1, out + VIEW_FEATURES)
-    memcpy(out + VIEW_FEATURES + CLICK_FEATURES, site.profile, sizeof(site.profile))
+        describe_click(page, history, at + 1, &out.click)
+    out.usual_click = site.profile
 
 
 @cython.final
@@ -363,15 +353,15 @@ cdef class PageCandidates:
     cdef int apply_rule(self, Considered *item) except -1:
         """The hand rule: a weighted sum of the shares, with less weight for pages already seen."""
         cdef Url url = self.urls.get(item.id)
-        cdef float similarities[SIMILARITIES]
+        cdef TextFeatures text
         cdef int i
         url.update_popularity()
         item.score = 0.1 * url.recent_clicks / (url.site.clicks + 5)
         for i in range(<int>SOURCE_COUNT):
             item.score += RULE_WEIGHTS[i] * item.shares[i]
         if item.proximity:
-            compare_text(self.page, url, similarities)
-            item.score += 0.06 * max(item.proximity, -item.proximity / 2) * similarities[0]
+            compare_text(self.page, url, &text)
+            item.score += 0.06 * max(item.proximity, -item.proximity / 2) * text.common_prefix
         if item.recency:
             item.score += 0.15 * item.recency
             item.score *= min(1, 2 * estimate_repeat_rate(url.site))
@@ -411,13 +401,13 @@ cdef class PageCandidates:
             result.start = self.page
             self.begin_ranking(self.page)
         for i in range(min(len(history), HISTORY)):
-            describe_view(history, i, result.tokens[HISTORY - 1 - i])
+            describe_view(history, i, &result.tokens[HISTORY - 1 - i])
         for i in range(len(result.urls)):
             clicks += (<Url>result.urls[i]).recent_clicks
         cdef Url previous = history[1] if len(history) > 1 else self.page
         for i in range(len(result.urls)):
             self.describe_candidate(result.urls[i], &self.items[i], previous, clicks,
-                                    result.features[i])
+                                    &result.features[i])
         return 0
 
     cdef int begin_ranking(self, Url page) except -1:
@@ -430,38 +420,42 @@ cdef class PageCandidates:
         return 0
 
     cdef void describe_candidate(self, Url url, const Considered *item, Url previous,
-                                 float candidate_clicks, float *out) noexcept:
+                                 float candidate_clicks, CandidateFeatures *out) noexcept:
         cdef Url page = self.page
         cdef Site site = url.site
         cdef bint is_linked = item.link >= 0, is_seen = item.recency > 0
-        cdef float shares[SHARES]
-        cdef int i
-        memcpy(shares, item.shares, sizeof(item.shares))
-        shares[10] = item.score
-        shares[11] = url.recent_clicks / (site.clicks + 5)
-        shares[12] = url.recent_views / (site.views + 5)
-        shares[13] = url.trend / min(TREND_VIEWS, site.views + 5)
-        shares[14] = url.recent_clicks / candidate_clicks
-        out[0] = 1  # Padding is all zeros.
-        out[1] = log1pf(get_confirmed(&page.relations[<int>NEXT], url.id)) / 2
-        out[2] = log1pf(min(url.recent_clicks, VIEWS_MAX)) / 3
-        out[3] = is_seen
-        out[4] = item.recency
-        out[5] = is_seen * 2 * sqrtf((url.repeats + 3 * estimate_repeat_rate(site))
-                                     / (url.recent_clicks + 3))
-        out[6] = max(0, item.proximity)
-        out[7] = max(0, -item.proximity)
-        out[8] = compare_words(previous, url)
-        out[9] = is_linked
-        out[10] = page.link_count > 0 and not is_linked
-        out[11] = previous is not page and previous.find_link(url.key_hash) >= 0
-        out[12] = 1 - item.link / <float>page.link_count if is_linked else 0
-        out[13] = logf(self.weigh_position(item.link)) if is_linked else 0
-        out[14] = is_linked * min(1, site.link_sketch[url.key_hash % LINK_SKETCH_SLOTS]
-                                  / (site.parsed_pages + 1.0))
-        out[15] = sqrtf(get_share(&page.shape_group.counts, url.shape))
-        compare_text(page, url, out + 16)
-        out += 16 + SIMILARITIES
-        for i in range(SHARES):
-            if shares[i]:
-                out[i], out[SHARES + i] = 2 * sqrtf(shares[i]), log1pf(300 * shares[i]) / 3
+        cdef Shares shares
+        memcpy(shares.sources, item.shares, sizeof(item.shares))
+        shares.rule_score = item.score
+        shares.site_clicks = url.recent_clicks / (site.clicks + 5)
+        shares.site_views = url.recent_views / (site.views + 5)
+        shares.trend = url.trend / min(TREND_VIEWS, site.views + 5)
+        shares.candidate_clicks = url.recent_clicks / candidate_clicks
+        out.is_present = 1
+        out.clicks_from_page = log1pf(get_confirmed(&page.relations[<int>NEXT], url.id)) / 2
+        out.recent_clicks = log1pf(min(url.recent_clicks, VIEWS_MAX)) / 3
+        out.is_seen = is_seen
+        out.recency = item.recency
+        out.repeat_rate = is_seen * 2 * sqrtf((url.repeats + 3 * estimate_repeat_rate(site))
+                                              / (url.recent_clicks + 3))
+        out.proximity_after = max(0, item.proximity)
+        out.proximity_before = max(0, -item.proximity)
+        out.words_of_previous = compare_words(previous, url)
+        out.is_linked = is_linked
+        out.is_unlinked = page.link_count > 0 and not is_linked
+        out.is_linked_from_previous = (previous is not page
+                                       and previous.find_link(url.key_hash) >= 0)
+        out.link_position = 1 - item.link / <float>page.link_count if is_linked else 0
+        out.position_click_rate = logf(self.weigh_position(item.link)) if is_linked else 0
+        out.linking_pages = is_linked * min(1, site.link_sketch[url.key_hash % LINK_SKETCH_SLOTS]
+                                            / (site.parsed_pages + 1.0))
+        out.shape_share = sqrtf(get_share(&page.shape_group.counts, url.shape))
+        compare_text(page, url, &out.text)
+        scale_shares(<float *>&shares, <float *>&out.root_shares, <float *>&out.log_shares)
+
+
+cdef inline void scale_shares(const float *shares, float *roots, float *logs) noexcept:
+    cdef size_t i
+    for i in range(sizeof(Shares) // sizeof(float)):
+        if shares[i]:
+            roots[i], logs[i] = 2 * sqrtf(shares[i]), log1pf(300 * shares[i]) / 3

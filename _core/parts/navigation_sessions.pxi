@@ -279,11 +279,14 @@ cdef int count_departure(UrlTable urls, Url page, list history, uint16_t voter) 
     cdef Url previous = history[0], before
     cdef Site site = page.site
     cdef int64_t *size = &urls.size_bytes
-    cdef float click[CLICK_FEATURES]
+    cdef ClickFeatures features
+    cdef float *click = <float *>&features
+    cdef float *profile = <float *>&site.profile
     cdef int i, link = previous.find_link(page.key_hash)
-    describe_click(page, history, 0, click)
-    for i in range(CLICK_FEATURES):
-        site.profile[i] += (click[i] - site.profile[i]) / (site.profile_clicks + 10)
+    memset(&features, 0, sizeof(features))
+    describe_click(page, history, 0, &features)
+    for i in range(<int>(sizeof(features) // sizeof(float))):
+        profile[i] += (click[i] - profile[i]) / (site.profile_clicks + 10)
     site.profile_clicks += site.profile_clicks < 200
     if link >= 0:
         for i in range(POSITION_BUCKETS):

@@ -135,6 +135,8 @@ class NextPageGpt2(nn.Module):
     def forward(self, tokens: Tensor, features: Tensor) -> Tensor:
         """Return the logits of the candidates, followed by that of "another page, or none".
 
+        `_core/parts/navigation_model_inputs.pxi` names the values on the last axis of each input.
+
         Args:
             tokens: float32 [batch, HISTORY_MAX, TOKEN_SIZE], with the newest view last.
             features: float32 [batch, CANDIDATES_MAX, FEATURE_COUNT]. The first is 0 for padding.
