@@ -21,7 +21,7 @@ ZIG_TESTS = "zig"
 ALWAYS = "tests/lint"
 
 AREAS = {
-    "_core": "engine kvstore/framing kvstore/log",
+    "_core": "engine kvstore/framing kvstore/log kvstore/raft",
     "bench": "bench",
     "build": "distribution",
     "requirements.lock": "distribution",

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from neuro._core.object_location_table import *
     from neuro._core.policy_network import *
     from neuro._core.raft_entries import *
+    from neuro._core.raft_log_index import *
     from neuro._core.slab import *
     from neuro._core.wal_fsync_thread import *
 
@@ -49,6 +50,7 @@ _NAMES_BY_MODULE = {
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
+    "neuro._core.raft_log_index": "ENTRY_OVERHEAD_BYTES LogStore",
     "neuro._core.frame": (
         "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK "
         "FrameDecoder FrameEncoder"

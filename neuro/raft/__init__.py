@@ -41,6 +41,7 @@ Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), cited as "diss
 
 from __future__ import annotations
 
+from neuro.native import LogStore
 from neuro.raft.configuration import Change, ChangeKind, Configuration
 from neuro.raft.errors import (
     Busy,
@@ -53,7 +54,6 @@ from neuro.raft.errors import (
     RaftError,
     Transferring,
 )
-from neuro.raft.log_store import LogStore
 from neuro.raft.member_state import RandomSource, Role
 from neuro.raft.messages import Message
 from neuro.raft.node import EMPTY_BASE, Node, bootstrap_snapshot

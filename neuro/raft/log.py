@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
+from neuro.native import LogStore
 from neuro.raft.configuration import Configuration
-from neuro.raft.log_store import LogStore
 from neuro.raft.types import Entry, EntryKind, LogIndex, SnapshotMeta, Term
 from neuro.util.invariants import check
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeVar
 
+from neuro.native import LogStore
 from neuro.raft import (
     dispatch,
     election,
@@ -22,7 +23,6 @@ from neuro.raft import (
 from neuro.raft import read_index as reading
 from neuro.raft.configuration import Change, Configuration
 from neuro.raft.log import RaftLog
-from neuro.raft.log_store import LogStore
 from neuro.raft.member_state import Core, PendingWrite, RandomSource, Role
 from neuro.raft.messages import Message
 from neuro.raft.options import Options

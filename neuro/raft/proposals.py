@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from neuro.native import ENTRY_OVERHEAD_BYTES
 from neuro.raft import leader_actions
 from neuro.raft.errors import Busy, Code, NotLeader, PayloadTooLarge, RaftError, Transferring
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import Propose, ProposeReply
 from neuro.raft.ready import ProposalState
-from neuro.raft.types import ENTRY_OVERHEAD_BYTES, NO_NODE, EntryKind, LogIndex, RequestId
+from neuro.raft.types import NO_NODE, EntryKind, LogIndex, RequestId
 
 
 def propose(core: Core, payloads: Sequence[bytes]) -> RequestId:

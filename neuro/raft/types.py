@@ -9,6 +9,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final, TypeAlias
 
+from neuro.native import ENTRY_OVERHEAD_BYTES
 from neuro.raft.configuration import Configuration
 from neuro.raft.fast_frozen_dataclass import dataclass
 
@@ -22,8 +23,6 @@ RequestId: TypeAlias = int
 """ID of a proposal or read. Unique across restarts."""
 
 NO_NODE: Final[NodeId] = 0
-ENTRY_OVERHEAD_BYTES: Final[int] = 16
-"""Size added to each entry's data in all limits, so that empty entries are bounded too."""
 
 
 class EntryKind(IntEnum):

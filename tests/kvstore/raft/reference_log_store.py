@@ -1,20 +1,16 @@
-"""In-memory storage of the Raft log entries after the last compacted position.
-
-What is committed or durable is tracked by `neuro.raft.log`.
-
-Source: dissertation sections 3.5 and 5.1.
-"""
+"""`LogStore` in Python: the oracle of its differential test and the baseline of its benchmark."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 
-from neuro.raft.types import ENTRY_OVERHEAD_BYTES, Entry, LogIndex, Term
+from neuro.native import ENTRY_OVERHEAD_BYTES
+from neuro.raft.types import Entry, LogIndex, Term
 from neuro.util.invariants import check
 
 
-class LogStore:
+class ReferenceLogStore:
     """Contiguous log entries after `base_index`, with prefix sums of their sizes.
 
     The last slice is cached, because the disk writer and each peer request the same one.
@@ -43,14 +39,12 @@ class LogStore:
         self.append(tuple(entries))
 
     def term_at(self, index: LogIndex) -> Term | None:
-        """Return the term at a log index, or None if it is before the base or past the end."""
         offset = index - self.base_index
         if 0 < offset <= len(self._entries):
             return self._entries[offset - 1].term
         return self._base_term if offset == 0 else None
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries, which must continue the log without a gap or a decreasing term."""
         expected = self.last_index + 1
         term = self._entries[-1].term if self._entries else self._base_term
         total = self._totals[-1]
@@ -68,7 +62,6 @@ class LogStore:
         self.last_index = expected - 1
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Remove the entry at `index` and all later entries."""
         offset = index - self.base_index - 1
         check(0 <= offset <= len(self._entries), "truncation lies within the log")
         del self._entries[offset:]
@@ -77,7 +70,6 @@ class LogStore:
         self._forget_slice()
 
     def compact(self, index: LogIndex) -> None:
-        """Discard all entries up to and including `index`, which becomes the new base."""
         term = self.term_at(index)
         check(term is not None, "compaction lies within the log")
         offset = index - self.base_index
@@ -88,7 +80,6 @@ class LogStore:
         self._forget_slice()
 
     def reset(self, index: LogIndex, term: Term) -> None:
-        """Discard all entries, and make (`index`, `term`) the new base of the log."""
         self._entries.clear()
         self._totals = [0]
         self.base_index = self.last_index = index
@@ -96,7 +87,6 @@ class LogStore:
         self._forget_slice()
 
     def entries(self, low: LogIndex, high: LogIndex, bytes_max: int) -> tuple[Entry, ...]:
-        """Return entries `low` to `high` inclusive, limited to `bytes_max` but at least one."""
         check(low > self.base_index and high <= self.last_index, "slice lies within the log")
         start = low - self.base_index - 1
         stop = high - self.base_index
@@ -114,7 +104,6 @@ class LogStore:
         self._slice, self._slice_range = (), (0, 0)
 
     def size_bytes(self, low: LogIndex, high: LogIndex) -> int:
-        """Return the total size in bytes of entries `low` to `high` inclusive."""
         check(low > self.base_index and high <= self.last_index, "range lies within the log")
         if low > high:
             return 0
@@ -122,16 +111,11 @@ class LogStore:
         return self._totals[high - base] - self._totals[low - base - 1]
 
     def count_ending_at(self, high: LogIndex, bytes_max: int) -> int:
-        """Return how many consecutive entries that end at `high` fit in `bytes_max`."""
         check(self.base_index <= high <= self.last_index, "range lies within the log")
         stop = high - self.base_index
         return stop - bisect_left(self._totals, self._totals[stop] - bytes_max)
 
     def last_with_term_at_most(self, index: LogIndex, term: Term) -> LogIndex:
-        """Return the largest index <= `index` whose term is <= `term`, or else the base index.
-
-        Used to skip a whole conflicting term when an append is rejected.
-        """
         stop = max(0, min(index - self.base_index, len(self._entries)))
         offset = bisect_right(self._entries, term, 0, stop, key=lambda entry: entry.term)
         return self.base_index + offset
