@@ -255,7 +255,7 @@ check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other P
 	@$(PYTHON) build/python_packages.py check
 	@packaging/other_python.sh
 
-bench: tools ## run the pytest-benchmark suites, or the benchmark NAME; NAME=list shows the names
+bench: tools $(if $(filter-out micro,$(NAME)),,test-torch) ## run the pytest-benchmark suites, or the benchmark NAME; NAME=list shows the names
 	@bench/run.sh $(or $(NAME),micro)
 
 sim: tools ## simulate the KV store, or with NAME=engine the engine, under injected faults; SIM_ARGS="--seed 7 --trace" replays one seed

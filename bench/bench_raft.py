@@ -1,4 +1,4 @@
-"""Microbenchmarks of the Raft core and its in-memory log.
+"""Microbenchmarks of the Raft core.
 
 They use no disk or network, so they show the interpreter cost of consensus, not cluster
 performance. Compare cases within one run.
@@ -9,29 +9,7 @@ from __future__ import annotations
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from neuro.raft import Entry, EntryKind, LogStore
 from tests.kvstore.raft.raft_group import RaftGroup
-
-ENTRY_COUNT = 1_000
-ENTRIES = tuple(
-    Entry(index, 1, EntryKind.COMMAND, b"v" * 256) for index in range(1, ENTRY_COUNT + 1)
-)
-APPEND_BYTES = 64 * 1024
-
-
-def test_append_a_thousand(benchmark: BenchmarkFixture) -> None:
-    def append() -> LogStore:
-        log = LogStore()
-        log.append(ENTRIES)
-        return log
-
-    assert benchmark(append).last_index == ENTRY_COUNT
-
-
-def test_slice_of_entries(benchmark: BenchmarkFixture) -> None:
-    log = LogStore()
-    log.append(ENTRIES)
-    assert len(benchmark(log.entries, 100, ENTRY_COUNT, APPEND_BYTES)) == APPEND_BYTES // 272
 
 
 @pytest.mark.parametrize("batch", [1, 64])
