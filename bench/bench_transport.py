@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -90,6 +91,7 @@ class Pair:
             ca.init_ca(directory)
             files = {node: ca.issue_node(directory, node) for node in (1, 2)}
         protocol = TransportProtocol.QUIC if kind == "quic" else TransportProtocol.TCP
+        self._stack = AsyncExitStack()
         self.members = tuple(
             make_transport(
                 TransportSettings(
@@ -110,7 +112,7 @@ class Pair:
     async def start(self) -> None:
         for member, driver in zip(self.members, self.drivers, strict=True):
             driver.transport, driver.came = member, asyncio.Event()
-            await member.start(driver)
+            await self._stack.enter_async_context(member.serve(driver))
         addresses = {node: str(m.address) for node, m in enumerate(self.members, 1)}
         for member in self.members:
             member.set_peers(addresses)
@@ -145,8 +147,7 @@ class Pair:
         self.drivers[1].finished.clear()
 
     async def close(self) -> None:
-        for member in self.members:
-            await member.close()
+        await self._stack.aclose()
 
 
 @pytest.fixture(params=["plain", "tcp", "quic"])

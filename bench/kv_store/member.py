@@ -53,17 +53,14 @@ async def main(
     bootstrap = BootstrapOptions(CLUSTER, node, initial_members, KvStateMachine().snapshot)
     machine = KvStateMachine()
     others = {peer: address for peer, address in addresses.items() if peer != node}
-    driver = await Driver.start(RealDisk(data), bootstrap, machine, transport, seeds=others)
-    api = ClientApi(driver, machine)
-    await api.start(own.client.host, own.client.port)
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
-    stopped = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
-    await stopped.wait()
-    await api.close()
-    await driver.close()
+    driver = await Driver.open(RealDisk(data), bootstrap, machine, transport, seeds=others)
+    async with driver, ClientApi(driver, machine, bind=own.client):
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(*GC_THRESHOLDS)
+        stopped = asyncio.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
+        await stopped.wait()
 
 
 if __name__ == "__main__":

@@ -11,11 +11,12 @@ Start a member, serve it, and connect:
     machine = KvStateMachine()
     bootstrap = BootstrapOptions(name, node, initial_members, KvStateMachine().snapshot)
     transport = make_transport(TransportSettings(Member(name, node, incarnation), raft_address))
-    driver = await Driver.start(RealDisk(directory), bootstrap, machine, transport)
-    TickProposer(driver, machine, SystemClock()).start()  # Expires leases and sessions.
-    await ClientApi(driver, machine).start(host, port)
-
-    async with Client([f"{host}:{port}"]) as client:
+    async with (
+        await Driver.open(RealDisk(directory), bootstrap, machine, transport) as driver,
+        TickProposer(driver, machine, SystemClock()),  # Expires leases and sessions.
+        ClientApi(driver, machine, bind=(host, port)),
+        Client([f"{host}:{port}"]) as client,
+    ):
         await client.put("k", b"v")
 
 The life of a write

@@ -369,8 +369,7 @@ class Node:
         if self._config.cluster.enabled and not self._directory.is_read_only:
             listener = self._open_peer_listener(stack)
             self.control = _make_control(self._config, listener.address)
-            await self.control.start()
-            stack.push_async_callback(self.control.stop)
+            await stack.enter_async_context(self.control)
             self._share(self.control, edge, store, listener, logs)
         revisions = await self._follow_revisions(stack, edge, store)
         loaded = self.reloader.loaded

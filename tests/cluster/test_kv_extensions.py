@@ -46,11 +46,9 @@ def test_added_operations_require_the_admin_role() -> None:
 
 async def test_requests_that_a_node_cannot_serve_are_rejected_with_the_reason() -> None:
     api = make_server()
-    host, port = await api.start("127.0.0.1", 0)
-    async with Client([f"{host}:{port}"], timeout_ms=60_000) as client:
+    async with api, Client([f"127.0.0.1:{api.address[1]}"], timeout_ms=60_000) as client:
         for op in ADDED:
             with pytest.raises(InvalidRequest, match="use a member that"):
                 await client.call(op)
         with pytest.raises(InvalidRequest, match="expected 1 to 255"):
             await client.call("member_change", changes=[{"kind": "add_learner", "node": 256}])
-    await api.close()

@@ -16,10 +16,11 @@ from neuro.kvstore.log.filesystem_interface import RealDisk
 from neuro.kvstore.log.storage import BootstrapOptions
 from neuro.raft import Configuration
 from tests.support.in_memory_cluster import FAST, ListMachine, MemoryTransport, Network
+from tests.support.lifecycle import enter_service
 
 
 async def main(directory: Path, client_count: int) -> None:
-    member = await Driver.start(
+    member = await Driver.open(
         RealDisk(directory),
         BootstrapOptions("killed", 1, Configuration(voters=(1,)), ListMachine().snapshot),
         ListMachine(),
@@ -28,6 +29,7 @@ async def main(directory: Path, client_count: int) -> None:
         settings=DriverSettings(snapshot_entry_count=300, entry_count_kept=50),
         segment_bytes=1 << 16,
     )
+    await enter_service(member)
     while member.node.leader != 1:
         await asyncio.sleep(0.01)
     await member.read_barrier()

@@ -7,11 +7,13 @@ polling with a deadline (`wait_for`), not by sleeping.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from neuro.kvstore.driver.raft_driver import Driver
 from neuro.kvstore.driver.settings import DriverSettings
@@ -22,8 +24,13 @@ from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotSource
 from neuro.kvstore.state_machine import CommandResult, KvStateMachine
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Role, Term
+from neuro.util.service import cancel_tasks
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.steady_loop import LoopClock
 from tests.support.waiting import wait_for
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
 
 FAST = Options(
     heartbeat_ms=20,
@@ -109,15 +116,13 @@ class MemoryTransport:
         self._tasks: set[asyncio.Task[None]] = set()
         self.peers: dict[NodeId, str] = {}
 
-    async def start(self, receiver: MemberReceiver) -> None:
+    @contextlib.asynccontextmanager
+    async def serve(self, receiver: MemberReceiver) -> AsyncIterator[None]:
         self._network.receivers[self._node] = receiver
         self._network.incarnations[self._node] += 1
-
-    async def close(self) -> None:
+        yield
         self._network.receivers.pop(self._node, None)
-        for task in tuple(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_tasks(*self._tasks)
 
     def set_peers(self, addresses: Mapping[NodeId, str], group: str = "") -> None:
         self.peers = dict(addresses)
@@ -225,7 +230,7 @@ class InMemoryCluster:
         bootstrap = BootstrapOptions(
             self.cluster_id, node, None if joins else self.initial_members, ListMachine().snapshot
         )
-        member = await Driver.start(
+        member = await Driver.open(
             self.make_disk(node),
             bootstrap,
             self.make_machine(),
@@ -236,6 +241,7 @@ class InMemoryCluster:
             seeds=dict(self.initial_members.addresses),
             segment_bytes=self.segment_bytes,
         )
+        await enter_service(member)
         self.members[node] = member
         return member
 
@@ -244,7 +250,7 @@ class InMemoryCluster:
             await self.start(node)
 
     async def stop(self, node: NodeId) -> None:
-        await self.members.pop(node).close()
+        await exit_service(self.members.pop(node))
 
     async def close(self) -> None:
         for node in tuple(self.members):
@@ -278,10 +284,13 @@ class InMemoryCluster:
         return machine.items
 
 
-async def start_driver(directory: Path) -> tuple[Driver[CommandResult], KvStateMachine]:
+@contextlib.asynccontextmanager
+async def run_driver(
+    directory: Path,
+) -> AsyncIterator[tuple[Driver[CommandResult], KvStateMachine]]:
     machine = KvStateMachine()
     initial_members = Configuration(voters=(1,), addresses=((1, "127.0.0.1:7001"),))
-    driver = await Driver.start(
+    driver = await Driver.open(
         RealDisk(directory),
         BootstrapOptions("test", 1, initial_members, KvStateMachine().snapshot),
         machine,
@@ -290,8 +299,10 @@ async def start_driver(directory: Path) -> tuple[Driver[CommandResult], KvStateM
         settings=DriverSettings(space_reserve_bytes=0),
         clock=LoopClock(),
     )
-    async with asyncio.timeout(60):
-        while driver.status().role is not Role.LEADER:
-            await asyncio.sleep(0.01)
-    await driver.read_barrier()  # a new leader takes changes once an entry of its term is committed
-    return driver, machine
+    async with driver:
+        async with asyncio.timeout(60):
+            while driver.status().role is not Role.LEADER:
+                await asyncio.sleep(0.01)
+        # A new leader accepts changes once an entry of its term is committed.
+        await driver.read_barrier()
+        yield driver, machine

@@ -16,8 +16,11 @@ from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.raft import Busy
+from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.cluster.coordination.node_registration import ControlPlaneSettings
     from neuro.cluster.metadata import Op
@@ -34,7 +37,7 @@ class _Waiter:
     is_uncertain: bool = False
 
 
-class CommandBatcher:
+class CommandBatcher(Service):
     """Queue of the messages for one operation. Callers limit how many they submit at once."""
 
     def __init__(self, log: ReplicatedLog, op: Op, settings: ControlPlaneSettings) -> None:
@@ -61,11 +64,10 @@ class CommandBatcher:
             self._sender = loop.create_task(self._send_all(), name=f"send {self._op.name}")
         return await waiter.result
 
-    async def stop(self) -> None:
-        """Fail the messages that are waiting."""
-        if self._sender is not None:
-            self._sender.cancel()
-            await asyncio.wait([self._sender])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """On exit, fail the messages that are waiting."""
+        yield
+        await cancel_tasks(self._sender)
         while self._queue:
             _fail(self._queue.popleft(), LogUnavailable("the node is stopping"))
 

@@ -21,9 +21,18 @@ from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_pattern
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.errors import NeuroCacheError
+from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import (
+        AsyncIterator,
+        Callable,
+        Collection,
+        Iterable,
+        Iterator,
+        Mapping,
+        Sequence,
+    )
 
     from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.cluster.metadata import NodeRecord
@@ -34,7 +43,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.cluster")
 
 
-class ClusterControlPlane:
+class ClusterControlPlane(Service):
     """Implementation of `ControlPlane`, `Metadata` and `Membership` on a replicated log."""
 
     def __init__(
@@ -47,7 +56,7 @@ class ClusterControlPlane:
         self._log = log
         self._address = content_address
         self._settings = settings or ControlPlaneSettings()
-        self.member = NodeRegistration(self, self._settings)
+        self.member = NodeRegistration(self, self._settings, log.wait_for_peers)
         self.purges = ClusterPurgeLog(log, self.member, self._settings)
         self.objects = ObjectLog(log, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
@@ -55,30 +64,13 @@ class ClusterControlPlane:
         self._reports = member_reports.MemberReports()
         self._seen: tuple[NodeRegistry, int] | None = None
         self._seen_nodes: tuple[NodeInfo, ...] = ()
-        self._leave: Callable[[], None] | None = None
-        self._watch: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start following the log, and register this node once the cluster has other members."""
-        self._leave = self._log.watch(self._on_applied)
-        self.purges.start()
-        self._watch = asyncio.create_task(self._register_when_clustered(), name="wait for peers")
-
-    async def stop(self) -> None:
-        """Deregister this node and stop the background tasks. The log keeps running."""
-        if self._watch is not None:
-            self._watch.cancel()
-        await self.patterns.stop()
-        await self.objects.stop()
-        await self.member.stop()
-        await self.purges.stop()
-        if self._leave is not None:
-            self._leave()
-            self._leave = None
-
-    async def _register_when_clustered(self) -> None:
-        await self._log.wait_for_peers()
-        self.member.start()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Follow the log, and keep this node registered once the cluster has other members."""
+        unsubscribe = self._log.watch(self._on_applied)
+        async with self.purges, self.member, self.objects, self.patterns:
+            yield
+        unsubscribe()
 
     @property
     def metadata(self) -> ClusterControlPlane:
@@ -242,7 +234,7 @@ def _describe(record: NodeRecord) -> NodeInfo:
 # -- Sharing of access patterns through the log. Every replica keeps a bounded history.
 
 
-class ClusterPatterns:
+class ClusterPatterns(Service):
     """Shares access patterns between nodes through the replicated log; implements `Patterns`."""
 
     def __init__(self, log: ReplicatedLog, *, propose_ms: int) -> None:
@@ -252,12 +244,9 @@ class ClusterPatterns:
         self.lost = 0
         """Number of patterns that were dropped instead of published."""
 
-    async def stop(self) -> None:
-        """Cancel the publication in progress, if any."""
-        sending, self._sending = self._sending, None
-        if sending is not None:
-            sending.cancel()
-            await asyncio.wait([sending])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
+        await cancel_tasks(self._sending)
 
     @property
     def last_sequence(self) -> int:

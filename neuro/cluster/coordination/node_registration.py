@@ -18,14 +18,16 @@ from neuro.cluster.backends.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX
 from neuro.errors import NeuroCacheError
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 
     from neuro.cluster.metadata.control_plane_interfaces import Announcement
 
 _log = logging.getLogger("neuro.cluster")
+
+_LEAVE_TIMEOUT_S = 0.5
 PENDING_MAX: Final = 131_072
 """Maximum queued announcements: about 20 MB, or 1 to 2 minutes of fills without a quorum."""
 COUNTED_KEYS_MAX: Final = 8_192
@@ -73,10 +75,17 @@ class Channel(Protocol):
         ...
 
 
-class NodeRegistration:
+class NodeRegistration(Service):
     """Keeps one node's lease alive and sends its object announcements to the cluster."""
 
-    def __init__(self, channel: Channel, settings: ControlPlaneSettings) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        settings: ControlPlaneSettings,
+        wait_for_peers: Callable[[], Coroutine[None, None, None]],
+    ) -> None:
+        """The node registers only after `wait_for_peers` has returned."""
+        self._wait_for_peers = wait_for_peers
         self._channel = channel
         self._settings = settings
         self.pending = PendingChanges()
@@ -93,26 +102,21 @@ class NodeRegistration:
         self._has_pending = asyncio.Event()
         self._has_lease = asyncio.Event()
         self._is_due = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
 
-    def start(self) -> None:
-        """Start the tasks that renew the lease and send announcements and access counts."""
-        work: tuple[Callable[[], Coroutine[None, None, None]], ...]
-        work = (self._renew_lease, self._send_changes, self._send_counts)
-        self._tasks = [keep_running(run, f"member {run.__name__}") for run in work]
-
-    async def stop(self, *, leave_s: float = 0.5) -> None:
-        """Stop, and try for `leave_s` seconds to end the lease so peers stop using this node."""
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """On exit, try to end the lease, so that peers stop using this node."""
+        async with run_tasks(self._run):
+            yield
         epoch, self.epoch = self.epoch, 0
         if epoch:
             with contextlib.suppress(NeuroCacheError, TimeoutError):
-                async with asyncio.timeout(leave_s):
+                async with asyncio.timeout(_LEAVE_TIMEOUT_S):
                     await self._channel.leave(epoch)
+
+    async def _run(self) -> None:
+        await self._wait_for_peers()
+        async with run_tasks(self._renew_lease, self._send_changes, self._send_counts):
+            await asyncio.Event().wait()
 
     def announce(self, holding: Announcement) -> None:
         """Queue an announcement that this node has cached an object."""

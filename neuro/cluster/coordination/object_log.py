@@ -10,16 +10,17 @@ from neuro.cluster.coordination.command_batcher import CommandBatcher
 from neuro.cluster.metadata import Op
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
+from neuro.util.service import Service
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
+    from collections.abc import AsyncIterator, Callable, Collection, Iterable
 
     from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.cluster.coordination.node_registration import ControlPlaneSettings
     from neuro.cluster.metadata.object_table import Decision, ObjectTable
 
 
-class ObjectLog:
+class ObjectLog(Service):
     """Reads the local replica of the object table, and commits messages to it."""
 
     def __init__(self, log: ReplicatedLog, settings: ControlPlaneSettings) -> None:
@@ -73,6 +74,6 @@ class ObjectLog:
             return True
         return False
 
-    async def stop(self) -> None:
-        """Fail the messages that are waiting."""
-        await self._batcher.stop()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self._batcher:
+            yield

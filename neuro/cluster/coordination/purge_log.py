@@ -26,10 +26,10 @@ from neuro.cluster.metadata.control_plane_interfaces import (
 from neuro.engine.cache.purge_rule import Purge, PurgeInvalid
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.cluster.backends.replicated_log import ReplicatedLog
     from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
@@ -41,7 +41,7 @@ REPLAY_MAX: Final = 512
 """Purges per call of `replay`. Applying them occupies the event loop for about 20 ms."""
 
 
-class ClusterPurgeLog:
+class ClusterPurgeLog(Service):
     """Implementation of `SharedPurgeLog` that stores purges in the replicated log."""
 
     def __init__(
@@ -61,27 +61,15 @@ class ClusterPurgeLog:
         self._on_position: Signal[[]] = Signal()
         self._position_changed = asyncio.Event()
         self._registry_changed = asyncio.Event()
-        self._unsubscribe: Callable[[], None] = lambda: None
-        self._tasks: list[asyncio.Task[None]] = []
 
-    def start(self) -> None:
-        """Start the tasks that catch up on purges, report progress and detect removal."""
-        self._unsubscribe = self._member.on_epoch.watch(lambda _: self._position_changed.set())
-        self._tasks = [
-            keep_running(self._become_current, "purge catch-up"),
-            keep_running(self._report_position, "report purge position"),
-            keep_running(self._detect_removal, "detect member removal"),
-        ]
-
-    async def stop(self) -> None:
-        """Stop the background tasks."""
-        self._unsubscribe()
-        await self._batcher.stop()
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        unsubscribe = self._member.on_epoch.watch(lambda _: self._position_changed.set())
+        async with (
+            run_tasks(self._become_current, self._report_position, self._detect_removal),
+            self._batcher,
+        ):
+            yield
+            unsubscribe()
 
     @property
     def identity(self) -> bytes:

@@ -20,12 +20,13 @@ from neuro.cluster.metadata import owners
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.kvstore.replica.interfaces import ReplicaError
 from neuro.raft import RaftError
-from neuro.util.tasks import Watcher, keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import Watcher
 from neuro.util.units import unmap_ipv4
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.config.sections.cluster import ClusterConfig
@@ -45,8 +46,8 @@ class Issuer(NamedTuple):
     join_server: JoinServer
 
 
-class JoinService:
-    """Runs a member's join endpoint and certificate renewal from construction until `close`."""
+class JoinService(Service):
+    """A member's join endpoint, certificate operations and certificate renewal."""
 
     def __init__(
         self,
@@ -54,55 +55,47 @@ class JoinService:
         trust: TrustStore,
         driver: Driver[Any],
         transport: MemberTransport,
+        table: ClusterTable,
+        config: ClusterConfig,
         extensions: Extensions,
         reload: Callable[[], None],
     ) -> None:
         """`reload` loads replaced certificate files into all TLS contexts."""
         self._transport = transport
-        self._files = files
-        self._trust = trust
         self._driver = driver
-        self._extensions = extensions
+        self._table = table
         self._keys = KeyListSync(files, trust, driver, transport)
-        self._server: JoinServer | None = None
         self._installed: CaState | None = None
-        self._unsubscribe: Callable[[], None] = lambda: None
-        extensions.protocols[MARK] = self._serve
-        renewer = CertificateRenewer(files, driver, self._keys, reload)
-        self._tasks = [
-            keep_running(renewer.run, "member certificate renewal"),
-            keep_running(self._keys.run_save_loop, "save accepted keys"),
-            keep_running(self._keys.run_leader_watch, "watch for a leader"),
-            keep_running(RemovalCheck(files, trust, driver).run, "check for removal"),
-        ]
-
-    def start_join_server(self, table: ClusterTable, config: ClusterConfig) -> Issuer:
-        """Start serving join requests and certificate operations on the client API's port."""
+        self._renewer = CertificateRenewer(files, driver, self._keys, reload)
+        self._removal_check = RemovalCheck(files, trust, driver)
         options = {"cluster.name": config.name, "cluster.transport": config.transport}
-        ca = ManagedCa(self._driver, table, self._trust, self._files.ca.parent)
-        server = self._server = JoinServer(self._driver, table, self._trust, ca, options)
-        self._extensions.calls.update(
+        ca = ManagedCa(driver, table, trust, files.ca.parent)
+        server = JoinServer(driver, table, trust, ca, options)
+        self.issuer = Issuer(ca, server)
+        extensions.protocols[MARK] = self._serve
+        extensions.calls.update(
             join_token_create=server.create_token,
             join_token_revoke=server.revoke_tokens,
             client_issue=ca.issue_client,
             client_revoke=ca.revoke_client,
         )
-        self._unsubscribe = table.watch(owners.JOIN, lambda _: self._on_table_change(ca))
-        self._install_stored_list(ca)
-        self._tasks += [
-            keep_running(partial(self._import_ca, ca), "replicate cluster CA"),
-            keep_running(self._keys.run_push_loop, "push accepted keys"),
-            keep_running(server.run_admission_loop, "admit joining nodes"),
-            keep_running(partial(self._block_abandoned_ids, server), "disconnect revoked joiners"),
-        ]
-        return Issuer(ca, server)
 
-    async def close(self) -> None:
-        """Cancel the background tasks and wait for them to end."""
-        self._unsubscribe()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        ca, server = self.issuer
+        unsubscribe = self._table.watch(owners.JOIN, lambda _: self._on_table_change(ca))
+        self._install_stored_list(ca)
+        async with run_tasks(
+            self._renewer.run,
+            self._keys.run_save_loop,
+            self._keys.run_leader_watch,
+            self._removal_check.run,
+            partial(self._import_ca, ca),
+            self._keys.run_push_loop,
+            server.run_admission_loop,
+            partial(self._block_abandoned_ids, server),
+        ):
+            yield
+            unsubscribe()
 
     async def _serve(self, client: socket.socket) -> None:
         """Handle one request at the join endpoint. Invalid requests get no response.
@@ -115,8 +108,8 @@ class JoinService:
         request, response = decode_request(line), b""
         if request is not None and request.fields.get("op") == PUSH_OP:
             response = ACKNOWLEDGMENT if self._keys.receive(request) else b""
-        elif request is not None and self._server is not None:
-            response = await self._server.respond(line, request, host)
+        elif request is not None:
+            response = await self.issuer.join_server.respond(line, request, host)
         if response:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_sendall(client, response)

@@ -36,34 +36,26 @@ POLL_S: Final = 0.5
 _log = logging.getLogger("neuro.cluster")
 
 
-class RemovedMemberGuard:
-    """Rejects the certificates of removed members on the client and content ports.
+def is_accepted_node(driver: Driver[Any], node: int, *, is_managed: bool) -> bool:
+    """Whether the client and content ports accept the certificate of `node`.
 
-    On the Raft port, the Raft core ignores their messages and tells them of their removal.
+    Removed members are rejected and, with `is_managed`, so are hosts that are not members yet. On
+    the Raft port, the Raft core ignores removed members and notifies them of their removal.
     """
+    configuration = driver.node.configuration
+    if node == driver.node.id or node in configuration.members():
+        return True
+    return not is_managed and node not in configuration.removed
 
-    def __init__(self, driver: Driver[Any], trust: TrustStore, *, is_managed: bool) -> None:
-        """With `is_managed`, hosts that have not become members yet are rejected too."""
-        self._node = driver.node
-        self._watcher = Watcher(driver.member_changes, POLL_S)
-        self._trust = trust
-        self._is_managed = is_managed
-        trust.is_member = self._is_accepted
 
-    async def run(self) -> None:
-        """Close the connections of removed members. A removal may take two configurations."""
-        configuration = self._node.configuration
-        while True:
-            await self._watcher.wait()
-            before, configuration = configuration, self._node.configuration
-            if configuration != before:
-                self._trust.recheck_connections()
-
-    def _is_accepted(self, node: int) -> bool:
-        configuration = self._node.configuration
-        if node == self._node.id or node in configuration.members():
-            return True
-        return not self._is_managed and node not in configuration.removed
+async def disconnect_removed_members(driver: Driver[Any], trust: TrustStore) -> None:
+    """Close the connections of removed members. A removal may take two configurations."""
+    watcher, configuration = Watcher(driver.member_changes, POLL_S), driver.node.configuration
+    while True:
+        await watcher.wait()
+        before, configuration = configuration, driver.node.configuration
+        if configuration != before:
+            trust.recheck_connections()
 
 
 class SecretRotation:

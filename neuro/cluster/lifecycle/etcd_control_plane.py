@@ -28,10 +28,11 @@ from neuro.errors import StartError
 from neuro.kvstore.mtls.certificates import CertificateError, make_server_context
 from neuro.kvstore.server.server import reject_clients
 from neuro.util.listener import describe_bind_error
+from neuro.util.service import Service
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from neuro.cluster.lifecycle.status import StoreStatus
     from neuro.config import Config
@@ -41,8 +42,8 @@ if TYPE_CHECKING:
 _MS_PER_S: Final = 1_000
 
 
-class EtcdControlPlane:
-    """Lifecycle of a node's etcd-backed control plane. Call `start` once, then `stop` once.
+class EtcdControlPlane(Service):
+    """A node's etcd-backed control plane.
 
     Peers fetch objects from this node at `content_address`, unless it is empty.
     """
@@ -54,7 +55,6 @@ class EtcdControlPlane:
     def __init__(self, config: Config, content_address: str = "") -> None:
         self._config = config
         self._content_address = content_address
-        self._stack = contextlib.AsyncExitStack()
         self._client: EtcdClient | None = None
         self._log: EtcdLog | None = None
         self._certificates: list[CertificateWatch] = []
@@ -68,37 +68,25 @@ class EtcdControlPlane:
     def describe_listener(self) -> None:
         """Return None, because a node that uses etcd has no Raft listener."""
 
-    async def start(self) -> None:
-        """Start the control plane without waiting for etcd to respond.
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Run the control plane without waiting for etcd to respond. The exit ends the lease.
 
         Raises:
             StartError: An address or a certificate is unusable.
             ConfigError: The password file contains no password.
         """
-        async with contextlib.AsyncExitStack() as stack:
-            await self._start_parts(stack)
-            self._stack = stack.pop_all()
-
-    async def stop(self) -> None:
-        """Stop, and release the lease so that peers stop fetching from this node."""
-        await self._stack.aclose()
-
-    async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
-        config = self._config
-        await self._reject_kv_clients(stack)
-        settings = ControlPlaneSettings(purge_lag_max_ms=config.cluster.purge_lag_max_ms)
-        client = self._client = EtcdClient(self._make_access(stack))
+        cluster, node = self._config.cluster, self._config.node.id
+        settings = ControlPlaneSettings(purge_lag_max_ms=cluster.purge_lag_max_ms)
         silence_s = settings.lease_ttl_ms / _MS_PER_S
-        log = self._log = EtcdLog(client, config.cluster.name, config.node.id, silence_s=silence_s)
-        log.start()
-        stack.push_async_callback(log.stop)
-        maintenance = EtcdMaintenance(client, log, history_s=config.etcd.history_ms / _MS_PER_S)
-        self._maintenance = maintenance
-        maintenance.start()
-        stack.push_async_callback(maintenance.stop)
-        self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
-        self.plane.start()
-        stack.push_async_callback(self.plane.stop)
+        history_s = self._config.etcd.history_ms / _MS_PER_S
+        async with contextlib.AsyncExitStack() as stack:
+            await self._reject_kv_clients(stack)
+            client = self._client = EtcdClient(await self._make_access(stack))
+            log = self._log = EtcdLog(client, cluster.name, node, silence_s=silence_s)
+            self._maintenance = EtcdMaintenance(client, log, history_s=history_s)
+            self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
+            async with log, self._maintenance, self.plane:
+                yield
 
     async def _reject_kv_clients(self, stack: contextlib.AsyncExitStack) -> None:
         """Load the node's certificates, and reject KV clients with an explanatory error."""
@@ -113,8 +101,7 @@ class EtcdControlPlane:
                     hint="issue the node's certificate with `neurocache ctl ca issue`",
                 ) from error
             watch = watch_certificates(files, (context, tls.client), [tls.trust.reload])
-            stack.push_async_callback(watch.close)
-            self._certificates.append(watch)
+            self._certificates.append(await stack.enter_async_context(watch))
         bind = config.cluster.client_bind
         reason = (
             f"node {config.node.id} has no key-value store because its cluster uses etcd "
@@ -128,7 +115,7 @@ class EtcdControlPlane:
         stack.callback(server.close)
         self.client_address = format_address(*server.sockets[0].getsockname()[:2])
 
-    def _make_access(self, stack: contextlib.AsyncExitStack) -> EtcdAccess:
+    async def _make_access(self, stack: contextlib.AsyncExitStack) -> EtcdAccess:
         config, context = self._config.etcd, None
         if config.tls_ca_file is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -143,9 +130,7 @@ class EtcdControlPlane:
                 ) from error
             files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
             watch = CertificateWatch([file for file in files if file is not None], [load])
-            watch.start()
-            stack.push_async_callback(watch.close)
-            self._certificates.append(watch)
+            self._certificates.append(await stack.enter_async_context(watch))
         password = None
         if config.password_file is not None:
             password = read_secret(config.password_file, bytes_min=1)

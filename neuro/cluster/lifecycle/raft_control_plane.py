@@ -17,7 +17,11 @@ from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.join.join_service import JoinService
-from neuro.cluster.join.revocation import RemovedMemberGuard, SecretRotation
+from neuro.cluster.join.revocation import (
+    SecretRotation,
+    disconnect_removed_members,
+    is_accepted_node,
+)
 from neuro.cluster.lifecycle.backup import stream_backup
 from neuro.cluster.lifecycle.kv_extensions import make_extensions
 from neuro.cluster.lifecycle.split_brain_guard import (
@@ -53,11 +57,12 @@ from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings
 from neuro.raft import NO_NODE, Configuration, Options
 from neuro.util.clock import SystemClock
 from neuro.util.listener import describe_bind_error
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import AsyncIterator, Sequence
     from pathlib import Path
 
     from neuro.cluster.pki.peer_tls_contexts import CertificateWatch
@@ -78,8 +83,8 @@ _TRANSFER_TIMEOUT_S = 1.0
 """Seconds to wait for a leadership transfer. After that, a normal election takes over."""
 
 
-class RaftControlPlane:
-    """Lifecycle of a node's Raft member and control plane. Call `start` once, then `stop` once.
+class RaftControlPlane(Service):
+    """A node's Raft member and control plane.
 
     Peers fetch objects from this node at `content_address`, unless it is empty.
     """
@@ -88,7 +93,6 @@ class RaftControlPlane:
         self._config = config
         self._content_address = content_address
         self.content_tls: ContentTls | None = None
-        self._stack = contextlib.AsyncExitStack()
         self._clock = SystemClock()
         self._state = ReplicatedState()
         # Starts are rarer than clock ticks, so a wiped directory gets a higher incarnation than any
@@ -106,87 +110,97 @@ class RaftControlPlane:
         self.company = asyncio.Event()
         """Set once the cluster has or expects other nodes."""
 
-    async def start(self) -> None:
-        """Open the Raft data and start listening, without waiting for a leader.
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Open the Raft data and listen, without waiting for a leader.
+
+        On exit, a leader first transfers leadership, to avoid an election delay.
 
         Raises:
             StartError: An address, a certificate or the data directory is unusable.
         """
+        data_dir = self._config.node.data_dir
+        directory = data_dir / DIRECTORY_NAME
         async with contextlib.AsyncExitStack() as stack:
-            await self._start_parts(stack)
-            self._stack = stack.pop_all()
+            context, transport, driver = await self._open_member(stack, directory)
+            if not driver.vote_gate.is_voteless:
+                self._check_bootstrap(driver.node.configuration, directory)
+            await reject_clone(driver, transport)
+            self.raft_address, self.company = transport.address, transport.company
+            recorder = MembershipRecorder(driver, data_dir)
+            await stack.enter_async_context(
+                run_tasks(recorder.run, partial(stop_if_cloned, driver, transport))
+            )
+            await self._enter_services(stack, driver, transport, context)
+            yield
+            await self.resign()
 
-    async def stop(self) -> None:
-        """Stop the member. A leader first transfers leadership, to avoid an election delay."""
-        await self.resign()
-        await self._stack.aclose()
+    async def _enter_services(
+        self,
+        stack: contextlib.AsyncExitStack,
+        driver: Driver[CommandResult],
+        transport: MemberTransport,
+        context: ssl.SSLContext | None,
+    ) -> None:
+        """Enter the services that use the member.
 
-    async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
-        config = self._config.cluster
-        directory = self._config.node.data_dir / DIRECTORY_NAME
-        tls = find_tls_files(self._config)
-        context, transport, driver = await self._open_member(directory, tls)
-        stack.push_async_callback(driver.close)
-        if not driver.vote_gate.is_voteless:
-            self._check_bootstrap(driver.node.configuration, directory)
-        await reject_clone(driver, transport)
-        recorder = MembershipRecorder(driver, self._config.node.data_dir)
-        _keep(stack, recorder.run, "record the membership")
-        _keep(stack, partial(stop_if_cloned, driver, transport), "detect a clone")
-        self.raft_address, self.company = transport.address, transport.company
-        extensions = make_extensions()
-        api = ClientApi(driver, self._state.keys, extensions)
-        stack.push_async_callback(api.close)
-        trust = self.content_tls.trust if self.content_tls is not None else None
-        join_service = None
-        if tls is not None and trust is not None:
-            guard = RemovedMemberGuard(driver, trust, is_managed=config.managed_ca)
-            _keep(stack, guard.run, "disconnect removed members")
-            if config.managed_ca:
-                join_service = JoinService(
-                    tls, trust, driver, transport, extensions, self._reload_tls
-                )
-                stack.push_async_callback(join_service.close)
+        None of them suspends while it starts, so no client is served before all are ready.
+        """
+        config, state, tls = self._config.cluster, self._state, self.content_tls
+        enter, extensions = stack.enter_async_context, make_extensions()
+        log = stack.enter_context(contextlib.closing(RaftLog(driver, state)))
+        settings = ControlPlaneSettings(purge_lag_max_ms=config.purge_lag_max_ms)
+        plane = self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
+        table, trust, bind = plane.system, tls.trust if tls else None, config.client_bind
+        api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
-            host, port = await api.start(*config.client_bind, tls=context, trust=trust)
+            await enter(api)
         except OSError as error:
-            raise describe_bind_error(error, config.client_bind, "--client-bind") from error
-        self.client_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        driver.client_port = port
-        self.status = StoreStatus(driver, self._state.keys, transport, api, self._clock)
-        watch = asyncio.create_task(self._watch_start(driver, self.status))
-        stack.callback(watch.cancel)
-        if tls is not None and context is not None and self.content_tls is not None:
-            contexts = (context, self.content_tls.client)
-            others = [self.content_tls.trust.reload, transport.channel_factory.reload]
+            raise describe_bind_error(error, bind, "--client-bind") from error
+        self.client_address = format_address(*api.address)
+        driver.client_port = api.address[1]
+        self.status = StoreStatus(driver, state.keys, transport, api, self._clock)
+        issuer = None
+        if tls is not None and context is not None:
+            await enter(run_tasks(partial(disconnect_removed_members, driver, tls.trust)))
+            others = [tls.trust.reload, transport.channel_factory.reload]
             fix = MANAGED_RENEW_HINT if config.managed_ca else RENEW_HINT
-            self._certificates = watch_certificates(tls, contexts, others, fix)
-            stack.push_async_callback(self._certificates.close)
-        stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
-        table = self._start_plane(stack, driver).system
-        issuer = join_service.start_join_server(table, config) if join_service else None
+            self._certificates = watch_certificates(tls.files, (context, tls.client), others, fix)
+            if config.managed_ca:
+                reload = self._certificates.reload_if_changed
+                joins = JoinService(
+                    tls.files, tls.trust, driver, transport, table, config, extensions, reload
+                )
+                issuer = (await enter(joins)).issuer
+            await enter(self._certificates)
+        await enter(run_tasks(partial(self._watch_start, driver, self.status)))
+        await enter(run_tasks(partial(self._watch_failure, driver)))
+        await enter(TickProposer(driver, state, self._clock, state.choose_lease_tick_ms))
+        await enter(plane)
         rotation = SecretRotation(driver, table, issuer)
-        _keep(stack, rotation.run, "rotate secrets after a removal")
+        await enter(run_tasks(rotation.run))
         extensions.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
         data_dir = self._config.node.data_dir
-        extensions.streams["backup"] = partial(stream_backup, driver, self._state, data_dir)
+        extensions.streams["backup"] = partial(stream_backup, driver, state, data_dir)
 
     async def _open_member(
-        self, directory: Path, tls: TlsFiles | None
+        self, stack: contextlib.AsyncExitStack, directory: Path
     ) -> tuple[ssl.SSLContext | None, MemberTransport, Driver[CommandResult]]:
         """Start the Raft member. Return the client API's TLS context, the transport and driver."""
+        tls, is_managed = find_tls_files(self._config), self._config.cluster.managed_ca
         try:
             context = make_server_context(tls) if tls is not None else None
-            if tls is not None:
-                self.content_tls = ContentTls.make(tls)
-            key_list = load_key_list(tls) if tls and self._config.cluster.managed_ca else None
+            key_list = load_key_list(tls) if tls and is_managed else None
             disk = RealDisk(directory)
             self._decide_rejoin(disk)
             transport = make_transport(self._settings(disk, tls))
-            if key_list is not None and self.content_tls is not None:
-                self.content_tls.trust.accept_keys(key_list)
+            if key_list is not None:
                 transport.channel_factory.accept_keys(key_list)
-            driver = self._driver = await self._start_driver(disk, transport)
+            driver = self._driver = await self._enter_driver(stack, disk, transport)
+            if tls is not None:
+                is_member = partial(is_accepted_node, driver, is_managed=is_managed)
+                self.content_tls = ContentTls.make(tls, is_member)
+                if key_list is not None:
+                    self.content_tls.trust.accept_keys(key_list)
         except StartError:
             raise
         except CertificateError as error:
@@ -201,25 +215,6 @@ class RaftControlPlane:
                 hint=_suggest_fix(error, directory, self._config),
             ) from error
         return context, transport, driver
-
-    def _reload_tls(self) -> None:
-        if self._certificates is not None:
-            self._certificates.reload_if_changed()
-
-    def _start_plane(
-        self, stack: contextlib.AsyncExitStack, driver: Driver[CommandResult]
-    ) -> ClusterControlPlane:
-        """Start the clock ticks and the cache's control plane."""
-        clock = TickProposer(driver, self._state, self._clock, self._state.choose_lease_tick_ms)
-        clock.start()
-        stack.push_async_callback(clock.close)
-        log = RaftLog(driver, self._state)
-        stack.callback(log.close)
-        settings = ControlPlaneSettings(purge_lag_max_ms=self._config.cluster.purge_lag_max_ms)
-        plane = self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
-        plane.start()
-        stack.push_async_callback(plane.stop)
-        return plane
 
     def open_client(self, timeout_ms: int) -> Client:
         """Create a KV client that follows redirects, starting at this member."""
@@ -281,7 +276,9 @@ class RaftControlPlane:
             )
             _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
 
-    async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[CommandResult]:
+    async def _enter_driver(
+        self, stack: contextlib.AsyncExitStack, disk: Disk, transport: MemberTransport
+    ) -> Driver[CommandResult]:
         config = self._config
         bootstrap = BootstrapOptions(
             config.cluster.name,
@@ -297,7 +294,7 @@ class RaftControlPlane:
             version=get_supported_version(), default_client_port=CLIENT_PORT_BASE + config.node.id
         )
         try:
-            return await Driver.start(
+            driver = await Driver.open(
                 disk,
                 bootstrap,
                 self._state,
@@ -307,8 +304,8 @@ class RaftControlPlane:
                 seeds=seeds,
                 clock=self._clock,
             )
+            return await stack.enter_async_context(driver)
         except OSError as error:
-            await transport.close()
             bind = config.cluster.raft_bind
             if error.filename is None:
                 raise describe_bind_error(error, bind, "--raft-bind") from error
@@ -418,18 +415,6 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
         "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
         "standalone node from a backup (`neurocache ctl cluster restore`)"
     )
-
-
-def _keep(
-    stack: contextlib.AsyncExitStack, work: Callable[[], Coroutine[Any, Any, None]], name: str
-) -> None:
-    """Run a background task until `stack` is closed."""
-    stack.push_async_callback(_cancel, keep_running(work, name))
-
-
-async def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
 
 
 def _address_of(peer: Any) -> str:

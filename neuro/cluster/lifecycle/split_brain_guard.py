@@ -81,7 +81,7 @@ async def stop_if_cloned(driver: Driver[Any], transport: MemberTransport) -> Non
                 await _check_original(driver, transport)
         except StartError as error:
             driver.fail(error)
-            await transport.close()
+            await transport.isolate()
 
 
 async def _check_original(driver: Driver[Any], transport: MemberTransport) -> None:

@@ -16,11 +16,11 @@ from neuro.cluster.pki.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.pki.cert_renewal import read_validity_periods
 from neuro.kvstore.mtls.certificates import CertificateError, TlsFiles, make_client_context, reload
 from neuro.kvstore.mtls.trust_store import TrustStore, get_revocation_path
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
     from pathlib import Path
 
     from neuro.config import Config
@@ -44,13 +44,13 @@ class ContentTls:
     files: TlsFiles
 
     @classmethod
-    def make(cls, files: TlsFiles) -> ContentTls:
+    def make(cls, files: TlsFiles, is_member: Callable[[int], bool] | None = None) -> ContentTls:
         """Build the client context and the trust store from certificate files.
 
         Raises:
             CertificateError: A file cannot be loaded.
         """
-        return cls(make_client_context(files), TrustStore(files), files)
+        return cls(make_client_context(files), TrustStore(files, is_member), files)
 
 
 def find_tls_files(config: Config) -> TlsFiles | None:
@@ -67,7 +67,7 @@ def watch_certificates(
     others: Sequence[Callable[[], None]] = (),
     fix: str = RENEW_HINT,
 ) -> CertificateWatch:
-    """Start and return a watcher that reloads TLS certificates when their files change.
+    """Return a service that reloads TLS certificates when their files change.
 
     Args:
         contexts: TLS contexts to load the new files into.
@@ -76,17 +76,15 @@ def watch_certificates(
     """
     reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
     reloads += others
-    watch = CertificateWatch(
+    return CertificateWatch(
         (files.ca, files.certificate, files.key),
         reloads,
         optional=(get_revocation_path(files.ca),),
         fix=fix,
     )
-    watch.start()
-    return watch
 
 
-class CertificateWatch:
+class CertificateWatch(Service):
     """Polls certificate files, runs reload callbacks when they change, and warns before expiry."""
 
     def __init__(
@@ -113,17 +111,10 @@ class CertificateWatch:
         self._validity_periods = read_validity_periods(files)
         self._warning = ExpiryWarner()  # Expiry would disconnect all nodes at once.
         self._last_error = ""  # Why the newest files could not be loaded.
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start polling the certificate files."""
-        self._task = keep_running(self._run, "watch certificates")
-
-    async def close(self) -> None:
-        """Stop polling the certificate files."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
 
     def describe(self) -> list[CertificateFile]:
         """Return the expiry status of each certificate file, for the status document."""

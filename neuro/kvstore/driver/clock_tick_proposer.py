@@ -15,8 +15,11 @@ from typing import TYPE_CHECKING, Protocol
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.state_machine import Ticker
 from neuro.kvstore.state_machine.clock_tick_scheduler import LEASE_TICK_MS
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.kvstore.replica.interfaces import Replica
     from neuro.kvstore.state_machine import CommandResult
     from neuro.util.clock import Clock
@@ -43,7 +46,7 @@ class TimedMachine(Protocol):
         ...
 
 
-class TickProposer:
+class TickProposer(Service):
     """Background task that proposes clock ticks while this member is the leader."""
 
     def __init__(
@@ -61,25 +64,14 @@ class TickProposer:
         self._ticker = Ticker()
         self._leads = False
         self._has_changed = asyncio.Event()
-        self._unsubscribe: Callable[[], None] | None = None
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start the task on the running event loop."""
+    async def _lifespan(self) -> AsyncIterator[None]:
         status = self._replica.status()
         self._leads = status.leader.node == status.node
-        self._unsubscribe = self._replica.subscribe(self)
-        self._task = asyncio.create_task(self._run())
-
-    async def close(self) -> None:
-        """Stop the task and unsubscribe from the replica."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-            self._unsubscribe = None
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        unsubscribe = self._replica.subscribe(self)
+        async with run_tasks(self._run):
+            yield
+            unsubscribe()
 
     def on_applied(self, _index: int) -> None:
         """Restart the elapsed time measurement if an applied tick advanced the replicated clock.

@@ -28,11 +28,12 @@ from neuro.kvstore.replica.system_state import (
     encode_hash_request,
 )
 from neuro.raft import InvalidTransfer, RaftError, Role
+from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import format_address, parse_address
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.kvstore.driver.driver_callbacks import MemberHost
     from neuro.kvstore.replica.system_state import HashCheck
@@ -44,7 +45,7 @@ COMPARE_PAUSE_MS = 2_000
 """Minimum interval between hash checks, since a new one stops waiting for replies to the last."""
 
 
-class Housekeeper:
+class Housekeeper(Service):
     """Background task for a member's disk space checks, alarms and state hash checks."""
 
     def __init__(
@@ -55,7 +56,6 @@ class Housekeeper:
         self._reclaim = reclaim
         self._repair_snapshot = repair_snapshot
         self._reclaimed_ms = driver.now_ms - RECLAIM_PAUSE_MS
-        self._task: asyncio.Task[None] | None = None
         self._is_low_on_space = False
         self._pause_ms = min(COMPARE_PAUSE_MS, driver.settings.compare_ms)
         self._compared_ms = driver.now_ms - self._pause_ms
@@ -64,15 +64,9 @@ class Housekeeper:
         self._reporter = StatusReporter(driver)
         self.free_bytes = driver.storage.disk.free_bytes()
 
-    def start(self) -> None:
-        """Start the periodic maintenance task."""
-        self._task = self._driver.loop.create_task(self._run())
-
-    async def close(self) -> None:
-        """Cancel the maintenance task and wait for it to end."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
 
     @property
     def lacks_space(self) -> bool:

@@ -10,11 +10,12 @@ All pending requests then fail, and `ended` resolves with the reason.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import secrets
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.driver.applier import Applier
@@ -71,7 +72,11 @@ from neuro.raft import (
     Term,
 )
 from neuro.util.clock import Clock, SystemClock
+from neuro.util.service import Service
 from neuro.util.tasks import Changes
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
 
 ResultT = TypeVar("ResultT")
 COMMIT_DELAY_MS = 10
@@ -86,8 +91,8 @@ SOLE_MEMBER_TICK_MS = 1_000
 """A leader without peers sends no heartbeats, so its timer shares the wake-ups of other tasks."""
 
 
-class Driver(Generic[ResultT]):
-    """A running Raft member, created by `start`. `Replica` documents the client methods."""
+class Driver(Service, Generic[ResultT]):
+    """A Raft member, created by `open`. `Replica` documents the client methods."""
 
     def __init__(
         self,
@@ -160,7 +165,7 @@ class Driver(Generic[ResultT]):
         self._housekeeper = Housekeeper(self, self._snapshotter.reclaim, self._snapshotter.repair)
 
     @classmethod
-    async def start(
+    async def open(
         cls,
         disk: Disk,
         bootstrap: BootstrapOptions,
@@ -173,7 +178,7 @@ class Driver(Generic[ResultT]):
         clock: Clock | None = None,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> Driver[ResultT]:
-        """Open the data directory and start a Raft member on it.
+        """Open the data directory and return its member, which the caller must then enter.
 
         Args:
             machine: An empty state machine, into which the state is restored.
@@ -185,7 +190,7 @@ class Driver(Generic[ResultT]):
         """
         storage, opened = await asyncio.to_thread(Storage.open, disk, bootstrap, segment_bytes)
         try:
-            member = cls(
+            return cls(
                 storage,
                 opened,
                 bootstrap,
@@ -197,22 +202,25 @@ class Driver(Generic[ResultT]):
                 seeds=seeds or {},
                 clock=clock or SystemClock(),
             )
-            await transport.start(member.router)
         except BaseException:
             storage.close()
             raise
-        member._housekeeper.start()
-        member._begin()
-        return member
 
-    async def close(self) -> None:
-        """Shut the member down cleanly. Pending commands fail with `OutcomeUnknown`."""
-        self.fail(ReplicaStopped("closed"))
-        await self._housekeeper.close()
-        await self.transport.close()
-        await self.writer.close()
-        await self._snapshotter.close()
-        self.storage.close()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Run the member. On exit, pending commands fail with `OutcomeUnknown`.
+
+        Raises:
+            OSError: The Raft address cannot be bound.
+        """
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self.storage.close)
+            await stack.enter_async_context(self._snapshotter)
+            stack.push_async_callback(self.writer.close)
+            await stack.enter_async_context(self.transport.serve(self.router))
+            await stack.enter_async_context(self._housekeeper)
+            self._begin()
+            yield
+            self.fail(ReplicaStopped("closed"))
 
     @property
     def now_ms(self) -> int:

@@ -19,8 +19,11 @@ from neuro.kvstore.log.snapshots import StoredSnapshot
 from neuro.kvstore.replica.interfaces import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
 from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.util.invariants import check
+from neuro.util.service import Service
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.kvstore.driver.driver_callbacks import MemberHost
 
 CORRUPT_DELAY_FACTOR: Final = 8
@@ -35,7 +38,7 @@ _ENTRY_OBJECT_BYTES: Final = 200
 _log = logging.getLogger("neuro.kvstore")
 
 
-class Snapshotter:
+class Snapshotter(Service):
     """Schedules a member's snapshots and log compaction. Use from its event loop only."""
 
     def __init__(self, driver: MemberHost) -> None:
@@ -52,8 +55,9 @@ class Snapshotter:
         self._held_bytes = self._synced_bytes = 0
         """Bytes of the incoming snapshot that were received, and that were submitted for a sync."""
 
-    async def close(self) -> None:
-        """Wait for all snapshot work in progress to finish."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """On exit, wait for all snapshot work in progress to finish."""
+        yield
         await asyncio.to_thread(self._worker.shutdown, wait=True)
         for task in (self._task, self._restoring, self._syncing, self._verifying):
             if task is not None:

@@ -45,7 +45,7 @@ class Allowlist(Protocol):
 class TrustStore:
     """The trusted CAs, the revoked certificates and the connections admitted under them."""
 
-    def __init__(self, files: TlsFiles) -> None:
+    def __init__(self, files: TlsFiles, is_member: Callable[[int], bool] | None = None) -> None:
         """Load the CA certificates and the revocation list.
 
         Raises:
@@ -56,7 +56,7 @@ class TrustStore:
         self._revoked: frozenset[int] = frozenset()
         self._admitted: list[asyncio.Transport] = []
         self._sweep_count = _SWEEP_COUNT_MIN
-        self.is_member: Callable[[int], bool] | None = None
+        self.is_member = is_member
         """If set, a node certificate is trusted only while this returns True."""
         self.allowlist: Allowlist | None = None
         """The argument of the last call of `accept_keys`."""

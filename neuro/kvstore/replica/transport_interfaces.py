@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from neuro.kvstore.replica.feature_versions import FIRST_VERSION
 from neuro.raft import Configuration, Message, NodeId
 from neuro.raft.messages import InstallSnapshot
+
+if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,11 +108,11 @@ class MemberReceiver(Protocol):
 class MemberTransport(Protocol):
     """Best-effort delivery of Raft messages over bounded queues. Use from one event loop."""
 
-    async def start(self, receiver: MemberReceiver) -> None:
-        """Start listening for peers, and deliver their messages to `receiver`."""
+    def serve(self, receiver: MemberReceiver) -> AbstractAsyncContextManager[None]:
+        """Listen for peers, and deliver their messages to `receiver` until the context exits.
 
-    async def close(self) -> None:
-        """Stop listening, close all connections and drop queued messages."""
+        The exit closes all connections and drops queued messages.
+        """
 
     def set_peers(self, addresses: Mapping[NodeId, str], group: str = "") -> None:
         """Set the peers to connect to, excluding this node, and disconnect all others.

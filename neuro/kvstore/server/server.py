@@ -29,9 +29,11 @@ from neuro.kvstore.server.streams import Streams
 from neuro.raft import NotLeader
 from neuro.util.fd_limits import cap_connections
 from neuro.util.listener import Listener, bind_listener
+from neuro.util.service import Service
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import AsyncIterator
 
     from neuro.kvstore.mtls.trust_store import TrustStore
     from neuro.kvstore.replica.interfaces import Replica
@@ -45,7 +47,7 @@ IDLE_S: Final = 60.0
 """Seconds after which a node without a KV store closes a client connection."""
 
 
-class ClientApi:
+class ClientApi(Service):
     """Server that exposes one replica of the KV store to clients."""
 
     def __init__(
@@ -53,54 +55,46 @@ class ClientApi:
         replica: Replica[CommandResult],
         machine: KvStateMachine,
         extensions: Extensions | None = None,
+        *,
+        bind: tuple[str, int] = ("127.0.0.1", 0),
+        tls: ssl.SSLContext | None = None,
+        trust: TrustStore | None = None,
     ) -> None:
+        """`trust` has additional checks for client certificates that passed TLS verification."""
+        self.address = bind
+        """Host and port. Port 0 is replaced by a free port when the server is entered."""
         self.replica = replica
         self.extensions = extensions or Extensions()
         self.requests = RequestHandlers(replica, machine, self.extensions.node_id_max)
         self.streams = Streams(replica, machine)
         self.backpressure = Backpressure()
         self.user_lookup_lock = asyncio.Lock()
-        self.listener: Listener | None = None
         self._connections: set[ApiConnection] = set()
-        self._trust: TrustStore | None = None
+        self._tls = tls
+        self._trust = trust
 
     @property
     def connection_count(self) -> int:
         """Number of open client connections."""
         return len(self._connections)
 
-    async def start(
-        self,
-        host: str,
-        port: int,
-        *,
-        tls: ssl.SSLContext | None = None,
-        trust: TrustStore | None = None,
-    ) -> tuple[str, int]:
-        """Start listening and return the bound address. Port 0 selects a free port.
-
-        Args:
-            trust: Additional checks for client certificates that passed TLS verification.
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Listen. The exit closes all connections, abandoning their pending requests.
 
         Raises:
             OSError: The address cannot be bound.
         """
-        self._trust = trust
-        listener = bind_listener(host, port)
-        acceptor = self.listener = Listener(
-            listener,
+        listener = Listener(
+            bind_listener(*self.address),
             lambda: ApiConnection(self),
             backlog=LISTEN_BACKLOG,
-            tls=tls,
+            tls=self._tls,
             plaintext_handlers=self.extensions.protocols,
         )
-        acceptor.open()
-        return acceptor.address
-
-    async def close(self) -> None:
-        """Stop listening and close all connections, abandoning their pending requests."""
-        if self.listener is not None:
-            self.listener.close()
+        listener.open()
+        self.address = listener.address
+        yield
+        listener.close()
         await asyncio.gather(*(connection.close() for connection in list(self._connections)))
         self.streams.close()
 

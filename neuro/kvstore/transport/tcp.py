@@ -43,6 +43,7 @@ class TcpChannel(asyncio.Protocol):
         settings: TransportSettings,
         trust: TrustStore | None,
         find_owner: Callable[[TcpChannel], ChannelOwner],
+        on_closed: Callable[[TcpChannel], None],
     ) -> None:
         self._settings = settings
         self._trust = trust
@@ -52,7 +53,7 @@ class TcpChannel(asyncio.Protocol):
         self._peer: NodeId | None = None
         self._is_full = False
         self.rejection = ""
-        self.on_closed: Callable[[TcpChannel], None] | None = None
+        self._on_closed = on_closed
 
     @property
     def peer(self) -> NodeId | None:
@@ -116,8 +117,7 @@ class TcpChannel(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Notify the owner that the connection has closed."""
-        if self.on_closed is not None:
-            self.on_closed(self)
+        self._on_closed(self)
         if self._owner is not None:
             self._owner.channel_closed(str(error) if error else "closed")
 
@@ -209,8 +209,7 @@ class TcpChannelFactory:
             channel.abort()
 
     def _make_channel(self, find_owner: Callable[[TcpChannel], ChannelOwner]) -> TcpChannel:
-        channel = TcpChannel(self._settings, self._trust, find_owner)
-        channel.on_closed = self._channels.discard
+        channel = TcpChannel(self._settings, self._trust, find_owner, self._channels.discard)
         self._channels.add(channel)
         return channel
 

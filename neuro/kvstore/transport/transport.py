@@ -10,13 +10,14 @@ therefore use the address in the sender's handshake while its connection lasts.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import random
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from neuro.errors import FrameError, UnitError
 from neuro.kvstore.replica.interfaces import split_member_address
@@ -38,6 +39,10 @@ from neuro.kvstore.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import Message, NodeId
 from neuro.util.invariants import check
+from neuro.util.service import run_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
 
 LISTEN_RETRY_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 1.0
@@ -112,7 +117,6 @@ class MemberTransport:
         self._is_closed = False
         self.company = asyncio.Event()
         """Set once the cluster has or expects another member."""
-        self._opening: asyncio.Task[None] | None = None
         self.probe_id = secrets.token_hex(8)
         """Marks the hello of `is_duplicate`, so that this process recognizes its own."""
         self.is_muted = False
@@ -125,11 +129,12 @@ class MemberTransport:
 
     @property
     def receiver(self) -> MemberReceiver:
-        """The receiver of incoming messages. Available after `start`."""
+        """The receiver of incoming messages. Available once `serve` is entered."""
         check(self._receiver is not None, "the transport was started")
         return cast("MemberReceiver", self._receiver)
 
-    async def start(self, receiver: MemberReceiver) -> None:
+    @contextlib.asynccontextmanager
+    async def serve(self, receiver: MemberReceiver) -> AsyncIterator[None]:
         """Bind `address`, and accept peers now or, with `waits_for_peers`, once one exists.
 
         Raises:
@@ -137,17 +142,20 @@ class MemberTransport:
         """
         check(self._receiver is None, "a transport starts once")
         self._receiver = receiver
-        self.address = await self.channel_factory.listen(self._accept)
-        if self.settings.waits_for_peers:
-            self._opening = asyncio.get_running_loop().create_task(self._open_late())
-        else:
-            self.company.set()
-            await self.channel_factory.admit_peers()
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self.isolate)
+            self.address = await self.channel_factory.listen(self._accept)
+            if self.settings.waits_for_peers:
+                await stack.enter_async_context(run_tasks(self._open_late))
+            else:
+                self.company.set()
+                await self.channel_factory.admit_peers()
+            yield
 
     async def _open_late(self) -> None:
         """Keep the port closed until the cluster has a second member, then listen."""
         await self.company.wait()
-        while True:
+        while not self._is_closed:
             try:
                 await self.channel_factory.admit_peers()
             except OSError as error:
@@ -160,13 +168,11 @@ class MemberTransport:
                 _log.info("raft port listening", extra={"address": str(self.address)})
                 return
 
-    async def close(self) -> None:
-        """Stop listening, close all connections and drop queued messages."""
+    async def isolate(self) -> None:
+        """Stop listening, close all connections and drop queued messages, permanently."""
         if self._is_closed:
             return
         self._is_closed = True
-        if self._opening is not None:
-            self._opening.cancel()
         links, transfers = list(self._links.values()), list(self._transfers.values())
         for link in links:
             link.close()

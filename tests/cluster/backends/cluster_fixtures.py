@@ -20,11 +20,10 @@ from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
 from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
-from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
-from neuro.cluster.metadata.access_patterns import AccessPattern, Patterns
+from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.metadata.access_patterns import AccessPattern
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
-from neuro.cluster.metadata.control_plane_interfaces import Announcement, ControlPlane, hash_key
-from neuro.cluster.system.cluster_table import ClusterTable
+from neuro.cluster.metadata.control_plane_interfaces import Announcement, hash_key
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.kvstore.driver.clock_tick_proposer import TickProposer
 from neuro.kvstore.driver.raft_driver import Driver
@@ -36,6 +35,7 @@ from neuro.raft import Configuration
 from neuro.util.units import parse_address
 from tests.support.etcd_server import EtcdServer
 from tests.support.in_memory_cluster import FAST, MemoryTransport, Network
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.steady_loop import LoopClock
 from tests.support.waiting import wait_for
 
@@ -55,27 +55,12 @@ SHORT_PURGE_TIMEOUT = replace(SETTINGS, purge_timeout_s=3.0)
 """For tests in which a purge is meant to fail."""
 
 
-class Plane(ControlPlane, Protocol):
-    """The interface of a running control plane that the contract tests use."""
-
-    @property
-    def member(self) -> NodeRegistration: ...
-
-    @property
-    def patterns(self) -> Patterns: ...
-
-    @property
-    def system(self) -> ClusterTable: ...
-
-    async def stop(self) -> None: ...
-
-
 class PlaneCluster(Protocol):
     """Nodes 1 to 3; `planes` holds those that run."""
 
-    planes: dict[int, Plane]
+    planes: dict[int, ClusterControlPlane]
 
-    async def start(self, node: int) -> Plane: ...
+    async def start(self, node: int) -> ClusterControlPlane: ...
 
     async def stop(self, node: int) -> None:
         """Stop a node gracefully."""
@@ -111,7 +96,7 @@ class RaftCluster:
             learners=(1,) if has_learner else (),
             addresses=tuple((node, f"127.0.0.1:{node}") for node in {1, *voters}),
         )
-        self.planes: dict[int, Plane] = {}
+        self.planes: dict[int, ClusterControlPlane] = {}
         self.states: dict[int, ReplicatedState] = {}
         self._drivers: dict[int, Driver[CommandResult]] = {}
         self._clocks: dict[int, TickProposer] = {}
@@ -123,7 +108,7 @@ class RaftCluster:
         driver, state = await self._start_member(node)
         log = RaftLog(driver, state)
         plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self.settings)
-        plane.start()
+        await enter_service(plane)
         self.planes[node] = plane
         return plane
 
@@ -131,7 +116,7 @@ class RaftCluster:
         directory = self._directory / str(node)
         directory.mkdir(exist_ok=True)
         state = self.states[node] = ReplicatedState()
-        driver = self._drivers[node] = await Driver.start(
+        driver = self._drivers[node] = await Driver.open(
             RealDisk(directory),
             BootstrapOptions("test", node, self._initial_members, ReplicatedState().snapshot),
             state,
@@ -140,25 +125,26 @@ class RaftCluster:
             settings=DriverSettings(space_reserve_bytes=0),
             clock=LoopClock(),
         )
+        await enter_service(driver)
         clock = self._clocks[node] = TickProposer(
             driver, state, LoopClock(), state.choose_lease_tick_ms
         )
-        clock.start()
+        await enter_service(clock)
         return driver, state
 
     async def stop(self, node: int) -> None:
-        await self.planes.pop(node).stop()
+        await exit_service(self.planes.pop(node))
         await self._close(node)
 
     async def kill(self, node: int) -> None:
         plane = self.planes.pop(node)
         plane.member.epoch = 0  # Suppresses the leave message.
-        await plane.stop()
+        await exit_service(plane)
         await self._close(node)
 
     async def _close(self, node: int) -> None:
-        await self._clocks.pop(node).close()
-        await self._drivers.pop(node).close()
+        await exit_service(self._clocks.pop(node))
+        await exit_service(self._drivers.pop(node))
 
     async def cut(self) -> None:
         for node in self.planes:
@@ -181,7 +167,7 @@ class EtcdCluster:
     def __init__(self, directory: Path, settings: ControlPlaneSettings = SETTINGS) -> None:
         self.server = EtcdServer(directory)
         self.settings = settings
-        self.planes: dict[int, Plane] = {}
+        self.planes: dict[int, ClusterControlPlane] = {}
         self.logs: dict[int, EtcdLog] = {}
         self._maintenance: dict[int, EtcdMaintenance] = {}
         self.log_bytes_min = LOG_BYTES_MIN
@@ -199,21 +185,21 @@ class EtcdCluster:
         client = EtcdClient(EtcdAccess((parse_address(self.server.address),)), timeout_s=1.0)
         silence_s = self.settings.lease_ttl_ms / 1_000
         log = self.logs[node] = EtcdLog(client, "test", node, silence_s=silence_s)
-        log.start()
+        await enter_service(log)
         maintenance = EtcdMaintenance(
             client, log, history_s=self.history_s, log_bytes_min=self.log_bytes_min, round_s=0.05
         )
-        maintenance.start()
+        await enter_service(maintenance)
         self._maintenance[node] = maintenance
         plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self.settings)
-        plane.start()
+        await enter_service(plane)
         self.planes[node] = plane
         return plane
 
     async def stop(self, node: int) -> None:
-        await self.planes.pop(node).stop()
-        await self._maintenance.pop(node).stop()
-        await self.logs.pop(node).stop()
+        await exit_service(self.planes.pop(node))
+        await exit_service(self._maintenance.pop(node))
+        await exit_service(self.logs.pop(node))
 
     async def kill(self, node: int) -> None:
         self.planes[node].member.epoch = 0  # Suppresses the leave message.

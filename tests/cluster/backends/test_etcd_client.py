@@ -157,17 +157,15 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
         ("guest", "pass", "needs `readwrite` on the prefix `/neurocache/test/`"),
     ):
         log = log_of(user, password)
-        log.start()
-        await wait_for(lambda log=log, reason=reason: reason in log.last_error)  # type: ignore[misc]
-        await log.stop()
+        async with log:
+            await wait_for(lambda log=log, reason=reason: reason in log.last_error)  # type: ignore[misc]
     log = log_of("cache", "pass")
-    log.start()
-    await wait_for(lambda: not log.last_error)
-    server.kill()  # its tokens go with it
-    await wait_for(lambda: log.last_error)
-    await asyncio.to_thread(server.start)
-    await wait_for(lambda: not log.last_error)
-    await log.stop()
+    async with log:
+        await wait_for(lambda: not log.last_error)
+        server.kill()  # its tokens go with it
+        await wait_for(lambda: log.last_error)
+        await asyncio.to_thread(server.start)
+        await wait_for(lambda: not log.last_error)
 
 
 @needs_etcd

@@ -32,6 +32,7 @@ from tests.cluster.backends.cluster_fixtures import (
     session,
     wait_for_holders,
 )
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs("etcd", "etcdctl")
@@ -100,14 +101,14 @@ async def test_watch_survives_compaction(group: EtcdCluster) -> None:
     group.planes[2].metadata.announce(holding())
     await wait_for_holders(group, (2,))
     deaf = group.logs[1]
-    await deaf.stop()
+    await exit_service(deaf)
     group.planes[2].metadata.withdraw(KEY)
     group.planes[2].metadata.announce(holding(OTHER_KEY))
     sequence = await group.planes[2].purges.append(purge_of(b"a"))
     await wait_for(lambda: group.planes[2].metadata.find(OTHER_KEY))
     revision = await asyncio.to_thread(group.server.revision)
     await asyncio.to_thread(group.server.control, "compact", str(revision))
-    deaf.start()
+    await enter_service(deaf)
     await wait_for_holders(group, (2,), OTHER_KEY)
     await wait_for_holders(group, ())
     assert deaf.restore_count == 2

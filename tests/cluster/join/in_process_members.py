@@ -29,6 +29,7 @@ from neuro.peers.listener import identify_node
 from neuro.telemetry.schemas.kv_stats import Store
 from neuro.util.units import Address, parse_address
 from tests.support.certificate_files import write
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.ports import reserve_ports
 from tests.support.waiting import wait_for
 
@@ -108,12 +109,12 @@ class InProcessMembers:
         flags["--join"] = "true" if machine.node > 1 else "false"
         config = load_config({flag: str(text) for flag, text in flags.items()}, {}).config
         self.running[machine.node] = member = RaftControlPlane(config)
-        await member.start()
+        await enter_service(member)
 
     async def stop(self) -> None:
         await self.cleanup.aclose()
         while self.running:
-            await self.running.popitem()[1].stop()
+            await exit_service(self.running.popitem()[1])
 
     async def create_token(self, **wanted: int) -> JoinToken:
         secret = generate_secret()

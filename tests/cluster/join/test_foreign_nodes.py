@@ -24,6 +24,7 @@ from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
     running,
 )
 from tests.operations.config.flags import make_flags
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.waiting import wait_for
 
 # ruff: noqa: F811
@@ -45,19 +46,19 @@ async def test_clone_is_rejected_and_its_original_stays(
     monkeypatch.setattr("neuro.cluster.lifecycle.split_brain_guard.CLONE_CHECK_S", 0.2)
     async with running(tmp_path, transport) as cluster:
         original, copy = await cluster.grow(), cluster.make_machine()
-        await cluster.running.pop(original.node).stop()
+        await exit_service(cluster.running.pop(original.node))
         shutil.copytree(original.place, copy.place, dirs_exist_ok=True)
         copy.node = original.node
         options = {"join": "true", "cluster__managed_ca": "true", "cluster__transport": transport}
 
         early = cluster.running[99] = make_member(copy, original.peers, **options)
-        await early.start()  # Its original is down, so it cannot tell yet.
+        await enter_service(early)  # Its original is down, so it cannot tell yet.
         await cluster.start(original)
         assert "is a clone of it" in await asyncio.wait_for(early.ended, 60)
-        await cluster.running.pop(99).stop()
+        await exit_service(cluster.running.pop(99))
 
         with pytest.raises(StartError, match=f"node 2 is already running at `{original.raft}`"):
-            await make_member(copy, original.peers, **options).start()
+            await enter_service(make_member(copy, original.peers, **options))
         await original.call(original, "scan")  # Unlike a write, a read waits for an election.
         await original.call(original, "put", key="needs", value="both members")
 
@@ -90,7 +91,7 @@ async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path)
         stack.push_async_callback(cluster.stop)
         for host in hosts:
             cluster.running[host.node] = make_member(host, peers)
-            await cluster.running[host.node].start()
+            await enter_service(cluster.running[host.node])
         await wait_for(lambda: all(cluster.describe(host.node)["ready"] for host in hosts))
         tls = make_client_context(leaving.files)
         reader, writer = await asyncio.open_connection(*first.join_address, ssl=tls)

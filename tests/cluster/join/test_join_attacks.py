@@ -42,6 +42,7 @@ from neuro.kvstore.transport.frames import (
 from neuro.raft import Change, ChangeKind
 from neuro.util.units import Address
 from tests.cluster.join.in_process_members import InProcessMembers, group
+from tests.support.lifecycle import exit_service
 from tests.support.waiting import wait_for
 
 __all__ = ["group"]  # A fixture.
@@ -231,7 +232,7 @@ async def test_connections_end_also_with_a_removal_that_takes_long(group: InProc
     first, leaving, away = group.first, await group.grow(), await group.grow()
     tls = make_client_context(leaving.files)
     reader, writer = await asyncio.open_connection(*first.join_address, ssl=tls)
-    await group.running.pop(away.node).stop()
+    await exit_service(group.running.pop(away.node))
     driver = group.running[1]._driver
     assert driver is not None
     # Both at once need a joint configuration, which is not left without the one that is away.

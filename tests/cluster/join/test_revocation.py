@@ -45,6 +45,7 @@ from tests.cluster.join.in_process_members import (  # noqa: F401  (a fixture)
     running,
 )
 from tests.support.certificate_files import write
+from tests.support.lifecycle import exit_service
 from tests.support.waiting import wait_for
 
 # ruff: noqa: F811
@@ -91,7 +92,7 @@ async def open_raft(cluster: InProcessMembers, host: Host) -> OutboundHandshake 
         protocol=TransportProtocol(cluster.transport),
     )
     transport = make_transport(settings)
-    cluster.cleanup.push_async_callback(transport.close)
+    cluster.cleanup.push_async_callback(transport.channel_factory.close)
     channel = OutboundHandshake(transport, 1, on_writable=lambda: None, on_end=lambda *_: None)
     try:
         await channel.open(str(cluster.first.raft), ChannelType.SNAPSHOT)
@@ -120,7 +121,7 @@ async def test_disk_of_a_removed_member_opens_no_port(tmp_path: Path, transport:
     async with running(tmp_path, transport) as cluster:
         first, staying, leaving = cluster.first, await cluster.grow(), await cluster.grow()
         unused = await cluster.create_token()
-        await cluster.running.pop(leaving.node).stop()
+        await exit_service(cluster.running.pop(leaving.node))
         disk = b"".join(file.read_bytes() for file in leaving.place.glob("raft/**/*.*"))
         assert ca.encode_key(cluster.authority[1]) in disk, "the forgeries use the key on its disk"
 
@@ -162,16 +163,16 @@ async def test_member_returns_after_all_that_it_knew_was_replaced(
     monkeypatch.setattr(key_list_sync, "ISOLATED_S", 1.0)
     first, second, away = group.first, await group.grow(), await group.grow()
     await wait_for(lambda: group.describe()["members"][2]["version"])
-    await group.running.pop(away.node).stop()
+    await exit_service(group.running.pop(away.node))
     fourth, fifth = await group.grow(), await group.grow()
     await first.call(first, "transfer", target=fourth.node)
     for count, old in enumerate((first, second), 1):
         await remove(group, old.node, fourth)
-        await group.running.pop(old.node).stop()
+        await exit_service(group.running.pop(old.node))
         await wait_for_rotation(group, count, fourth, fifth)
 
     # There is no quorum without the member, and it knows neither the CA nor the survivor.
-    await group.running.pop(fifth.node).stop()
+    await exit_service(group.running.pop(fifth.node))
     await wait_for(lambda: not group.describe(fourth.node)["leader"])
     await group.start(away)
     await wait_for_rotation(group, 2, away)
@@ -205,7 +206,7 @@ async def test_member_follows_a_rotation_and_accepts_no_forged_list(
     for key_list in (before, read_accepted_keys(group)):  # A member's key, but the old CA key.
         assert not await push(third, first.key, key_list)
 
-    await group.running.pop(1).stop()
+    await exit_service(group.running.pop(1))
     await second.call(second, "put", key="quorum", value="with the third")
 
 
@@ -216,7 +217,7 @@ async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
     second = await group.grow()
     await wait_for(lambda: read_accepted_keys(group, second.node).find_node(second.node))
     forged = replace(read_accepted_keys(group), serial=1_000).sign(group.authority[1])
-    await group.running.pop(group.first.node).stop()
+    await exit_service(group.running.pop(group.first.node))
     await wait_for(lambda: not group.describe(second.node)["leader"])
     thief = ec.generate_private_key(ec.SECP256R1())
     request = encode_request({"op": "keys", "list": forged.encoded.decode()}, thief, None)

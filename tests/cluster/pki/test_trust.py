@@ -115,14 +115,13 @@ async def test_revoked_client_is_disconnected_and_cannot_reconnect(
     node = ca.issue_node(tmp_path, 1)
     check = trust.TrustStore(node)
     replica = MemoryCluster().replicas[0]
-    api = ClientApi(replica, replica.machine)
-    host, port = await api.start("127.0.0.1", 0, tls=make_server_context(node), trust=check)
+    api = ClientApi(replica, replica.machine, tls=make_server_context(node), trust=check)
 
     def connect(name: str) -> Client:
         context = make_client_context(ca.issue_client(tmp_path, name))
-        return Client([f"{host}:{port}"], tls=context, timeout_ms=2_000)
+        return Client([f"127.0.0.1:{api.address[1]}"], tls=context, timeout_ms=2_000)
 
-    async with connect("bob") as bob, connect("eve") as eve:
+    async with api, connect("bob") as bob, connect("eve") as eve:
         await bob.put("k", b"v")
         await eve.put("k", b"w")
         revoke(tmp_path, Identity(IdentityKind.CLIENT, "eve"))
@@ -135,4 +134,3 @@ async def test_revoked_client_is_disconnected_and_cannot_reconnect(
         assert (await bob.get("k"))["value"] == b"w"
     reasons = [getattr(record, "reason", "") for record in caplog.records]
     assert "the certificate of `OU=neurocache role admin,CN=client-eve` is revoked" in reasons
-    await api.close()

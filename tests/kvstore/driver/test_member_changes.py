@@ -34,6 +34,7 @@ from neuro.raft.messages import (
 from tests.kvstore.log.fault_disk import FaultDisk
 from tests.kvstore.server.api_harness import make_client, serve
 from tests.support.in_memory_cluster import InMemoryCluster, Member
+from tests.support.lifecycle import exit_service
 from tests.support.waiting import wait_for
 
 MakeGroup = Callable[[int], InMemoryCluster]
@@ -147,7 +148,7 @@ async def test_a_leader_that_is_removed_says_that_it_was(make_group: MakeGroup) 
     try:
         await (await group.leader()).propose(b"without it")
     finally:
-        await leader.close()
+        await exit_service(leader)
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from neuro.kvstore.state_machine import CommandResult, KvStateMachine, Op, make_
 from neuro.raft import Change, ChangeKind, InvalidTransfer, Role
 from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.kvstore.server.api_harness import make_client
-from tests.support.in_memory_cluster import start_driver
+from tests.support.in_memory_cluster import run_driver
 from tests.support.steady_loop import LoopClock
 
 Pair = tuple[Replica[CommandResult], KvStateMachine]
@@ -32,9 +32,8 @@ async def pair(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
         replica = MemoryCluster().replicas[0]
         yield replica, replica.machine
         return
-    driver, machine = await start_driver(tmp_path)
-    yield driver, machine
-    await driver.close()
+    async with run_driver(tmp_path) as (driver, machine):
+        yield driver, machine
 
 
 class RecordingListener:
@@ -124,13 +123,12 @@ async def test_a_snapshot_can_be_taken_and_read_while_commands_go_on(pair: Pair)
 
 
 async def test_a_log_without_a_tail_says_nothing_of_what_was_forgotten(tmp_path: Path) -> None:
-    driver, _ = await start_driver(tmp_path)
-    applied = await driver.propose(make_payload(Op.PUT, "k", b"v", 0))
-    await driver.take_snapshot()
-    assert driver.node.first_index <= applied.index
-    info = await driver.take_snapshot(keeps_tail=False)
-    assert driver.node.first_index == info.index + 1
-    await driver.close()
+    async with run_driver(tmp_path) as (driver, _):
+        applied = await driver.propose(make_payload(Op.PUT, "k", b"v", 0))
+        await driver.take_snapshot()
+        assert driver.node.first_index <= applied.index
+        info = await driver.take_snapshot(keeps_tail=False)
+        assert driver.node.first_index == info.index + 1
 
 
 @pytest.mark.slow
@@ -138,9 +136,7 @@ async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
     replica, machine = pair
     server = ClientApi(replica, machine)
     clock = TickProposer(replica, machine, LoopClock())
-    clock.start()
-    _, port = await server.start("127.0.0.1", 0)
-    async with make_client([f"127.0.0.1:{port}"]) as client:
+    async with server, clock, make_client([f"127.0.0.1:{server.address[1]}"]) as client:
         await asyncio.gather(*(client.put(f"k{n}", b"v") for n in range(50)))
         lease = (await client.write("lease_grant", ttl_ms=3_000))["lease"]
         await client.put("k0", b"w", lease=lease)
@@ -157,22 +153,18 @@ async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
         assert seen == ["put", "put", "delete"]
         with pytest.raises(KeyNotFound):
             await client.get("k0")
-    await clock.close()
-    await server.close()
 
 
 async def test_what_was_acknowledged_is_there_after_a_restart(tmp_path: Path) -> None:
-    driver, machine = await start_driver(tmp_path)
-    session = (await driver.propose(make_payload(Op.SESSION_OPEN))).result.details["session"]
-    payload = make_payload(Op.PUT, "k", b"v", 0, session=session, sequence=1)
-    first = await driver.propose(payload)
-    await driver.take_snapshot()
-    await driver.propose(make_payload(Op.PUT, "after", b"v", 0))
-    before, revision = machine.state_hash, machine.revision
-    await driver.close()
-    driver, machine = await start_driver(tmp_path)
-    await driver.read_barrier()
-    assert (machine.state_hash, machine.revision) == (before, revision)
-    assert (await driver.propose(payload)).result == first.result
-    assert machine.revision == revision
-    await driver.close()
+    async with run_driver(tmp_path) as (driver, machine):
+        session = (await driver.propose(make_payload(Op.SESSION_OPEN))).result.details["session"]
+        payload = make_payload(Op.PUT, "k", b"v", 0, session=session, sequence=1)
+        first = await driver.propose(payload)
+        await driver.take_snapshot()
+        await driver.propose(make_payload(Op.PUT, "after", b"v", 0))
+        before, revision = machine.state_hash, machine.revision
+    async with run_driver(tmp_path) as (driver, machine):
+        await driver.read_barrier()
+        assert (machine.state_hash, machine.revision) == (before, revision)
+        assert (await driver.propose(payload)).result == first.result
+        assert machine.revision == revision

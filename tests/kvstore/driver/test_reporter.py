@@ -16,6 +16,7 @@ from neuro.raft import Change, ChangeKind, NodeId
 from tests.kvstore.log.fault_disk import FaultDisk
 from tests.kvstore.server.api_harness import InMemoryServers, make_client, serve
 from tests.support.in_memory_cluster import InMemoryCluster
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.steady_loop import LoopClock
 from tests.support.waiting import wait_for
 
@@ -104,10 +105,10 @@ class SteadyClock(LoopClock):
     wall_s = wall_ms
 
 
-def make_clocks(cluster: InMemoryServers) -> list[TickProposer]:
+async def start_clocks(cluster: InMemoryServers) -> list[TickProposer]:
     clocks = [TickProposer(item, item.machine, SteadyClock()) for item in cluster.group.replicas]
     for clock in clocks:
-        clock.start()
+        await enter_service(clock)
     return clocks
 
 
@@ -118,19 +119,19 @@ async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
         requested_s = loop.time()
         lease = (await client.call("lease_grant", ttl_ms=1_000))["lease"]
         await client.call("put", key="k", value=b"", lease=lease)
-        clocks = make_clocks(cluster)  # Until now, the lease could not expire.
+        clocks = await start_clocks(cluster)  # Until now, the lease could not expire.
         async with asyncio.timeout(30):
             async for change in client.watch("k", from_revision=2):
                 assert change["kind"] == "delete"
                 break
         assert loop.time() - requested_s >= 1.0
         await wait_for(lambda: not any(item.machine.lease_count for item in cluster.group.replicas))
-        await asyncio.gather(*(clock.close() for clock in clocks))
+        await asyncio.gather(*(exit_service(clock) for clock in clocks))
 
 
 async def test_lease_time_stops_without_a_leader() -> None:
     async with serve() as cluster, make_client(cluster.endpoints) as client:
-        (clock,) = make_clocks(cluster)
+        (clock,) = await start_clocks(cluster)
         replica = cluster.group.replicas[0]
         await client.call("lease_grant", ttl_ms=1_000)
         async with asyncio.timeout(30):
@@ -143,4 +144,4 @@ async def test_lease_time_stops_without_a_leader() -> None:
                 await asyncio.sleep(0.01)
         assert replica.machine.time_ms == before_ms
         assert replica.machine.lease_count == 1
-        await clock.close()
+        await exit_service(clock)

@@ -10,6 +10,7 @@ from functools import partial
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.server.server import ClientApi
 from tests.kvstore.driver.memory_replica import MemoryCluster
+from tests.support.lifecycle import enter_service, exit_service
 
 make_client = partial(Client, timeout_ms=120_000)
 """Creates a client that does not time out on a slow host. A test of a timeout passes its own."""
@@ -24,8 +25,7 @@ class InMemoryServers:
         self.endpoints: list[str] = []
 
     async def start(self, number: int) -> None:
-        port = int(self.endpoints[number].rpartition(":")[2]) if self.endpoints[number] else 0
-        _, port = await self.servers[number].start("127.0.0.1", port)
+        _, port = (await enter_service(self.servers[number])).address
         self.endpoints[number] = f"127.0.0.1:{port}"
         self.group.addresses[number + 1] = self.endpoints[number]
 
@@ -40,4 +40,4 @@ async def serve(count: int = 1) -> AsyncIterator[InMemoryServers]:
     try:
         yield cluster
     finally:
-        await asyncio.gather(*(server.close() for server in cluster.servers))
+        await asyncio.gather(*(exit_service(server) for server in cluster.servers))

@@ -36,6 +36,7 @@ from neuro.raft import Busy
 from neuro.raft import NotLeader as RaftNotLeader
 from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.kvstore.server.api_harness import make_client, serve
+from tests.support.lifecycle import exit_service
 
 WAIT_S = 30.0
 SHORT_MS = 900
@@ -275,14 +276,14 @@ async def test_a_session_forgotten_between_two_tries_is_an_unknown_outcome() -> 
 async def test_a_client_goes_to_another_member_when_one_is_gone() -> None:
     async with serve(2) as cluster, make_client(cluster.endpoints) as client:
         await client.put("k", b"1")
-        await cluster.servers[0].close()
+        await exit_service(cluster.servers[0])
         assert (await client.get("k"))["value"] == b"1"
         await client.put("k", b"2")
 
 
 async def test_no_listener_raises_unreachable() -> None:
     async with serve() as cluster:
-        await cluster.servers[0].close()
+        await exit_service(cluster.servers[0])
         async with Client(cluster.endpoints, timeout_ms=SHORT_MS) as client:
             with pytest.raises(ClusterUnreachable):
                 await client.get("k")
@@ -310,7 +311,7 @@ async def test_leader_only_operations_are_sent_to_the_leader() -> None:
 async def test_a_leader_that_is_not_there_is_not_followed_forever() -> None:
     async with serve(2) as cluster:
         cluster.group.leader = 2
-        await cluster.servers[1].close()
+        await exit_service(cluster.servers[1])
         async with Client(cluster.endpoints[:1], timeout_ms=300) as client:
             with pytest.raises((NotLeader, RequestTimeout, ClusterUnreachable)):
                 await client.call("transfer", target=1)
@@ -397,7 +398,7 @@ async def test_a_watch_goes_on_where_it_was_on_another_member() -> None:
         for number in range(300):
             await client.put(f"k{number}", b"")
         first = [await anext(changes) for _ in range(100)]
-        await cluster.servers[0].close()
+        await exit_service(cluster.servers[0])
         for number in range(300):
             await client.put(f"k{number}", b"")
         rest = [await anext(changes) for _ in range(500)]
@@ -490,17 +491,18 @@ async def test_clients_and_members_show_each_other_certificates(tmp_path: Path) 
     context = make_client_context(issue_client(tmp_path, "bob"))
     group = MemoryCluster()
     for tls, is_welcome in ((member, True), (impostor, False)):
-        server = ClientApi(group.replicas[0], group.replicas[0].machine)
-        _, port = await server.start("127.0.0.1", 0, tls=tls)
-        async with make_client(
-            [f"127.0.0.1:{port}"], tls=context, fails_fast=not is_welcome
-        ) as client:
+        server = ClientApi(group.replicas[0], group.replicas[0].machine, tls=tls)
+        async with (
+            server,
+            make_client(
+                [f"127.0.0.1:{server.address[1]}"], tls=context, fails_fast=not is_welcome
+            ) as client,
+        ):
             if is_welcome:
                 await client.put("k", b"v")
             else:
                 with pytest.raises(ClusterUnreachable, match="certificate purpose"):
                     await client.get("k")
-        await server.close()
 
 
 async def test_transaction_succeeds_despite_a_large_json_encoding() -> None:

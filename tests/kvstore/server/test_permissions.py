@@ -65,16 +65,14 @@ def test_a_role_is_read_back_and_members_and_old_certificates_may_do_everything(
 async def test_a_reader_reads_and_is_rejected_the_rest(tmp_path: Path) -> None:
     ca.init_ca(tmp_path)
     replica = MemoryCluster().replicas[0]
-    api = ClientApi(replica, replica.machine)
     server = make_server_context(ca.issue_node(tmp_path, 1))
-    host, port = await api.start("127.0.0.1", 0, tls=server)
-    endpoint = f"{host}:{port}"
+    api = ClientApi(replica, replica.machine, tls=server)
 
     def connect(role: ClientRole) -> Client:
         files = ca.issue_client(tmp_path, str(role), role=role)
-        return make_client([endpoint], tls=make_client_context(files))
+        return make_client([f"127.0.0.1:{api.address[1]}"], tls=make_client_context(files))
 
-    async with connect(ClientRole.WRITER) as writer, connect(ClientRole.READER) as reader:
+    async with api, connect(ClientRole.WRITER) as writer, connect(ClientRole.READER) as reader:
         await writer.put("k", b"v")
         assert (await reader.get("k"))["value"] == b"v"
         for client, op, fields in (
@@ -88,7 +86,6 @@ async def test_a_reader_reads_and_is_rejected_the_rest(tmp_path: Path) -> None:
             assert caught.value.remote_code == "forbidden"
             assert caught.value.is_certain
         assert (await reader.get("k"))["value"] == b"v"
-    await api.close()
     # A renewed certificate is used by new connections of the same context.
     renewed = ca.issue_node(tmp_path, 2)
     reload(server, renewed)

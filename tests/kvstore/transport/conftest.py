@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -77,6 +78,7 @@ class Net:
         self.is_plain = kind == "plain"
         self._authority = authority
         self._ends: list[Callable[[], Any]] = []
+        self._stacks: dict[MemberTransport, AsyncExitStack] = {}
 
     async def member(
         self, node: int, *, files: TlsFiles | None = None, **options: Any
@@ -84,8 +86,14 @@ class Net:
         """A transport that listens, and its driver."""
         transport = self.make(node, files=files, **options)
         driver = RecordingDriver()
-        await transport.start(driver)
+        stack = self._stacks[transport] = AsyncExitStack()
+        await stack.enter_async_context(transport.serve(driver))
+        self._ends.append(stack.aclose)
         return transport, driver
+
+    async def stop(self, transport: MemberTransport) -> None:
+        """Stop a member before the end of the test."""
+        await self._stacks[transport].aclose()
 
     def make(
         self,
@@ -104,9 +112,7 @@ class Net:
         member = Member(cluster_id, node, incarnation)
         bind = Address(host, port)
         settings = TransportSettings(member, bind, tls=tls, protocol=carrier, limits=limits)
-        transport = make_transport(settings)
-        self._ends.append(transport.close)
-        return transport
+        return make_transport(settings)
 
     async def pair(
         self, limits: TransportLimits = LIMITS

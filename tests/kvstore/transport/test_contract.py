@@ -95,7 +95,7 @@ async def test_many_small_entries_are_split_over_frames(net: Net) -> None:
 
 async def test_messages_for_a_dead_peer_are_dropped_and_reported(net: Net) -> None:
     one, driver, two, _ = await net.pair()
-    await two.close()
+    await net.stop(two)
     one.send([heartbeat(1, 2, 1)])
     await wait_for(lambda: driver.unreachable)
     assert set(driver.unreachable) == {2}
@@ -116,7 +116,7 @@ async def test_a_peer_that_comes_back_is_found(net: Net) -> None:
     one.send([heartbeat(1, 2, 1)])
     await wait_for(lambda: driver_two.messages)
     port = two.address.port
-    await two.close()
+    await net.stop(two)
     await keep_sending(one, heartbeat(1, 2, 2), lambda: driver_one.unreachable)
     again, driver = await net.member(2, port=port, incarnation=2)
     assert again.address.port == port
@@ -273,7 +273,7 @@ async def test_an_earlier_incarnation_is_heard_once_the_later_one_is_long_gone(n
         one, _ = await net.member(1, incarnation=incarnation)
         one.set_peers({2: str(two.address)})
         await keep_sending(one, heartbeat(1, 2, 1), lambda: driver_two.messages)
-        await one.close()
+        await net.stop(one)
 
 
 async def test_a_member_is_accepted_again_after_a_process_with_its_id_has_left(net: Net) -> None:
@@ -284,7 +284,7 @@ async def test_a_member_is_accepted_again_after_a_process_with_its_id_has_left(n
         sender.set_peers({2: str(two.address)})
     await keep_sending(stranger, heartbeat(1, 2, 1), lambda: driver_two.messages)
     await keep_sending(member, heartbeat(1, 2, 2), lambda: driver.unreachable)
-    await stranger.close()
+    await net.stop(stranger)
     message = heartbeat(1, 2, 3)
     await keep_sending(member, message, lambda: message in driver_two.messages)
     assert driver_two.restarted == [1]
@@ -325,15 +325,15 @@ async def test_snapshot_message_without_data_is_not_accepted(net: Net) -> None:
     assert driver_two.offers == []
 
 
-async def test_closing_twice_is_harmless_and_leaves_nothing(net: Net) -> None:
+async def test_exit_after_isolation_is_harmless_and_leaves_nothing(net: Net) -> None:
     one, driver, two, _ = await net.pair()
     one.send([heartbeat(1, 2, 1)])
-    await one.close()
-    await one.close()
+    await one.isolate()
+    await net.stop(one)
     one.send([heartbeat(1, 2, 2)])
     await asyncio.sleep(0)
     assert one.peers() == ()
-    await two.close()
+    await net.stop(two)
     assert driver.messages == []
 
 
@@ -426,7 +426,7 @@ async def test_a_file_that_ends_early_is_reported_failed(net: Net) -> None:
 
 async def test_a_snapshot_for_a_dead_peer_is_reported_failed(net: Net) -> None:
     one, driver_one, two, _ = await net.pair()
-    await two.close()
+    await net.stop(two)
     one.send_snapshot(MemorySource(1, 2, bytes(1_000)))
     one.send_snapshot(MemorySource(1, 9, bytes(1_000)))
     await wait_for(lambda: len(driver_one.reports) == 2)

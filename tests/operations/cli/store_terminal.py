@@ -13,6 +13,7 @@ import pytest
 
 from neuro.cli.main import main
 from tests.kvstore.server.api_harness import InMemoryServers
+from tests.support.lifecycle import exit_service
 from tests.support.waiting import DEADLINE_S
 
 BACKUP = b"\xff" * 100_000
@@ -53,7 +54,7 @@ class RunningCluster:
 
     def close(self) -> None:
         for server in self.cluster.servers:
-            self.do(server.close())
+            self.do(exit_service(server))
         self.loop.call_soon_threadsafe(self.loop.stop)
         self._thread.join()
         self.loop.close()

@@ -21,6 +21,7 @@ from neuro.kvstore.server.server import ClientApi
 from neuro.kvstore.state_machine import Op, make_payload
 from neuro.util.units import parse_address
 from tests.operations.cli.store_terminal import RunningCluster, Terminal
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.waiting import DEADLINE_S
 
 
@@ -90,13 +91,9 @@ def test_wrong_certificate_missing_certificate_and_wrong_port_differ(
     for name in ("ours", "theirs"):
         init_ca(tmp_path / name)
     cluster = running.cluster.group
-    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine)
     tls = make_server_context(issue_node(tmp_path / "ours", 1))
-
-    async def start() -> int:
-        return (await server.start("127.0.0.1", 0, tls=tls))[1]
-
-    endpoint = f"127.0.0.1:{running.do(start())}"
+    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine, tls=tls)
+    endpoint = f"127.0.0.1:{running.do(enter_service(server)).address[1]}"
     ours = issue_client(tmp_path / "ours", "bob")
     theirs = issue_client(tmp_path / "theirs", "eve")
     mixed = f"{ours.ca},{theirs.certificate},{theirs.key}"
@@ -111,7 +108,7 @@ def test_wrong_certificate_missing_certificate_and_wrong_port_differ(
             assert ctl.run(*args) == exit_codes.UNREACHABLE
             assert text in ctl.error
             assert hint in ctl.error
-    running.do(server.close())
+    running.do(exit_service(server))
 
 
 def test_a_watch_outlives_the_restart_of_its_only_member(
@@ -123,7 +120,7 @@ def test_a_watch_outlives_the_restart_of_its_only_member(
     async def restart() -> None:
         while cluster.servers[0].streams._changed is None:
             await asyncio.sleep(0.01)
-        await cluster.servers[0].close()
+        await exit_service(cluster.servers[0])
         await asyncio.sleep(0.5)
         await cluster.start(0)
         cluster.group.commit(make_payload(Op.PUT, "k", b"2", 0))

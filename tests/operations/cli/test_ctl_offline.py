@@ -11,7 +11,7 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.kvstore.state_machine import Op, make_payload
-from tests.support.in_memory_cluster import start_driver
+from tests.support.in_memory_cluster import run_driver
 
 
 @pytest.fixture
@@ -19,22 +19,20 @@ def directory(tmp_path: Path) -> Path:
     """Create a member's data directory with two keys, and a saved snapshot next to it."""
 
     async def write() -> None:
-        driver, _ = await start_driver(tmp_path / "member")
-        await driver.propose(make_payload(Op.PUT, "a", b"1", 0))
-        await driver.take_snapshot()
-        (tmp_path / "backup").write_bytes(b"".join(driver.open_snapshot()))
-        await driver.propose(make_payload(Op.PUT, "b", b"2", 0))
-        await driver.close()
+        async with run_driver(tmp_path / "member") as (driver, _):
+            await driver.propose(make_payload(Op.PUT, "a", b"1", 0))
+            await driver.take_snapshot()
+            (tmp_path / "backup").write_bytes(b"".join(driver.open_snapshot()))
+            await driver.propose(make_payload(Op.PUT, "b", b"2", 0))
 
     asyncio.run(write())
     return tmp_path / "member"
 
 
 async def read_keys(directory: Path) -> list[str]:
-    driver, machine = await start_driver(directory)
-    await driver.read_barrier()
-    page = machine.scan("")
-    await driver.close()
+    async with run_driver(directory) as (driver, machine):
+        await driver.read_barrier()
+        page = machine.scan("")
     assert page is not None
     return [key for key, _ in page.items]
 

@@ -23,6 +23,7 @@ from neuro.raft.configuration import leave_joint
 from neuro.util.units import parse_address
 from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.operations.cli.store_terminal import BACKUP, RunningCluster, Terminal
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.waiting import DEADLINE_S
 
 
@@ -94,7 +95,7 @@ def test_no_leader_in_time_is_a_timeout(ctl: Terminal, running: RunningCluster) 
 
 
 def test_dead_member_is_skipped(ctl: Terminal, running: RunningCluster) -> None:
-    running.do(running.cluster.servers[0].close())
+    running.do(exit_service(running.cluster.servers[0]))
     assert ctl.run("put", "k", "v") == exit_codes.OK
     assert ctl.run("get", "k") == exit_codes.OK
     assert ctl.raw == b"v"
@@ -139,7 +140,7 @@ def test_watch_prints_each_change_and_continues_at_another_member(
     async def move() -> None:
         while not server.connection_count:
             await asyncio.sleep(0.01)
-        await server.close()
+        await exit_service(server)
         cluster.commit(make_payload(Op.PUT, "k9", b"v", 0))
 
     moving = asyncio.run_coroutine_threadsafe(move(), running.loop)
@@ -193,7 +194,7 @@ def test_status_and_health_report_each_endpoint(ctl: Terminal, running: RunningC
     assert [row["role"] for row in ctl.document] == ["leader", "follower", "follower"]
     assert len({row["state_hash"] for row in ctl.document}) == 1
     assert ctl.run("health", "--endpoints", running.endpoints) == exit_codes.OK
-    running.do(running.cluster.servers[2].close())
+    running.do(exit_service(running.cluster.servers[2]))
     args = ["--endpoints", running.endpoints, "--timeout", "2s"]
     assert ctl.run("status", *args) == exit_codes.UNREACHABLE
     assert ctl.out.splitlines()[2].split()[1] == "cluster_unreachable"
@@ -216,7 +217,7 @@ def test_member_list_has_the_state_and_alarms_of_each_member(
     group.configuration = replace(group.configuration, addresses=addresses)
     for replica in group.replicas:
         replica.present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
-    running.do(running.cluster.servers[2].close())
+    running.do(exit_service(running.cluster.servers[2]))
     assert ctl.run("members", "list", "--json", "--timeout", "2s") == exit_codes.OK
     assert [(row["role"], row["state"], row.get("alarms")) for row in ctl.document] == [
         ("voter", "leader", ""),
@@ -257,17 +258,13 @@ def test_certificates_made_by_ctl_work_for_mutual_tls(
     client = ctl.document
     cluster = MemoryCluster()
     tls = make_server_context(issue_node(tmp_path, 2))
-    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine)
-
-    async def start() -> int:
-        return (await server.start("127.0.0.1", 0, tls=tls))[1]
-
-    endpoint = f"127.0.0.1:{running.do(start())}"
+    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine, tls=tls)
+    endpoint = f"127.0.0.1:{running.do(enter_service(server)).address[1]}"
     files = ",".join(client[name] for name in ("ca", "certificate", "key"))
     args = ["--endpoints", endpoint]
     assert ctl.run("put", "k", "v", *args, "--tls", files) == exit_codes.OK
     assert ctl.run("get", "k", *args, "--timeout", "1s") != exit_codes.OK
-    running.do(server.close())
+    running.do(exit_service(server))
     for whose in (["--node", "1"], ["--client", "bob"], ["--certificate", client["certificate"]]):
         assert ctl.run("ca", "revoke", directory, *whose, "-o", "json") == exit_codes.OK
     assert ctl.run("ca", "revoke", directory, "--node", "9") == exit_codes.FAILED

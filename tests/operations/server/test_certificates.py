@@ -36,27 +36,26 @@ async def test_files_that_change_are_read_again_and_bad_ones_leave_things_as_the
         read.append(text)
 
     watch = CertificateWatch([file], [reload], poll_s=0.005, optional=[extra])
-    watch.start()
+    async with watch:
 
-    async def until(count: int) -> None:
+        async def until(count: int) -> None:
+            async with asyncio.timeout(30):
+                while len(read) < count:
+                    await asyncio.sleep(0.005)
+
+        file.write_text("broken")
         async with asyncio.timeout(30):
-            while len(read) < count:
+            while "no certificate" not in str([record.__dict__ for record in caplog.records]):
                 await asyncio.sleep(0.005)
-
-    file.write_text("broken")
-    async with asyncio.timeout(30):
-        while "no certificate" not in str([record.__dict__ for record in caplog.records]):
-            await asyncio.sleep(0.005)
-    file.unlink()
-    await asyncio.sleep(0.02)
-    file.write_text("renewed")
-    await until(1)
-    # A file that need not be there counts as soon as it is.
-    extra.write_text("more")
-    await until(2)
-    extra.unlink()
-    await until(3)
-    await watch.close()
+        file.unlink()
+        await asyncio.sleep(0.02)
+        file.write_text("renewed")
+        await until(1)
+        # A file that need not be there counts as soon as it is.
+        extra.write_text("more")
+        await until(2)
+        extra.unlink()
+        await until(3)
     assert read == ["renewed"] * 3
 
 
@@ -66,20 +65,19 @@ async def test_expiry_warning_includes_the_command_to_fix_it(
     file, key = write(tmp_path / "node-1.pem", issue("node-1", days=0.1).pem), tmp_path / "key"
     write(key, b"no certificate")
     watch = CertificateWatch([file, key], [lambda: None], poll_s=0.005, fix="renew it")
-    watch.start()
-    (row,) = watch.describe()
-    assert (row["file"], row["expiring_soon"], row["fix"]) == (str(file), True, "renew it")
+    async with watch:
+        (row,) = watch.describe()
+        assert (row["file"], row["expiring_soon"], row["fix"]) == (str(file), True, "renew it")
 
-    def find_warnings() -> list[str]:
-        return [vars(each)["fix"] for each in caplog.records if "expire" in each.message]
+        def find_warnings() -> list[str]:
+            return [vars(each)["fix"] for each in caplog.records if "expire" in each.message]
 
-    async with asyncio.timeout(30):
-        while not find_warnings():
-            await asyncio.sleep(0.005)
-        write(file, issue("node-1", days=300).pem)
-        while watch.describe()[0]["expiring_soon"]:
-            await asyncio.sleep(0.005)
-    await watch.close()
+        async with asyncio.timeout(30):
+            while not find_warnings():
+                await asyncio.sleep(0.005)
+            write(file, issue("node-1", days=300).pem)
+            while watch.describe()[0]["expiring_soon"]:
+                await asyncio.sleep(0.005)
     assert find_warnings() == ["renew it"]
 
 

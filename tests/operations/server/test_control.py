@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
+import socket
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -32,8 +34,8 @@ async def start_member(directory: Path, **flags: str) -> None:
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0"}
     given |= make_flags(**flags)
     plane = RaftControlPlane(load_config(given, {}, directory=directory).config)
-    await plane.start()
-    await plane.stop()
+    async with plane:
+        pass
 
 
 async def refuse_start(directory: Path, **flags: str) -> StartError:
@@ -84,11 +86,8 @@ async def list_members_after_start(directory: Path, **flags: str) -> list[int]:
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0", "--id": "1"}
     given |= make_flags(**flags)
     plane = RaftControlPlane(load_config(given | {"--data": str(directory)}, {}).config)
-    await plane.start()
-    try:
+    async with plane:
         return list(plane.list_members())
-    finally:
-        await plane.stop()
 
 
 @pytest.mark.parametrize(
@@ -119,3 +118,17 @@ async def test_a_corrupt_membership_record_matters_only_without_a_log(tmp_path: 
     (tmp_path / "members.json").write_text("[")
     shutil.rmtree(tmp_path / "raft")
     assert "members.json" in (await refuse_start(tmp_path, id="1")).message
+
+
+@pytest.mark.parametrize("flag", ["raft_bind", "client_bind"])
+async def test_a_member_leaves_no_task_or_lock_after_it_fails_or_exits(
+    tmp_path: Path, flag: str
+) -> None:
+    before = asyncio.all_tasks()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        error = await refuse_start(tmp_path, **{flag: address})
+    assert "is in use" in error.message
+    assert asyncio.all_tasks() == before
+    await start_member(tmp_path, data=str(tmp_path))
+    assert asyncio.all_tasks() == before

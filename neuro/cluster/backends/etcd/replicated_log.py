@@ -35,10 +35,10 @@ from neuro.kvstore.replica.feature_versions import (
     get_required_version,
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import AsyncIterator, Callable, Collection, Sequence
 
     from neuro.cluster.backends.etcd.client import EtcdClient
     from neuro.kvstore.state_machine import CommandResult
@@ -51,7 +51,7 @@ KEY_COST_BYTES: Final = 256
 _MS_PER_S: Final = 1_000
 
 
-class EtcdLog:
+class EtcdLog(Service):
     """One node's replica of the command log stored in etcd; implements `ReplicatedLog`."""
 
     def __init__(self, client: EtcdClient, cluster: str, node: int, *, silence_s: float) -> None:
@@ -90,17 +90,11 @@ class EtcdLog:
         self._is_current = asyncio.Event()
         self._head_moved = asyncio.Event()
         self._watch_timeout: asyncio.Timeout | None = None
-        self._watch_task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start watching etcd in the background, retrying until it is reachable."""
-        self._watch_task = keep_running(self._follow, "etcd watch")
-
-    async def stop(self) -> None:
-        """Stop watching. A lease not released by a LEAVE command is left to expire."""
-        if self._watch_task is not None:
-            self._watch_task.cancel()
-            await asyncio.wait([self._watch_task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Watch etcd, retrying until it is reachable. A lease without a LEAVE is left to expire."""
+        async with run_tasks(self._follow):
+            yield
         self._client.close()
 
     @property

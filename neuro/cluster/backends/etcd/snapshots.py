@@ -24,10 +24,10 @@ from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load
 from neuro.cluster.metadata.system_table import SystemValues
 from neuro.cluster.metadata.tables import PatternTable
 from neuro.errors import NeuroCacheError
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
 
     from neuro.cluster.backends.etcd.client import EtcdClient
     from neuro.cluster.backends.etcd.key_layout import Head, KeyLayout
@@ -208,7 +208,7 @@ def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
 # -- Periodic snapshots and compaction, run by the live node with the lowest ID.
 
 
-class EtcdMaintenance:
+class EtcdMaintenance(Service):
     """Background task that bounds the cluster's data in etcd by snapshots and compaction."""
 
     def __init__(
@@ -227,18 +227,12 @@ class EtcdMaintenance:
         self._log_bytes_min = log_bytes_min
         self._round_s = round_s
         self._mark = (time.monotonic(), 0)
-        self._task: asyncio.Task[None] | None = None
         self.stored_count = 0
 
-    def start(self) -> None:
-        """Start the periodic maintenance task."""
-        self._task = keep_running(self._run, "etcd maintenance")
-
-    async def stop(self) -> None:
-        """Stop the task. A partly written snapshot is never referenced."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        # The task can be canceled at any time, because a partial snapshot is never referenced.
+        async with run_tasks(self._run):
+            yield
 
     async def _run(self) -> None:
         while True:
