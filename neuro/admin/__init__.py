@@ -1,10 +1,8 @@
 """The admin port: dashboard, health checks, Prometheus metrics and the JSON admin API.
 
-`server` runs uvicorn on the node's event loop, and `app` builds the FastAPI application. Each
-`*_routes` module declares endpoints and their request models, and calls the node's services
-(`neuro.server.reports.services`). `routing` authorizes and validates every request. The response
-types are in `neuro.telemetry.schemas` and each feature's `status`. `static_files` serves the
-dashboard.
+`server` runs uvicorn on the node's event loop, and `app` builds the FastAPI application. It has
+the routes of all features, and those of the `*_routes` modules, which concern the node as a whole.
+`neuro.api` authorizes and validates every request, and `static_files` serves the dashboard.
 
 The port handles no client traffic, so a web framework is fast enough
 (docs/development/decisions/0001-dependencies.md).

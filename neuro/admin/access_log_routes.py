@@ -1,13 +1,14 @@
 """Admin endpoint that streams the access log as server-sent events, one JSON object each."""
 
-from collections.abc import AsyncGenerator, Mapping
+from functools import partial
 from typing import Annotated
 
 from fastapi import Query
 
-from neuro.admin.routing import Access, ApiError, EventStream, Router, Services
+from neuro.admin.dependencies import Services
+from neuro.api.routing import Access, ApiError, EventStream, Router
 from neuro.config.sections.node import NODE_ID_MAX
-from neuro.server.reports.services import NodeServices
+from neuro.peers.node_requests import ACCESS_LOG_PATH
 from neuro.telemetry.access_log_tail import (
     PATTERN_LENGTH_MAX,
     TapInvalid,
@@ -61,25 +62,16 @@ async def stream_log(
         "client": client,
     }
     filters, own = {name: text for name, text in given.items() if text}, services.identity.id
+    follow = partial(services.members.follow, path=ACCESS_LOG_PATH, parameters=filters)
     try:
         parse_filter(filters, services.edge.sites.is_host_of)  # Fail before contacting a member.
         if cluster:
             members = services.monitors.members.list_members()
             nodes = {own, *(row["node"] for row in members)}
-            events = merge_streams({each: _follow(services, filters, each) for each in nodes}, own)
+            events = merge_streams({each: follow(each) for each in nodes}, own)
         else:
-            events = _follow(services, filters, node or own)
+            events = follow(node or own)
         await anext(events)  # The first item is empty, so that an error can still set the status.
     except TapInvalid as error:
         raise ApiError(400, error.message, error.code) from error
     return EventStream(events)
-
-
-def _follow(
-    services: NodeServices, filters: Mapping[str, str], node: int
-) -> AsyncGenerator[str, None]:
-    if node == services.identity.id:
-        return services.access_log.follow(filters)
-    from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
-
-    return follow_peer_log(services.edge.peers, node, filters)

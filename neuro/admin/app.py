@@ -5,48 +5,32 @@ a malicious page cannot make a browser reload a node (CSRF). The socket is manag
 """
 
 import asyncio
+from importlib import import_module
 
 from fastapi import FastAPI, Request
 
 from neuro.admin import (
     access_log_routes,
-    advice_routes,
     cache_inspection_routes,
-    config_revision_routes,
     dashboard_event_stream,
-    explain_routes,
     membership_routes,
     node_status_routes,
-    prediction_model_routes,
-    prediction_routes,
-    purge_routes,
     request_history_routes,
     session_routes,
-    site_form_routes,
-    tuning_routes,
-    warming_routes,
 )
 from neuro.admin.openapi import make_document
-from neuro.admin.routing import Access, Json, Router
-from neuro.admin.session_store import SessionStore
 from neuro.admin.static_files import make_static_routes
+from neuro.api.routing import Access, Json, Router
+from neuro.api.session_store import SessionStore
+from neuro.server.assembly import FEATURES
 from neuro.server.reports.node_status import describe_live
 
 _MODULES = (
     node_status_routes,
-    config_revision_routes,
-    site_form_routes,
     dashboard_event_stream,
     access_log_routes,
     request_history_routes,
-    advice_routes,
-    explain_routes,
     cache_inspection_routes,
-    purge_routes,
-    warming_routes,
-    prediction_routes,
-    tuning_routes,
-    prediction_model_routes,
     membership_routes,
     session_routes,
 )
@@ -70,7 +54,8 @@ def make_app() -> FastAPI:
         telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
     )
     app.router.routes += make_static_routes()
-    for each in (*(module.router for module in _MODULES), router):
+    of_features = [import_module(name) for kind in FEATURES for name in kind.routes]
+    for each in (*(module.router for module in (*_MODULES, *of_features)), router):
         app.router.routes += each.routes
     app.state.sessions = SessionStore()
     app.state.live_feed = dashboard_event_stream.LiveFeed(lambda: describe_live(app.state.services))

@@ -6,7 +6,8 @@ from typing import Annotated, Final, Literal
 
 from fastapi import Query, Request
 
-from neuro.admin.routing import NUMBER_MAX, Access, ApiError, Json, Router, Services
+from neuro.admin.dependencies import Services
+from neuro.api.routing import NUMBER_MAX, Access, ApiError, Json, Router
 from neuro.server.reports.node_status import describe_slab_pages
 from neuro.server.reports.object_search import search_objects
 from neuro.server.reports.request_summary import summarize_traffic

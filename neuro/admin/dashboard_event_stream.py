@@ -10,7 +10,8 @@ from typing import Final
 
 from fastapi import Request
 
-from neuro.admin.routing import Access, ApiError, EventStream, Json, Router, Services
+from neuro.admin.dependencies import Services
+from neuro.api.routing import Access, ApiError, EventStream, Json, Router
 from neuro.server.reports.schemas import LiveEvent
 from neuro.telemetry.schemas.stats import History
 

@@ -14,8 +14,8 @@ from starlette.datastructures import State
 from starlette.requests import Request
 
 from neuro.admin import monitoring
-from neuro.admin.authorization import PROBES, error_response, is_login_required
-from neuro.admin.responses import ApiError
+from neuro.api.authorization import PROBES, error_response, is_login_required
+from neuro.api.responses import ApiError
 from neuro.util.linux_process import trim_heap
 from neuro.util.unpacked_program import is_unpacked
 

@@ -5,7 +5,8 @@ from contextlib import contextmanager
 
 from pydantic import Field
 
-from neuro.admin.routing import Access, Actor, ApiError, Json, RequestModel, Router, Services
+from neuro.admin.dependencies import Services
+from neuro.api.routing import Access, Actor, ApiError, Json, RequestModel, Router
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import ClusterChangeRejected
 from neuro.peers.round_trips import measure_round_trips

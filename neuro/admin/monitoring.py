@@ -5,7 +5,7 @@ from typing import Final
 
 from starlette.responses import PlainTextResponse, Response
 
-from neuro.admin.responses import ApiError, Json
+from neuro.api.responses import ApiError, Json
 from neuro.server.reports.node_status import describe_status
 from neuro.server.reports.schemas import Status
 from neuro.server.reports.services import NodeServices

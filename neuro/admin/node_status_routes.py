@@ -6,9 +6,9 @@ from fastapi import Query
 from fastapi.responses import PlainTextResponse
 
 from neuro.admin import monitoring
-from neuro.admin.routing import Access, Actor, ApiError, IsOperator, Json, Router, Services
+from neuro.admin.dependencies import Services
+from neuro.api.routing import Access, Actor, ApiError, IsOperator, Json, Router
 from neuro.errors import RestartFailed
-from neuro.overload.status import Overload
 from neuro.server.reports.schemas import Status
 from neuro.telemetry.schemas.stats import Readiness, Reload, Restart
 
@@ -45,12 +45,6 @@ async def get_metrics(services: Services) -> PlainTextResponse:
 async def get_status(services: Services) -> Json[Status]:
     """Get the status of the node."""
     return monitoring.get_status(services)
-
-
-@router.route("GET", "/api/v1/overload", Access.PUBLIC)
-async def get_overload(services: Services) -> Json[Overload]:
-    """Get the overload protection state and counters of each origin."""
-    return Json(services.edge.overload.describe())
 
 
 @router.route("GET", "/api/v1/config", Access.PUBLIC)

@@ -16,8 +16,9 @@ from pydantic_core.core_schema import TypedDictSchema
 from typing_extensions import TypedDict
 
 import neuro
-from neuro.admin.authorization import ACTION_HEADER
-from neuro.admin.routing import Access, AdminRoute, Json
+from neuro.api.authorization import ACTION_HEADER
+from neuro.api.routing import Access, AdminRoute, Json
+from neuro.server.assembly import FEATURES
 
 _SECURITY: Final = {
     Access.PUBLIC: [{}],
@@ -80,6 +81,7 @@ def make_document(app: FastAPI) -> JsonSchemaValue:
             if {"type": "null"} in field.get("anyOf", ()):  # `RequestModel` rejects null.
                 field.update(field.pop("anyOf")[0])
     types = dict.fromkeys(body for route in routes for *_, body in _list_responses(route))
+    types |= dict.fromkeys(each for kind in FEATURES for each in kind.schema_fields.values())
     schemas, named = TypeAdapter.json_schemas(
         [(body, "serialization", TypeAdapter(body)) for body in types],
         ref_template="#/components/schemas/{model}",
@@ -94,8 +96,18 @@ def make_document(app: FastAPI) -> JsonSchemaValue:
                 "description": f"{known['description']}; {text}" if known else text,
                 "content": {media_type: {"schema": schemas[body, "serialization"]}},
             }
+    _add_feature_fields(named["$defs"])
     components = dict(sorted((requests | named["$defs"]).items()))
     return document | {"components": {"schemas": components, "securitySchemes": _SCHEMES}}
+
+
+def _add_feature_fields(schemas: dict[str, JsonSchemaValue]) -> None:
+    """Move the fields that features declare into the schemas that they extend."""
+    for kind in FEATURES:
+        for name, fields in kind.schema_fields.items():
+            added = schemas.pop(fields.__name__)
+            schemas[name]["properties"] |= added["properties"]
+            schemas[name]["required"] += added.get("required", [])
 
 
 def _list_responses(route: AdminRoute) -> Iterator[tuple[int, str, str, type]]:

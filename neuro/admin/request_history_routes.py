@@ -4,8 +4,9 @@ from typing import Annotated, Literal
 
 from fastapi import Query
 
-from neuro.admin.routing import Access, Json, Router, Services
-from neuro.config.sections.node import NODE_ID_MAX
+from neuro.admin.dependencies import Services
+from neuro.api.parameters import Node, Site
+from neuro.api.routing import Access, Json, Router
 from neuro.server.reports.request_summary import summarize_latency, summarize_requests
 from neuro.telemetry.request_history_store import (
     HOUR_S,
@@ -19,8 +20,6 @@ from neuro.telemetry.schemas.request_history import Latency, RequestSummary
 router = Router()
 
 Span = Annotated[Literal["5m", "hour", "day", "month", "year"], Query(description="Time range")]
-Site = Annotated[str, Query(max_length=256, description="Site name; empty for all sites")]
-Node = Annotated[int, Query(ge=0, le=NODE_ID_MAX, description="Node ID; 0 for all nodes")]
 
 
 @router.route("GET", "/api/v1/requests", Access.READ)

@@ -5,7 +5,7 @@ from email.utils import formatdate
 
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from neuro.admin.authorization import PROBES, error_response
+from neuro.api.authorization import PROBES, error_response
 from neuro.engine.http.hostname_classification import is_allowed_host
 
 _CONTENT_SECURITY_POLICY = (

@@ -29,7 +29,7 @@ from neuro.util.tasks import TimeSlice
 from neuro.util.units import Address, unmap_ipv4
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Generator
+    from collections.abc import AsyncIterator, Callable, Container, Generator
 
     from neuro.server.reports.services import NodeServices
 
@@ -224,31 +224,17 @@ class _EmbeddedServer(uvicorn.Server):
 
 
 class AdminServer:
-    """The HTTP server of the admin port. Call `bind` before `start` to fail early."""
+    """The HTTP server of the admin port. It is bound first, so that a start fails early."""
 
     def __init__(self) -> None:
         self.app = LazyApp()
-        self._socket: socket.socket | None = None
-        self._server: _EmbeddedServer | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._discovery: asyncio.Server | None = None
 
-    def list_listeners(self) -> list[int]:
-        """Return the descriptor of the listening socket, if there is one."""
-        return [] if self._socket is None else [self._socket.fileno()]
-
-    def bind(self, address: Address, inherited: socket.socket | None = None) -> Address:
-        """Bind the listening socket, and return its address with the actual port.
-
-        Args:
-            inherited: A nonblocking socket that already listens on the address.
+    def bind(self, address: Address) -> socket.socket:
+        """Return a nonblocking socket that listens on `address`. The caller closes it.
 
         Raises:
             OSError: The address is in use or does not belong to this host.
         """
-        if inherited is not None:
-            self._socket = inherited
-            return Address(address.host, inherited.getsockname()[1])
         listener = bind_listener(*address)
         try:
             listener.listen(_BACKLOG)
@@ -256,25 +242,22 @@ class AdminServer:
         except OSError:
             listener.close()
             raise
-        self._socket = listener
-        return Address(address.host, listener.getsockname()[1])
+        return listener
 
-    async def start(
+    @contextlib.asynccontextmanager
+    async def serve(
         self,
+        listener: socket.socket,
         services: NodeServices,
         tokens: Tokens,
         get_allowed_hosts: Callable[[], Container[str]],
-    ) -> None:
-        """Start serving on the bound socket, and return once the server accepts connections.
+    ) -> AsyncIterator[None]:
+        """Accept connections. The exit waits up to `STOP_TIMEOUT_S` for responses in progress.
 
         Args:
             get_allowed_hosts: Returns the lowercase host names that requests may use.
         """
         self.app.state.services, self.app.state.tokens = services, tokens
-        listener = self._socket
-        if listener is None:
-            raise RuntimeError("AdminServer.start() was called before bind()")
-        await self._start_discovery(listener, tokens)
         host = listener.getsockname()[0]
         config = uvicorn.Config(
             SecurityMiddleware(
@@ -295,15 +278,24 @@ class AdminServer:
             timeout_keep_alive=KEEP_ALIVE_S,
             timeout_graceful_shutdown=STOP_TIMEOUT_S,
         )
-        self._server = _EmbeddedServer(config)
-        self._task = asyncio.create_task(self._server.serve(sockets=[listener]), name="admin")
-        listening = asyncio.create_task(self._server.listening.wait())
-        await asyncio.wait({self._task, listening}, return_when=asyncio.FIRST_COMPLETED)
-        listening.cancel()
-        if self._task.done():
-            await self._task
+        server, discovery = _EmbeddedServer(config), await self._start_discovery(listener, tokens)
+        task = asyncio.create_task(server.serve(sockets=[listener]), name="admin")
+        listening = asyncio.create_task(server.listening.wait())
+        try:
+            await asyncio.wait({task, listening}, return_when=asyncio.FIRST_COMPLETED)
+            if task.done():
+                await task
+            yield
+        finally:
+            listening.cancel()
+            if discovery is not None:
+                discovery.close()
+            server.stopping.set()
+            await task
 
-    async def _start_discovery(self, listener: socket.socket, tokens: Tokens) -> None:
+    async def _start_discovery(
+        self, listener: socket.socket, tokens: Tokens
+    ) -> asyncio.Server | None:
         """Publish the path of the token file to `ctl` on this host; see
         `neuro.util.local_node_discovery`.
         """
@@ -316,22 +308,11 @@ class AdminServer:
         own = socket.socket(socket.AF_UNIX)
         try:
             own.bind(discovery_address(os.fstat(listener.fileno()).st_ino))
-            self._discovery = await asyncio.start_unix_server(send_path, sock=own, backlog=_BACKLOG)
+            return await asyncio.start_unix_server(send_path, sock=own, backlog=_BACKLOG)
         except OSError as error:
             own.close()
             _log.warning(
                 "token discovery unavailable",
                 extra={"reason": str(error), "fix": "run `neurocache ctl` with `--token-file`"},
             )
-
-    async def stop(self) -> None:
-        """Stop the server, waiting up to `STOP_TIMEOUT_S` for responses in progress. Idempotent."""
-        if self._discovery is not None:
-            self._discovery.close()
-        if self._server is not None and self._task is not None:
-            self._server.stopping.set()
-            await self._task
-            self._server = self._task = None
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
+            return None

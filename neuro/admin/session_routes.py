@@ -1,7 +1,7 @@
 """Admin endpoints for dashboard login.
 
 A token holder creates a single-use login code. The browser exchanges the code for a session cookie
-and a proof value. Sessions and their lifetimes are managed by `neuro.admin.session_store`.
+and a proof value. Sessions and their lifetimes are managed by `neuro.api.session_store`.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from typing import Final
 from fastapi import Request
 from pydantic import Field
 
-from neuro.admin.authorization import (
+from neuro.api.authorization import (
     find_session,
     is_local_request,
     is_login_required,
@@ -18,8 +18,8 @@ from neuro.admin.authorization import (
     require_bearer_token,
     require_read_access,
 )
-from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router
-from neuro.admin.session_store import CODE_TTL_S, SESSION_TTL_S
+from neuro.api.routing import Access, ApiError, Json, RequestModel, Router
+from neuro.api.session_store import CODE_TTL_S, SESSION_TTL_S
 from neuro.engine.http.hostname_classification import host_of
 from neuro.telemetry.schemas.sessions import Code, Opened, Session
 

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 if TYPE_CHECKING:
     from neuro.advice.status import AdviceList
+    from neuro.cli.node_status import Status
     from neuro.explain.status import ExplainResponse
     from neuro.learning.status.prediction import (
         ActiveModel,
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from neuro.overload.status import Overload
     from neuro.purge.status import PurgeReport
     from neuro.rollout.status import Difference, Pushed, Revisions, RevisionText
-    from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.cache import ObjectList
     from neuro.telemetry.schemas.members import NodeList
     from neuro.telemetry.schemas.sessions import Code

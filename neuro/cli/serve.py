@@ -303,7 +303,7 @@ def _run_template(
     with _loading():
         from neuro.admin.server import AdminServer  # noqa: PLC0415 (loads uvicorn)
         from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)
-        from neuro.server.startup_resources import import_lazy_modules  # noqa: PLC0415
+        from neuro.server.node import import_lazy_modules  # noqa: PLC0415
         from neuro.server.supervisor.template import fork_workers  # noqa: PLC0415
 
         import_lazy_modules(loaded.config)

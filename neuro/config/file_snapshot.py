@@ -43,11 +43,15 @@ class ConfigFiles:
     """The configuration files that one process has read."""
 
     def __init__(self) -> None:
-        self.on_change: Callable[[], None] = lambda: None
+        self._on_change: Callable[[], None] = lambda: None
         self._latest: _Files = {}
         self._kept: dict[str, _Files] = {}
         self._replayed: _Files = {}
         self.is_replaying = False
+
+    def watch(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the kept files have changed."""
+        self._on_change = on_change
 
     def read(self, file: Path, bytes_max: int = -1) -> bytes:
         """Return up to `bytes_max` bytes of a file, or raise `OSError`."""
@@ -107,7 +111,7 @@ class ConfigFiles:
         for other in self._kept.values():  # A file can be in two groups.
             other.update({name: each for name, each in self._kept[group].items() if name in other})
         if self._kept[group] != before:
-            self.on_change()
+            self._on_change()
 
     def dump(self) -> bytes:
         """Serialize the snapshot, for a process that runs the same program."""

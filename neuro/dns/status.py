@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import collections
-from typing import Annotated
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -50,3 +50,9 @@ class Dns(TypedDict):
         "Query counts: `udp`, `tcp` and `limited` (rate limited)",
         Counter("dns_queries", "DNS queries: `udp`, `tcp` and `limited` (rate limited)", by="kind"),
     ]
+
+
+class DnsFields(TypedDict):
+    """The fields that GeoDNS adds to the status of a node."""
+
+    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]

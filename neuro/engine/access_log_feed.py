@@ -13,10 +13,11 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cpu_budget import CpuBudget
+from neuro.util.service import Service
 from neuro.util.tasks import IDLE_S, Changes, find_tick_delay_s
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.engine.work_budget import WorkBudget
     from neuro.telemetry.schemas.counters import SamplingStats
@@ -83,7 +84,7 @@ class AccessSubscription:
         return data
 
 
-class AccessFeed:
+class AccessFeed(Service):
     """Poller that copies access records from the engine's ring buffer to all subscribers.
 
     Without subscribers it does not poll, so the ring fills up and the engine drops records.
@@ -160,14 +161,15 @@ class AccessFeed:
         if self._is_sleeping and self._timer is not None:
             self._arm()
 
-    def stop(self) -> None:
-        """Stop polling. Subscribers can still read the records that they have received."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _arm(self, interval_s: float = DRAIN_INTERVAL_S) -> None:
-        self.stop()
+        if self._timer is not None:
+            self._timer.cancel()
         self._is_sleeping = interval_s == IDLE_S
         delay_s = find_tick_delay_s(interval_s)
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)

@@ -10,14 +10,16 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from neuro.util.service import Service
+
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import AsyncIterator, Coroutine
 
 _log = logging.getLogger("neuro.edge")
 _T = TypeVar("_T")
 
 
-class BackgroundTasks:
+class BackgroundTasks(Service):
     """A set of running background tasks that logs their failures and can cancel them all."""
 
     def __init__(self) -> None:
@@ -39,12 +41,10 @@ class BackgroundTasks:
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
 
-    async def stop(self) -> None:
-        """Cancel all background tasks, and wait up to 5 seconds for them to finish."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        if tasks:
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """At the end, cancel all tasks, and wait up to 5 seconds for them to finish."""
+        yield
+        if tasks := [task for task in self._tasks if task.cancel()]:
             await asyncio.wait(tasks, timeout=5)
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:

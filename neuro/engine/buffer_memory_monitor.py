@@ -11,9 +11,12 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from neuro.util.linux_process import trim_heap
-from neuro.util.tasks import Changes, Watcher, keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import Changes, Watcher
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.native import Engine
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -24,28 +27,23 @@ TRIM_INTERVAL_S: Final = 10.0
 _log = logging.getLogger("neuro.edge")
 
 
-class BufferMonitor:
+class BufferMonitor(Service):
     """Periodic task that logs budget overruns and trims the heap."""
 
-    def __init__(self, engine: Engine, budget_bytes: int) -> None:
+    def __init__(self, engine: Engine, budget_bytes: int, activity: Changes) -> None:
+        self._activity = activity
         self._engine = engine
         self.budget_bytes = budget_bytes
-        self._task: asyncio.Task[None] | None = None
         self._logged_drops = 0
         self._logged_s = self._trim_due_s = -math.inf
         self._bytes_at_trim = 0
 
-    def start(self, activity: Changes) -> None:
-        """Start checking after the engine's activity."""
-        self._task = keep_running(lambda: self._run(activity), "buffer budget")
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
 
-    def stop(self) -> None:
-        """Stop checking. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-
-    async def _run(self, activity: Changes) -> None:
-        watcher = Watcher(activity, CHECK_INTERVAL_S)
+    async def _run(self) -> None:
+        watcher = Watcher(self._activity, CHECK_INTERVAL_S)
         while True:
             await watcher.wait()
             self._check()

@@ -18,10 +18,11 @@ from neuro import native
 from neuro.engine.client_exchange import ClientExchange
 from neuro.engine.request_handler_wrapper import run_handler
 from neuro.errors import EngineError
+from neuro.util.service import Service
 from neuro.util.tasks import TimeSlice
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.engine.http.headers import Headers
     from neuro.engine.queries import Queries
@@ -42,7 +43,7 @@ BUSY_BATCH_SIZE_MAX: Final = 8
 _Waiting = OrderedDict[int, "ClientExchange"]
 
 
-class Dispatcher:
+class Dispatcher(Service):
     """Dispatcher that runs `handler` in a task for each request that the engine passes on."""
 
     def __init__(
@@ -80,19 +81,21 @@ class Dispatcher:
         """Return how many request and query handlers have raised an unexpected exception."""
         return self.failures + self._queries.failures
 
-    def start(self) -> None:
-        """Start the engine's threads and begin dispatching its events on the running loop."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Run the engine's threads, and dispatch its events on the running loop."""
         loop = asyncio.get_running_loop()
         loop.add_reader(self._engine.event_fd, self.poll_events)
         # Batch the responses of one loop iteration into a single wake-up of the engine.
         self._engine.defer_wakes(loop.call_soon)
         self._is_reading = True
-        self._engine.start()
+        try:
+            self._engine.start()
+            yield
+        finally:
+            await self._abort()
 
-    async def stop(self) -> None:
-        """Cancel all request handlers and stop the engine immediately. Idempotent."""
-        if not self._is_reading:
-            return
+    async def _abort(self) -> None:
+        """Cancel all request handlers and stop the engine immediately."""
         self._is_reading = False
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._engine.event_fd)

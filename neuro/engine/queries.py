@@ -1,7 +1,7 @@
 """Queries and notifications from the engine's fetches (zig/src/fetch/messages).
 
 A feature registers a handler for its topic. The engine waits for a reply only until the deadline of
-the query, and then applies a safe default.
+the query, and then applies a safe default. A topic without a handler gets an empty reply.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Queries:
         """Pass a message to its handler, and log any exception."""
         query = Query(self._engine, event)
         try:
-            self._handlers[query.topic](query)
+            self._handlers.get(query.topic, Query.reply)(query)
         except Exception:  # noqa: BLE001  (the other events of this batch must be dispatched)
             self.failures += 1
             _log.exception("request failed", extra={"topic": query.topic, "target": event.target})

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import urlsplit
 
 from neuro.config.schema import EdgeConfig, ObjectsConfig, OriginConfig
@@ -42,6 +42,10 @@ FIRST_BYTE_MS = 60_000
 BETWEEN_BYTES_MS = 30_000
 """Default of `site.timeouts.between_bytes`. A stalled origin must not block waiting clients."""
 _ORIGIN_DEFAULTS = OriginConfig()
+
+
+MODELS_DIRECTORY_NAME: Final = "models"
+"""The directory of `PredictionSettings.models` within the data directory."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,9 +8,9 @@ from neuro.config.option_declaration import HIDDEN, keys_of, subtables_of
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS, find_geo_conditions
 from neuro.config.sites.recipe_merge import is_recipe_rule
+from neuro.engine.cache.image_variant import RESULT_HEADER, parse_variant
 from neuro.engine.http.caching import RULE_FIELD
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.images.image_queries import RESULT_HEADER, parse_variant
 from neuro.sites.compiler import Row
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList

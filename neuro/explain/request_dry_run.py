@@ -8,7 +8,7 @@ nothing and does not count against any limit.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.config.option_declaration import HIDDEN
 from neuro.engine.cache import CacheRequest
@@ -20,11 +20,13 @@ from neuro.engine.cache.key import (
     url_of,
 )
 from neuro.engine.cache.reply import build_reply
+from neuro.engine.cache_locks import CacheLocks
 from neuro.engine.dry_run import Action, DryRun, Lookup, Plan, dry_run
+from neuro.engine.explain_query import ExplainQuery
 from neuro.engine.http.caching import selecting_values
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.explain.cache_inspector import SLICES_MAX
+from neuro.explain.cache_inspector import SLICES_MAX, CacheInspector, LookupResult
 from neuro.explain.config_suggestions import (
     suggest_for_stored,
     suggest_for_uncacheable,
@@ -36,7 +38,6 @@ from neuro.explain.matched_rules import (
     describe_rules,
     is_origin_target_public,
 )
-from neuro.explain.query_parser import ExplainQuery
 from neuro.explain.reason_codes import get_rule
 from neuro.native import call_caching_rule
 from neuro.sites.compiler import Tag
@@ -44,14 +45,14 @@ from neuro.telemetry.miss_causes import list_causes, suggest_for_causes
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Iterable, Sequence
 
     from neuro.config import LoadedConfig
     from neuro.config.sites.bucket import BucketConfig
-    from neuro.endpoints.router import Router
+    from neuro.edge.service import EdgeService
     from neuro.engine.cache import StoredResponse
-    from neuro.engine.cache_locks import CacheLocks
-    from neuro.explain.cache_inspector import CacheInspector, LookupResult
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.explain.status import (
         Advice,
         CacheEvent,
@@ -64,13 +65,10 @@ if TYPE_CHECKING:
         StoredVariant,
     )
     from neuro.explain.status import Decision as DecisionDocument
-    from neuro.native import Engine
-    from neuro.overload.admission_registry import AdmissionRegistry
-    from neuro.purge.history import PurgeHistory
-    from neuro.sites.cache_decision_log import Decision, DecisionLog
+    from neuro.sites.cache_decision_log import Decision
     from neuro.sites.rule_table import Decision as RuleDecision
     from neuro.sites.site import Site
-    from neuro.util.clock import Clock
+    from neuro.sites.site_rules import SiteRules
 
 
 _STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "FROM-PEER")
@@ -82,37 +80,49 @@ _PUBLIC_HEADERS: Final = frozenset(
 _FLAGS: Final = ((AUTHORIZED_OK, "can be served to requests with an Authorization header"),)
 
 
-class Explainer:
-    """Builder of `ctl explain` reports, which show how this node would handle a request.
+class RequestClassifier(Protocol):
+    """Describes how overload protection would treat a request to the origins at `urls`."""
 
-    The optional `find_peers` callback maps a primary cache key to the IDs of the nodes that have
-    the object. It is None if the nodes do not share objects. `find_owner` returns the key's
-    owner, unless that is this node.
-    """
+    def explain(self, info: AnyRequest, headers: Headers, urls: frozenset[str]) -> str | None: ...
+
+
+class Overload(Protocol):
+    """The contribution of overload protection to a report."""
+
+    def get_classifier(self, rules: SiteRules) -> RequestClassifier: ...
+
+
+class Purges(Protocol):
+    """The contribution of purging to a report."""
+
+    @property
+    def recent(self) -> Iterable[Purge]: ...
+
+
+class Staleness(Protocol):
+    """The contribution of the staleness budget: whether it would serve an expired object now."""
+
+    def covers_now(self, key: bytes) -> bool: ...
+
+
+class Explainer:
+    """Builder of `ctl explain` reports, which show how this node would handle a request."""
 
     def __init__(
-        self,
-        engine: Engine,
-        router: Router,
-        overload: AdmissionRegistry,
-        cache: CacheInspector,
-        decisions: DecisionLog,
-        purges: PurgeHistory,
-        collapser: CacheLocks,
-        clock: Clock,
+        self, edge: EdgeService, *, overload: Overload, purges: Purges, staleness: Staleness
     ) -> None:
-        self._engine = engine
-        self._router = router
-        self._overload = overload
-        self._cache = cache
-        self._decisions = decisions
-        self._purges = purges
-        self._collapser = collapser
-        self._clock = clock
-        self.may_serve_stale: Callable[[bytes], bool] = lambda *_: False
-        self.find_peers: Callable[[bytes], Sequence[int]] | None = None
-        self.find_owner: Callable[[bytes], int | None] = lambda _: None
-        self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
+        self._edge = edge
+        self._engine, self._decisions, self._clock = edge.engine, edge.decisions, edge.clock
+        self._overload, self._purges, self._staleness = overload, purges, staleness
+        self._cache = CacheInspector(edge.store.slab, edge.engine)
+        self._collapser = CacheLocks(edge.engine)
+        self._find_peers = edge.peers.find_holders if edge.peers else None
+        self._find_owner = edge.peers.find_site_owner if edge.peers else lambda _: None
+
+    @property
+    def _knows_schemes(self) -> bool:
+        """Whether a request can be HTTPS, which needs TLS or a trusted proxy."""
+        return self._edge.settings.is_tls_enabled or bool(self._edge.settings.trusted_proxies)
 
     async def explain_with_locations(
         self, query: ExplainQuery, loaded: LoadedConfig, *, is_operator: bool
@@ -142,10 +152,10 @@ class Explainer:
             authority=query.authority,
             key=b"",
             client_address=query.client_address,
-            scheme=query.scheme if self.knows_schemes else b"http",
+            scheme=query.scheme if self._knows_schemes else b"http",
         )
         result = dry_run(self._engine, info, query.headers)
-        site = self._router.sites.find(result.request.authority)
+        site = self._edge.sites.find(result.request.authority)
         if site is not None and result.lookup is None:  # `find` may just have opened the site.
             result = dry_run(self._engine, info, query.headers)
         return result, site
@@ -210,7 +220,7 @@ class Explainer:
         """Describe a response that comes from neither the cache nor an origin."""
         if result.handler in ("rejection", "rule"):
             return _describe_response(result.status, result.reason)
-        endpoint = self._router.find_endpoint(result.request)
+        endpoint = self._edge.router.find_endpoint(result.request)
         is_error = endpoint == "failure"
         decision = _describe_decision("ERROR" if is_error else "BYPASS", endpoint)
         return decision if is_error else decision | {"then": "the node responds itself"}
@@ -223,13 +233,17 @@ class Explainer:
             return _describe_decision("BYPASS", plan.reason)
         if plan.action is Action.REJECT:
             return _describe_response(lookup.status, plan.reason)
-        if found is not None and lookup.may_use_budget and self.may_serve_stale(found.stored.key):
+        if (
+            found is not None
+            and lookup.may_use_budget
+            and self._staleness.covers_now(found.stored.key)
+        ):
             plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
         if found is not None and plan.action.serves:
             return self._describe_hit(request, found.stored, plan, now_s)
         is_joined = plan.may_collapse and self._collapser.waiting(request.collapse_key) is not None
         cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
-        owner = None if self._cache.may_miss_purges else self.find_owner(request.key)
+        owner = None if self._cache.may_miss_purges else self._find_owner(request.key)
         return _describe_decision(cache_status, plan.reason) | {
             "forward": plan.forward,
             "then": _describe_fetch(plan, validators, owner if plan.may_collapse else None),
@@ -309,8 +323,8 @@ class Explainer:
         stored = None if found is None or found.stored.meta.is_marker else found.stored
         tags = () if stored is None else stored.meta.tags
         peers = None
-        if self.find_peers is not None:
-            peers = [str(node) for node in self.find_peers(key)]
+        if self._find_peers is not None:
+            peers = [str(node) for node in self._find_peers(key)]
         return {
             "filled_from": filled[-1].origin if filled and stored is not None else None,
             "storability": _describe_event(last) if last else None,
@@ -331,7 +345,7 @@ class Explainer:
             "holders": {
                 "this_node": stored is not None,
                 "peers": peers,
-                "owner": None if (owner := self.find_owner(key)) is None else str(owner),
+                "owner": None if (owner := self._find_owner(key)) is None else str(owner),
             },
             "eviction": None if stored is None else self._cache.describe_eviction(stored.key),
             "events": [_describe_event(event) for event in events],

@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.util.sandbox import spawn_worker
 from neuro.util.served_directory import DIRECTORIES_MAX, ServedDirectory
+from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
 _log = logging.getLogger("neuro.edge")
 
@@ -38,7 +39,7 @@ _BACKLOG: Final = 4_096
 _SUN_PATH_BYTES: Final = 108
 
 
-class FileServers:
+class FileServers(Service):
     """The file servers of a node. Origins with the same directory settings share one."""
 
     def __init__(self) -> None:
@@ -64,14 +65,12 @@ class FileServers:
             if not server.users:
                 self._servers.pop(server.directory).close()
 
-    async def stop(self) -> None:
-        """Kill all processes. Idempotent."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
         for server in list(self._servers.values()):
             for user in list(server.users):
                 self.release(server, user)
-        for task in self._processes:
-            task.cancel()
-        await asyncio.gather(*self._processes, return_exceptions=True)
+        await cancel_tasks(*self._processes)
 
 
 class FileServer:
@@ -236,8 +235,5 @@ async def _read_byte(reader: asyncio.StreamReader) -> bytes:
 
 async def probe_directory(directory: ServedDirectory) -> None:
     """Start and stop a server for a directory, or raise the `OSError` of `get_address`."""
-    servers = FileServers()
-    try:
+    async with FileServers() as servers:
         await servers.acquire(directory, lambda: None).get_address()
-    finally:
-        await servers.stop()

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
+from collections.abc import AsyncIterator
 from typing import Final
 
 from neuro.images import worker
+from neuro.util.service import Service
 from neuro.util.worker_process import WorkerProcess
 
 _log = logging.getLogger("neuro.edge")
@@ -28,7 +30,7 @@ class Result(enum.StrEnum):
     PENDING = "pending"
 
 
-class ImageConverter:
+class ImageConverter(Service):
     """The queue of a node's image worker."""
 
     def __init__(self) -> None:
@@ -58,9 +60,9 @@ class ImageConverter:
         async with self._lock:
             return await self._run(data, output_format or input_format, width, timeout_s)
 
-    async def stop(self) -> None:
-        """End the worker. No conversion may be in progress. Idempotent."""
-        await self._worker.stop()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
+        await self._worker.kill()
 
     async def _run(self, data: bytes, name: str, width: int, timeout_s: float) -> bytes | Result:
         try:
@@ -71,7 +73,7 @@ class ImageConverter:
                 raise OSError(f"the result is not a {name} image")
         except OSError as error:
             _log.warning("image worker failed", extra={"reason": str(error) or "timeout"})
-            await self._worker.stop()
+            await self._worker.kill()
             return Result.FAILED
         if isinstance(reply, str):
             _log.debug("image rejected", extra={"reason": reply})

@@ -13,25 +13,22 @@ import hashlib
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.abi_constants import Control, encode
+from neuro.engine.cache.image_variant import parse_variant
 from neuro.images.conversion_queue import JOBS_MAX, QUEUE_TIMEOUT_S, ClientQueue, ConversionQueue
 from neuro.images.converter import IMAGE_BYTES_MAX, ImageConverter, Result
 from neuro.images.worker import detect_format
+from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.engine.queries import Queries, Query
     from neuro.images.status import ImageStats
     from neuro.native import Engine
 
-RESULT_HEADER: Final = b"NeuroCache-Image"
 RECENT_COUNT_MAX: Final = 1024
 RECENT_BYTES_MAX: Final = IMAGE_BYTES_MAX
 """Any single result fits, or several hundred resized photos."""
-
-
-def parse_variant(accept: bytes) -> tuple[str | None, int]:
-    """Return format and width from the engine's normal form of Accept. None and 0 keep them."""
-    name, _, width = accept.decode("ascii").removeprefix("image/").partition(";width=")
-    return None if name == "*" else name, int(width)
 
 
 class RecentResults:
@@ -57,7 +54,7 @@ class RecentResults:
         self._size_bytes -= len(self._results.pop(key, b""))
 
 
-class ImageQueries:
+class ImageQueries(Service):
     """The conversions of one engine, and their counters."""
 
     def __init__(self, engine: Engine, queries: Queries) -> None:
@@ -81,13 +78,10 @@ class ImageQueries:
             "image_worker_starts": self._converter.worker_starts,
         }
 
-    async def stop(self) -> None:
-        """Cancel all conversions and end the worker. Call this after the engine's last message."""
-        tasks = (*self._tasks, *self._jobs.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        await self._converter.stop()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self._converter:
+            yield
+            await cancel_tasks(*self._tasks, *self._jobs.values())
 
     def _start(self, query: Query) -> None:
         task = asyncio.create_task(self._respond(query))

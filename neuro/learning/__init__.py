@@ -25,4 +25,6 @@ adjusts the budgets at run time.
 
 `train` runs the jobs that adapt the shipped models to a site, and simulates a cache for `estimate`
 and the benchmarks. Jobs are separate processes, so a node never imports torch.
+
+`feature` and `training_feature` connect all of this to a node.
 """

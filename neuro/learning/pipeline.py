@@ -7,7 +7,7 @@ import ipaddress
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
-from neuro.explain.query_parser import ExplainInvalid
+from neuro.engine.explain_query import ExplainInvalid
 from neuro.learning.actions.early_hints import EarlyHints
 from neuro.learning.actions.owner_relay import Offer, RemoteRequest
 from neuro.learning.actions.refresh_history import REFRESH
@@ -19,21 +19,23 @@ from neuro.learning.sessions.variants import BROWSER_HEADERS
 from neuro.learning.status.prediction import RequestCounts
 from neuro.parsing.parser import Parser
 from neuro.telemetry.stat_declarations import copy_stats
-from neuro.util.tasks import Watcher, keep_running, run_in_slices
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import Watcher, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import AsyncIterator, Collection, Iterator
 
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.learned_values import LearnedValues
     from neuro.engine.settings import PredictionSettings
     from neuro.engine.storage import ObjectStore
-    from neuro.explain.query_parser import ExplainQuery
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.status.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.native import Url
+    from neuro.peers.service import PeerService
     from neuro.util.clock import Clock
 
 TICK_S: Final = 0.25
@@ -54,7 +56,7 @@ _FORGOTTEN_HOSTS_MAX: Final = 64
 """With more hosts, all pages are forgotten, because each page is compared with each host."""
 
 
-class Pipeline:
+class Pipeline(Service):
     """Background service that runs a node's prediction, prefetch and refresh-ahead."""
 
     def __init__(
@@ -66,12 +68,24 @@ class Pipeline:
         clock: Clock,
         learned: LearnedValues,
         agent: OnlineAgent,
+        peers: PeerService | None = None,
     ) -> None:
         self.fetcher = fetcher
         self.parser = parser = Parser(feed.cpu)
-        self.predictor = Predictor(settings, store.slab, feed.cpu, parser, fetcher.name_site)
+        self.predictor = Predictor(
+            settings, store.slab, feed.cpu, parser, fetcher.name_site, self._record_object
+        )
         self.scheduler = PrefetchScheduler(
-            settings, store, fetcher, feed.cpu, clock, learned, agent.learner(REFRESH)
+            settings,
+            store,
+            fetcher,
+            feed.cpu,
+            clock,
+            learned,
+            agent.learner(REFRESH),
+            peers=peers,
+            on_page_prefetched=self._read_prefetched_page,
+            on_remote_request=self._record_remote,
         )
         self.speculation = SpeculationRules(
             store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up
@@ -79,9 +93,6 @@ class Pipeline:
         self.early_hints = EarlyHints(
             store.slab, fetcher, parser, learned, settings.patterns.exclude or ()
         )
-        self.predictor.objects.on_read = self._record_object
-        self.scheduler.on_page_prefetched = self._read_prefetched_page
-        self.scheduler.relay.on_request = self._record_remote
         self._navigation = self.predictor.navigation
         self._purged = PurgedPages(self._navigation)
         self._feed = feed
@@ -90,28 +101,15 @@ class Pipeline:
         self._clock = clock
         self._learned = learned
         self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
-        self._records: AccessSubscription | None = None
-        self._tasks: list[asyncio.Task[None]] = []
+        self._records = feed.subscribe(RECORDS_MAX, self._count_block)
 
-    def start(self) -> None:
-        """Start reading access records."""
-        self._records = self._feed.subscribe(RECORDS_MAX, self._count_block)
-        self._tasks = [keep_running(self._run, "predict"), keep_running(self._save, "save counts")]
-
-    async def stop(self) -> None:
-        """Stop predicting, and save the counts. Requests in flight continue. Idempotent."""
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-        if self._records is not None:
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Read access records, and save the counts at the end. Requests in flight continue."""
+        model, file = self.predictor.model, self.predictor.file
+        async with model, file, self.scheduler, self.parser, self.speculation:
+            async with run_tasks(self._run, self._save):
+                yield
             self._feed.unsubscribe(self._records)
-        await self.speculation.stop()
-        await self.parser.stop()
-        await self.scheduler.stop()
-        await self.predictor.file.close()
-        await self.predictor.model.stop()
 
     def record_purge(self, purge: Purge) -> None:
         """Record a purge that has taken effect."""
@@ -137,7 +135,7 @@ class Pipeline:
             state["sequences"] = outcomes["sequences"].describe()
             state["purged"] = outcomes["purged"].describe()
             state["requests"] = copy_stats(RequestCounts, self._navigation.count_records())
-            state["requests"]["too_many"] += self._records.dropped if self._records else 0
+            state["requests"]["too_many"] += self._records.dropped
         return state
 
     async def describe_successors(self, query: ExplainQuery) -> Successors | None:
@@ -245,12 +243,11 @@ class Pipeline:
     def _catch_up(self) -> Iterator[None]:
         """Learn from the latest requests, so that a page's rules can depend on its own view."""
         self._feed.drain()
-        if self._records is not None and self.predictor.file.is_loaded:
+        if self.predictor.file.is_loaded:
             yield from self._read_batch(self._records)
 
     def _read_backlog(self) -> Iterator[None]:
         """Pass the access records that are waiting now through all stages."""
-        assert self._records is not None
         relay = self.scheduler.relay
         for _ in range(0, max(1, self._records.count), BATCH_RECORDS):
             has_spare = self._cpu.get_allowance().has_spare
@@ -335,8 +332,7 @@ class Pipeline:
     def _discard_unread(self) -> None:
         """Drop the records that have not been processed, so that they cannot undo an erasure."""
         self._feed.drain()
-        if self._records is not None:
-            self._records.poll(RECORDS_MAX)
+        self._records.poll(RECORDS_MAX)
         self._navigation.pop_page_views()
 
     def _now_s(self) -> float:

@@ -37,15 +37,16 @@ class Predictor:
         cpu: CpuBudget,
         parser: Parser,
         name_site: Callable[[bytes], str],
+        on_read: Callable[[native.Url, bytes], None] = lambda *_: None,
     ) -> None:
-        """Create the stages. `name_site` returns the name of the site for a cache key."""
+        """Create the stages. `ObjectReader` describes `name_site` and `on_read`."""
         excluded, directory = settings.patterns.exclude or (), settings.models
         self.is_enabled = settings.config.next_pages
         self.navigation = navigation = native.Navigation(
             settings.table_bytes, settings.horizon_s, settings.config.time_scale
         )
         navigation.with_cookies, navigation.seed = settings.patterns.cookies, secrets.randbits(64)
-        self.objects = ObjectReader(slab, navigation.urls, excluded, name_site)
+        self.objects = ObjectReader(slab, navigation.urls, excluded, name_site, on_read)
         self.documents = PageReader(slab, navigation.urls, self.objects, parser, excluded)
         self.model = ActiveModel(ModelStore(directory) if directory else None)
         self.file = TableFile(directory if self.is_enabled else None, navigation.urls, self.objects)

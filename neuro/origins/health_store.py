@@ -19,10 +19,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.origins.health_check import HealthSnapshot
 from neuro.util.atomic_files import replace_file
-from neuro.util.tasks import finish_in_thread, keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
     from pathlib import Path
 
     from neuro.engine.settings import OriginsSettings, SiteSettings
@@ -43,7 +44,7 @@ class _Key(NamedTuple):
     check: str
 
 
-class HealthStore:
+class HealthStore(Service):
     """The state of a node's failing origins. Without `data_dir`, it is kept only in memory."""
 
     def __init__(self, data_dir: Path | None) -> None:
@@ -54,22 +55,17 @@ class HealthStore:
         self._titles: dict[OriginSet, set[str]] = {}  # Sites with equal settings share a set.
         self._failing: set[OriginSet] = set()
         self._changed = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Load the saved state, and save it from now on. Call before `configure`."""
-        if self._file is not None:
-            self._saved = _read(self._file)
-            self._states = {key: each.after_restart() for key, each in self._saved.items()}
-            self._task = keep_running(self._run, "save origin health")
-
-    async def stop(self) -> None:
-        """Save the state for the last time. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
-            await self._save()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Load the saved state, which `configure` needs, and keep saving it."""
+        if self._file is None:
+            yield
+            return
+        self._saved = _read(self._file)
+        self._states = {key: each.after_restart() for key, each in self._saved.items()}
+        async with run_tasks(self._run):
+            yield
+        await self._save()
 
     def configure(self, sites: Sequence[SiteSettings]) -> None:
         """Prepare for a new configuration, before its sets are attached.

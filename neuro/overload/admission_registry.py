@@ -7,6 +7,7 @@ otherwise mistake it for normal load.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import logging
 import math
@@ -22,10 +23,10 @@ from neuro.overload.status import OverloadCounts
 from neuro.overload.verified_bots import BotVerifier
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.atomic_files import replace_file
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from pathlib import Path
 
     from neuro.engine.access_log_feed import AccessFeed
@@ -42,10 +43,10 @@ _MODES: Final = ("off", "dry-run", "auto")
 _log = logging.getLogger("neuro.edge")
 
 
-class AdmissionRegistry:
+class AdmissionRegistry(Service):
     """Per-origin admission controllers of a node, with the client history that they share.
 
-    The controllers work immediately. `start` adds persistence and tracking of returning clients.
+    The controllers work immediately. `learn` adds persistence and tracking of returning clients.
     """
 
     def __init__(self, hash_key: Callable[[bytes], tuple[int, int]], clock: Clock) -> None:
@@ -58,7 +59,6 @@ class AdmissionRegistry:
         self._overloaded: set[str] = set()
         self._saved: dict[str, list[float]] = {}
         self._file: Path | None = None
-        self._task: asyncio.Task[None] | None = None
 
     def get_controller(self, url: str) -> AdmissionController:
         """Return the admission controller for an origin URL, creating it if necessary."""
@@ -104,28 +104,22 @@ class AdmissionRegistry:
         for url, mode in modes.items():
             self._set_mode(url, mode)
 
-    def start(self, feed: AccessFeed, data_dir: Path) -> None:
-        """Load saved baseline latencies, subscribe to access records and start periodic saving."""
+    @contextlib.asynccontextmanager
+    async def learn(self, feed: AccessFeed, data_dir: Path) -> AsyncIterator[None]:
+        """Track returning clients, and keep the baseline latencies in a file until the exit."""
         self._file = data_dir / FILE_NAME
         self._saved = _read(self._file)
         for url in self._controllers.keys() & self._saved.keys():
             self._controllers[url].limiter.restore_baselines(*self._saved[url])
         feed.subscribe(pick=self._record_responses)
-        self._task = keep_running(self._run, "save baseline latencies")
+        async with run_tasks(self._run):
+            yield
+        self._save(self._pack())
 
-    async def stop(self) -> None:
-        """Save the baseline latencies and close all controllers. Idempotent."""
-        await self.stop_saving()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
         for controller in self._controllers.values():
             controller.close()
-
-    async def stop_saving(self) -> None:
-        """Save the baseline latencies for the last time. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
-            self._save(self._pack())
 
     def describe(self) -> Overload:
         """Return the overload state of all origins, as served by `GET /api/v1/overload`."""

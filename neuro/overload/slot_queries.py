@@ -15,9 +15,10 @@ from neuro.errors import RequestShed, UpstreamBusy
 from neuro.origins.fair_queue import SlotHolder
 from neuro.overload.admission import Admission
 from neuro.overload.waiting_page import make_challenge_response, make_shed_response, record_shed
+from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.engine.queries import Queries, Query
@@ -46,7 +47,7 @@ class _Claim(NamedTuple):
     admission: Admission | None
 
 
-class SlotQueries:
+class SlotQueries(Service):
     """The engine's fetches that wait for a slot from a queue, or hold one."""
 
     def __init__(
@@ -70,11 +71,12 @@ class SlotQueries:
         queries.register("slot-release", self._release)
         queries.register("slot-donate", self._donate_priority)
 
-    async def stop(self) -> None:
-        """Release all slots. Call this after the engine's last message."""
-        tasks = [claim.task for claim in self._claims.values() if claim.task.cancel()]
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Release all slots at the end, which must follow the engine's last message."""
+        yield
+        tasks = [claim.task for claim in self._claims.values()]
         self._claims.clear()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_tasks(*tasks)
 
     def _acquire(self, query: Query) -> None:
         wanted = _SlotRequest(*PackedReader(query.payload).read_integers(len(_SlotRequest._fields)))

@@ -7,7 +7,7 @@ The OpenAPI schema and the metrics are derived from these classes; see
 from __future__ import annotations
 
 from functools import reduce
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -140,3 +140,9 @@ class OverloadStats(Overload):
             "Requests shed with 503 by overload protection, including waiting pages",
         ),
     ]
+
+
+class OverloadFields(TypedDict):
+    """The fields that overload protection adds to the dashboard's event."""
+
+    overload: NotRequired[Overload]

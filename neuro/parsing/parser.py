@@ -25,10 +25,13 @@ from neuro.parsing.references import (
     Document,
     References,
 )
+from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running
 from neuro.util.worker_process import WorkerProcess, WorkerUnavailable
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.parsing.status import Parsing
 
@@ -58,7 +61,7 @@ class _Job(NamedTuple):
     queued_s: float
 
 
-class Parser:
+class Parser(Service):
     """The queue of a node's parser worker."""
 
     def __init__(self, cpu: CpuBudget) -> None:
@@ -106,13 +109,11 @@ class Parser:
             await asyncio.wait([self._task], timeout=timeout_s)
         return self._task is None or self._task.done()
 
-    async def stop(self) -> None:
-        """Discard the queue, and end the worker. Idempotent."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
         self._is_stopped = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
-        await self._worker.stop()
+        await cancel_tasks(self._task)
+        await self._worker.kill()
 
     def describe(self) -> Parsing:
         """Return the counters as JSON data."""
@@ -161,7 +162,7 @@ class Parser:
             if len(self._failed) > FAILED_MAX:
                 self._failed.popitem(last=False)
             self._cpu.charge(CPU_S_MAX)
-            await self._worker.stop()
+            await self._worker.kill()
             return None
         self._cpu.charge(cpu_s)
         return found

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import struct
 from collections import Counter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.access_log_feed import RECORD_BYTES
@@ -107,6 +107,7 @@ def choose_keys(keys: Iterable[bytes], metadata: Metadata, budget_bytes: int) ->
             yield primary
 
 
+@runtime_checkable
 class PeerCopier(Protocol):
     """The background fetches that cache warming needs."""
 

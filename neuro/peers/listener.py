@@ -7,7 +7,6 @@ The socket is bound before the node joins the cluster, so that the advertised ad
 from __future__ import annotations
 
 import logging
-import socket
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -49,7 +48,7 @@ class PeerListener:
             )
         self._config = config
         try:
-            self._socket: socket.socket | None = bind_listener(*bind)
+            self._socket = bind_listener(*bind)
         except OSError as error:
             raise describe_bind_error(error, bind, "--content-bind") from error
         self._socket.setblocking(False)
@@ -63,15 +62,13 @@ class PeerListener:
         host = own[0].raft.host if own else config.sharing.content_bind.host
         return format_address(host, self.port)
 
-    def detach(self, control: Control, plane: ControlPlane) -> PeerServiceParts:
-        """Transfer the socket to the caller, with the settings needed to serve peers on it."""
-        listener, self._socket = self._socket, None
-        assert listener is not None
+    def make_parts(self, control: Control, plane: ControlPlane) -> PeerServiceParts:
+        """Return the socket, with the settings needed to serve peers on it."""
         tls = control.content_tls
         return PeerServiceParts(
             self._config.node.id,
             plane,
-            listener,
+            self._socket,
             partial(identify_node, None if tls is None else tls.trust),
             lambda: not control.has_peers,
             control.company,
@@ -81,10 +78,8 @@ class PeerListener:
         )
 
     def close(self) -> None:
-        """Close the socket unless it has been transferred. Idempotent."""
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
+        """Close the socket, if the peer service has not done so."""
+        self._socket.close()
 
 
 # The cluster CA signs one certificate per node (`neuro.cluster.pki.ca`). TLS has already verified

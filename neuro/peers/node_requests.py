@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 PEER_HEADER: Final = b"NeuroCache-Peer"
 POPULAR_KEYS_PATH: Final = b"/popular-keys"
 ACCESS_LOG_PATH: Final = b"/access-log"
-ADVICE_PATH: Final = b"/advice"
-LEARNING_PATH: Final = b"/learning"
 REQUEST_HISTORY_PATH: Final = b"/request-history"
 
 Operation = Literal["object", "control"]

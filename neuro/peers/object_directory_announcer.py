@@ -28,10 +28,11 @@ from neuro.peers.object_announcement_policy import (
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.util.tasks import Changes, Watcher, keep_running, run_in_slices
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import Changes, Watcher, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import Membership, Metadata
     from neuro.engine.storage import ObjectStore
@@ -57,7 +58,7 @@ HashTask = tuple[bytes, int]
 """Key hash and object handle."""
 
 
-class Announcer:
+class Announcer(Service):
     """Background service that publishes this node's cached objects in the object directory."""
 
     def __init__(
@@ -77,35 +78,22 @@ class Announcer:
         self._wakes_hasher = asyncio.Event()
         self._wakes_scan = asyncio.Event()
         self._unsubscribe: Callable[[], None] | None = None
-        self._tasks: list[asyncio.Task[None]] = []
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="announce")
         self._is_ending = False
         self.announced = 0
         self.overflows = 0
         self.scans = 0
 
-    def start(self) -> None:
-        """Start the background tasks. Announcements begin once the recovery scan has finished."""
-        self._tasks = [
-            keep_running(self._run_poller, "announce changes"),
-            keep_running(self._run_hasher, "announce hashes"),
-            keep_running(self._run_scan, "announce everything"),
-        ]
-
-    async def stop(self) -> None:
-        """Stop the background tasks and release all pinned objects. Idempotent."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-            self._unsubscribe = None
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-            self._is_ending = True
-            await asyncio.to_thread(self._thread.shutdown, wait=True)
-            with contextlib.suppress(SlabError):
-                native.watch_changes(self._store.slab, 0)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Announce once the recovery scan has finished, and release all pins at the end."""
+        async with run_tasks(self._run_poller, self._run_hasher, self._run_scan):
+            yield
+            if self._unsubscribe is not None:
+                self._unsubscribe()
+        self._is_ending = True
+        await asyncio.to_thread(self._thread.shutdown, wait=True)
+        with contextlib.suppress(SlabError):
+            native.watch_changes(self._store.slab, 0)
 
     def record_hits(self, key_hash: bytes, handle: int, count: int) -> None:
         """Record sampled hits on an object, which may get it announced as popular."""

@@ -23,20 +23,31 @@ from neuro.errors import UpstreamError
 from neuro.peers.connections import PeerCertificates, PeerPool, read_file_stamps
 from neuro.peers.node_requests import (
     PEER_HEADER,
-    POPULAR_KEYS_PATH,
     format_peer_header,
     parse_result,
 )
 from neuro.peers.settings import Handling, SharingRules
+from neuro.peers.topology import Topology
 from neuro.telemetry.miss_causes import list_causes
+from neuro.util.service import Service
 from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Awaitable,
+        Callable,
+        Collection,
+        Iterable,
+        Mapping,
+        Sequence,
+    )
     from pathlib import Path
 
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
+    from neuro.cluster.metadata.member_reports import MemberReport
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.http.headers import Header
     from neuro.engine.queries import Queries, Query
@@ -45,10 +56,11 @@ if TYPE_CHECKING:
     from neuro.origins.origin_set import OriginSet
     from neuro.origins.pool import Upstreams
     from neuro.peers.node_requests import Operation
-    from neuro.peers.topology import Topology
     from neuro.sites.cache_decision_log import DecisionLog
+    from neuro.sites.site_table import SiteTable
     from neuro.telemetry.schemas.counters import PeerStats
     from neuro.util.clock import Clock
+    from neuro.util.tasks import Changes
 
 _log = logging.getLogger("neuro.edge")
 
@@ -77,29 +89,45 @@ class PeerServiceParts:
     rules: SharingRules = field(default_factory=SharingRules)
     public_url: str = ""
     """The URL to which peers may redirect clients for this node's large objects, if any."""
+    find_public_url_problem: Callable[[], str] = str
+    """Returns why clients might fail to connect to `public_url`, or an empty string."""
+    get_unready_reasons: Callable[[], Sequence[str]] = tuple
+    read_reports: Callable[[], Mapping[int, MemberReport]] = dict
+    """Returns the current health report of each node, including this one."""
 
 
-class PeerService:
-    """Cache sharing of one node, from `start` until `stop`."""
+class PeerService(Service):
+    """Cache sharing of one node."""
 
     def __init__(
         self,
         parts: PeerServiceParts,
-        topology: Topology,
         upstreams: Upstreams,
         *,
         queries: Queries,
         decisions: DecisionLog,
-        list_origins: Callable[[], Iterable[OriginSet]],
+        origins: Mapping[OriginsSettings, OriginSet],
+        get_sites: Callable[[], SiteTable],
+        list_overloaded: Callable[[], Collection[str]],
+        activity: Changes,
         clock: Clock,
     ) -> None:
         self._parts = parts
         self._control = parts.control
-        self._topology = topology
+        self.topology = Topology(
+            parts.node,
+            parts.control.metadata,
+            activity,
+            on_change=self._publish,
+            read_reports=parts.read_reports,
+            list_origins=origins.keys,
+            list_overloaded=list_overloaded,
+        )
         self._upstreams = upstreams
         self._engine = upstreams.engine
         self._decisions = decisions
-        self._list_origins = list_origins
+        self._list_origins = origins.values
+        self._get_sites = get_sites
         self._clock = clock
         self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)
         self._pools: dict[int, PeerPool] = {}
@@ -112,10 +140,6 @@ class PeerService:
         self._log_streams: set[ClientExchange] = set()
         self.port: int = parts.listener.getsockname()[1]
         self.is_alone = parts.is_alone
-        self.get_unready_reasons: Callable[[], Sequence[str]] = tuple
-        self.find_public_url_problem: Callable[[], str] = str
-        self.list_popular_keys: Callable[[], bytes] = bytes
-        """Returns the recently hit keys, for the cache warming of a peer."""
         self.log_sources: dict[bytes, Callable[[bytes], AsyncGenerator[bytes, None]]] = {}
         """Yields the reply to a request for the access log; see `access_log_relay`."""
         self.handlers: dict[bytes, Callable[[ClientExchange], Awaitable[None]]] = {}
@@ -125,11 +149,10 @@ class PeerService:
         queries.register("peer-failed", self._record_failure)
         upstreams.verifiers[0] = self._verify_inbound
 
-    def start(self) -> None:
-        """Start sharing. The port opens as soon as the cluster has another member."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Share the cache. The port opens as soon as the cluster has another member."""
         membership, purges = self._control.membership, self._control.purges
         self._is_running = True
-        self._topology.on_change = self._publish
         self._engine.control(Control.SET_DIRECTORY, number=native.KEY_COUNTERS_ADDRESS)
         self._cleanups.callback(membership.watch_epoch(self._on_joined))
         self._cleanups.callback(membership.watch_nodes(self._on_nodes_changed))
@@ -146,6 +169,13 @@ class PeerService:
             self._listen()
         else:
             self._tasks.append(asyncio.create_task(self._listen_later(has_peers)))
+        yield
+        self._is_running = False
+        self._cleanups.close()
+        self.drain()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        while self._pools:
+            self._pools.popitem()[1].close()
 
     def drain(self) -> None:
         """End the access log streams, and free the port if the engine does not have it yet."""
@@ -154,15 +184,6 @@ class PeerService:
         self._parts.listener.close()
         for exchange in tuple(self._log_streams):
             exchange.abort()
-
-    async def stop(self) -> None:
-        """Stop sharing. Idempotent."""
-        self._is_running = False
-        self._cleanups.close()
-        self.drain()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        while self._pools:
-            self._pools.popitem()[1].close()
 
     def stats(self) -> PeerStats:
         """Return the counters of the requests to peers ("sent") and from peers ("received")."""
@@ -193,8 +214,15 @@ class PeerService:
         self, key: bytes, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
     ) -> int | None:
         """Return the peer that owns a key of these origins, or None if this node does."""
-        owners = self._topology.route(origins, is_cluster_wide=is_cluster_wide).owners
+        owners = self.topology.route(origins, is_cluster_wide=is_cluster_wide).owners
         return next((n for n in rank_nodes(key, owners)[:1] if n != self._parts.node), None)
+
+    def find_site_owner(self, key: bytes) -> int | None:
+        """Return the peer that owns a primary cache key of a site, or None if this node does."""
+        if (site := self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])) is None:
+            return None
+        origins, scope = [site.origins.own.settings], site.rules.config.peer_scope
+        return self.find_owner(key, origins, is_cluster_wide=scope == "cluster")
 
     def find_holders(self, key: bytes) -> list[int]:
         """Return the peers that the object directory lists for a key."""
@@ -203,7 +231,7 @@ class PeerService:
 
     def rank(self, key: bytes, nodes: Iterable[int]) -> list[int]:
         """Return the other nodes among `nodes`: near ones in rendezvous order, then far ones."""
-        route = self._topology.route((), is_cluster_wide=False)
+        route = self.topology.route((), is_cluster_wide=False)
         distances = {node: rank for rank, node in enumerate(route.fallbacks) if node in route.far}
         others = rank_nodes(key, [node for node in nodes if node != self._parts.node])
         return sorted(others, key=lambda node: distances.get(node, -1))
@@ -224,7 +252,7 @@ class PeerService:
             fits: Whether this node can store an object of `size_bytes`.
         """
         request, headers = exchange.request, exchange.headers
-        is_far = node in self._topology.route((), is_cluster_wide=False).far
+        is_far = node in self.topology.route((), is_cluster_wide=False).far
         url = request.scheme, request.authority, request.target
         client = (*url, list(headers), b"cookie" in headers, request.is_relayed, True)
         response_bytes, public_url = response.content_length or 0, parse_result(response.headers)[1]
@@ -264,10 +292,10 @@ class PeerService:
         """Keep peers from redirecting clients to this node while it might not serve them."""
         logged = ""
         while True:
-            if (problem := self.find_public_url_problem()) and problem != logged:
+            if (problem := self._parts.find_public_url_problem()) and problem != logged:
                 _log.warning("public URL not used for redirects", extra={"reason": problem})
             logged = problem
-            is_usable = not (problem or self.get_unready_reasons())
+            is_usable = not (problem or self._parts.get_unready_reasons())
             if is_usable != self._accepts_redirects:
                 self._accepts_redirects = is_usable
                 self._publish()
@@ -275,7 +303,7 @@ class PeerService:
 
     def _list_routes(self, origins: list[OriginsSettings]) -> tuple[object, ...]:
         """Return the routes for both peer scopes, as the engine reads them."""
-        routes = (self._topology.route(origins, is_cluster_wide=each) for each in (False, True))
+        routes = (self.topology.route(origins, is_cluster_wide=each) for each in (False, True))
         return tuple(
             (*map(list, (r.owners, r.fallbacks, r.far, r.slow)), r.is_origin_unreachable)
             for r in routes
@@ -310,7 +338,7 @@ class PeerService:
         self._on_nodes_changed()
 
     def _on_nodes_changed(self) -> None:
-        self._topology.refresh()
+        self.topology.refresh()
         self._publish()
 
     def _on_certificates_changed(self, revoked_node: int) -> None:
@@ -359,8 +387,6 @@ class PeerService:
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
         elif path in self.handlers:
             await self.handlers[path](exchange)
-        elif path == POPULAR_KEYS_PATH:
-            exchange.send_bytes(200, Headers(), self.list_popular_keys(), outcome=Outcome.BYPASS)
         elif path not in self.log_sources:
             exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
         elif self._parts.tls_files is None and not exchange.request.peer_is_loopback:

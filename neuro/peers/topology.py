@@ -126,19 +126,31 @@ class _Target:
 class Topology:
     """Tracker of a node's distance to its peers and origins, and of who reaches the origins."""
 
-    def __init__(self, own: int, metadata: Metadata, activity: Changes) -> None:
+    def __init__(
+        self,
+        own: int,
+        metadata: Metadata,
+        activity: Changes,
+        *,
+        on_change: Callable[[], None] = lambda: None,
+        read_reports: Callable[[], Mapping[int, MemberReport]] = dict,
+        list_origins: Callable[[], Iterable[OriginsSettings]] = tuple,
+        list_overloaded: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        """Create the tracker.
+
+        Args:
+            on_change: Called when `route` may give a new result.
+            read_reports: Returns the current health report of each node, including this one.
+        """
         self._activity = activity  # Only requests can overload an origin.
         self._changes = Changes()
         self._metadata = metadata
         self._targets: dict[str, _Target] = {}  # By HOST:PORT.
         self._origin_addresses: dict[str, str] = {}
         self._view = NetworkView(own)
-        self.on_change: Callable[[], None] = lambda: None
-        """Called when `route` may give a new result."""
-        self.read_reports: Callable[[], Mapping[int, MemberReport]] = dict
-        """Returns the current health report of each node, including this one."""
-        self.list_origins: Callable[[], Iterable[OriginsSettings]] = tuple
-        self.list_overloaded: Callable[[], Collection[str]] = tuple
+        self._on_change, self._read_reports = on_change, read_reports
+        self._list_origins, self._list_overloaded = list_origins, list_overloaded
 
     def route(self, origin_sets: Iterable[OriginsSettings], *, is_cluster_wide: bool) -> PeerRoute:
         """Return the current peers for a site with these origins; see `choose_route`."""
@@ -151,20 +163,20 @@ class Topology:
 
     def refresh(self) -> None:
         """Read the membership and the health reports again. Call it when they change."""
-        reports, peers = self.read_reports(), self._list_peers()
+        reports, peers = self._read_reports(), self._list_peers()
         view = NetworkView(
             self._view.own,
             {node: self._get(at).round_trip_s for node, at in peers.items()},
             {url: self._get(at).round_trip_s for url, at in self._origin_addresses.items()},
             {node: report.origins_down for node, report in reports.items()},
             {node: report.origins_up for node, report in reports.items()},
-            self.list_overloaded(),
+            self._list_overloaded(),
         )
         if view != self._view or peers.values() - self._targets.keys():
             self._changes.notify()
         if view != self._view:
             self._view = view
-            self.on_change()
+            self._on_change()
 
     async def run(self) -> None:
         """Keep the view current until cancelled."""
@@ -186,7 +198,7 @@ class Topology:
         """Return the origins to measure. Their distance matters only if a peer is far."""
         if max(self._view.peers_s.values(), default=0.0) <= NEAR_S:
             return {}
-        origins = (member.origin for each in self.list_origins() for member in each.members)
+        origins = (member.origin for each in self._list_origins() for member in each.members)
         return {
             origin.url: self._origin_addresses.get(origin.url)
             or format_address(origin.host, origin.port)

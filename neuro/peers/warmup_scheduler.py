@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
+from neuro.engine.cache import Outcome
+from neuro.engine.http.headers import Headers
 from neuro.peers.cache_warming import RecentHits, warm_up
+from neuro.peers.node_requests import POPULAR_KEYS_PATH
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.config import Config
     from neuro.engine.access_log_feed import AccessFeed
+    from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.storage import ObjectStore
     from neuro.peers.cache_warming import PeerCopier
     from neuro.peers.service import PeerService
@@ -25,82 +30,62 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.05
 
 
-class WarmupEdge(Protocol):
-    """The parts of the edge service that cache warming uses."""
+class WarmupGate(Service):
+    """Service that warms a new node's cache from peers and tracks hits for later nodes.
 
-    @property
-    def peers(self) -> PeerService | None: ...
-
-    @property
-    def access(self) -> AccessFeed: ...
-
-    def make_background_fetcher(self, excluded: tuple[str, ...]) -> PeerCopier: ...
-
-
-class WarmupGate:
-    """Service that warms a new node's cache from peers and tracks hits for later nodes."""
+    Args:
+        is_behind: Whether the node has yet to catch up with the cluster or its configuration.
+        record_hits: Receives the key hash, object handle and count of sampled hits.
+    """
 
     def __init__(
         self,
         config: Config,
-        edge: WarmupEdge,
+        peers: PeerService,
+        feed: AccessFeed,
         store: ObjectStore,
         metadata: Metadata,
-        has_peers: bool,
-        lacks_sites: Callable[[], bool],
-    ) -> None:
-        self._lacks_sites = lacks_sites
-        self._config = config
-        self._edge = edge
-        self._store = store
-        self._metadata = metadata
-        self._task: asyncio.Task[None] | None = None
-        self.is_due = has_peers and config.sharing.warm_up_ms > 0
-        """Whether warming is pending or running, so that clients should prefer other nodes."""
-
-    def start(
-        self,
-        list_errors: Callable[[], Sequence[str]],
+        copier: PeerCopier,
+        *,
+        is_behind: Callable[[], bool],
         record_hits: Callable[[bytes, int, int], None],
     ) -> None:
-        """Start tracking hits, and start cache warming if it is due.
+        self._config = config
+        self._peers = peers
+        self._feed = feed
+        self._store = store
+        self._metadata = metadata
+        self._copier = copier
+        self._is_behind = is_behind
+        self._recent_hits = RecentHits(store.find_key, metadata, record_hits)
+        self.is_due = not peers.is_alone() and config.sharing.warm_up_ms > 0
+        """Whether warming is pending or running, so that clients should prefer other nodes."""
+        peers.handlers[POPULAR_KEYS_PATH] = self._send_popular_keys
 
-        Args:
-            list_errors: Returns the reasons why the node has not caught up; empty once it has.
-            record_hits: Receives the key hash, object handle and count of sampled hits.
-        """
-        peers = self._edge.peers
-        assert peers is not None
-        recent_hits = RecentHits(self._store.find_key, self._metadata, record_hits)
-        peers.list_popular_keys = recent_hits.to_bytes
-        self._edge.access.add_budget(recent_hits.budget)
-        expects_others = self._config.cluster.managed_ca
-        self._edge.access.subscribe(
-            pick=lambda block: (
-                recent_hits.pick(block) if expects_others or not peers.is_alone() else b""
-            )
-        )
-        if self.is_due:
-            self._task = asyncio.create_task(self._warm(list_errors), name="cache warming")
+    async def _lifespan(self) -> AsyncIterator[None]:
+        self._feed.add_budget(self._recent_hits.budget)
+        self._feed.subscribe(pick=self._pick_hits)
+        async with run_tasks(self._warm):
+            yield
 
-    async def stop(self) -> None:
-        """Cancel cache warming if it is running. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+    def _pick_hits(self, block: bytes) -> bytes:
+        expects_others = self._config.cluster.managed_ca or not self._peers.is_alone()
+        return self._recent_hits.pick(block) if expects_others else b""
 
-    async def _warm(self, list_errors: Callable[[], Sequence[str]]) -> None:
-        config, peers = self._config, self._edge.peers
-        assert peers is not None
+    async def _send_popular_keys(self, exchange: ClientExchange) -> None:
+        exchange.send_bytes(200, Headers(), self._recent_hits.to_bytes(), outcome=Outcome.BYPASS)
+
+    async def _warm(self) -> None:
+        if not self.is_due:
+            return
         try:
             if self._store.restore_status().is_scanning or self._store.slab.stats()["objects_live"]:
                 return
-            while list_errors() or self._lacks_sites():
+            while self._is_behind():
                 await asyncio.sleep(POLL_S)
-            fetcher = self._edge.make_background_fetcher(config.patterns.exclude or ())
-            budget_bytes = config.node.cache_size_bytes // 2
+            budget_bytes = self._config.node.cache_size_bytes // 2
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(config.sharing.warm_up_ms / 1_000):
-                    await warm_up(peers, fetcher, self._metadata, budget_bytes)
+                async with asyncio.timeout(self._config.sharing.warm_up_ms / 1_000):
+                    await warm_up(self._peers, self._copier, self._metadata, budget_bytes)
         finally:
             self.is_due = False

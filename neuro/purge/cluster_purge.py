@@ -25,10 +25,11 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
     from neuro.purge.log import LocalPurgeLog, PurgeJob
@@ -53,7 +54,7 @@ class PurgeTarget(Protocol):
     async def wait_for_recovery_scan(self) -> None: ...
 
 
-class ClusterPurges:
+class ClusterPurges(Service):
     """Background service that applies the cluster's purge log to this node's cache."""
 
     def __init__(
@@ -79,8 +80,7 @@ class ClusterPurges:
         self._has_updates = asyncio.Event()
         self._moved = asyncio.Condition()
         self._failure: OSError | None = None
-        self._unsubscribe: Callable[[], None] | None = None
-        self._tasks: list[asyncio.Task[None]] = []
+        self._is_running = False
         self.is_catching_up = may_have_missed
         """Whether purge catch-up is active, so that objects from before the start are not served.
         """
@@ -90,28 +90,18 @@ class ClusterPurges:
         """Sequence number up to which all cluster purges are durably in effect on this node."""
         return self._position
 
-    def start(self) -> None:
-        """Start applying cluster purges. Call this before the node serves its first hit."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Apply the cluster's purges. Those still pending at the end follow the next start."""
         self._load_position()
         if self.is_catching_up:
             self._purger.hide()
-        self._unsubscribe = self._shared.watch_purges(self._has_updates.set)
+        unsubscribe = self._shared.watch_purges(self._has_updates.set)
         self._has_updates.set()
-        self._tasks = [
-            keep_running(self._run, "shared purges"),
-            keep_running(self._wake_at_first_peer, "first peer"),
-        ]
-
-    async def stop(self) -> None:
-        """Stop applying purges. Pending ones are applied after the next start. Idempotent."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-            self._unsubscribe = None
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+        async with run_tasks(self._run, self._wake_at_first_peer):
+            self._is_running = True
+            yield
+            self._is_running = False
+            unsubscribe()
         async with self._moved:
             self._moved.notify_all()
 
@@ -149,7 +139,7 @@ class ClusterPurges:
 
     @property
     def _is_stuck(self) -> bool:
-        return not self._tasks or self._failure is not None
+        return not self._is_running or self._failure is not None
 
     async def wait_applied(self, sequence: int) -> PurgeProgress:
         """Wait up to `APPLIED_WAIT_S` for live nodes to apply a purge, and return the progress."""

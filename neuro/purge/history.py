@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.abi_constants import Control, encode
 from neuro.engine.cache.purge_rule import SelectorKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from neuro.engine.cache.purge_rule import Purge
     from neuro.native import Engine
 
@@ -19,16 +17,22 @@ RECENT_MAX: Final = 32
 _NONE_PENDING: Final = 2**64 - 1
 
 
+class PurgeListener(Protocol):
+    """A feature that follows each purge, when it arrives and when it has taken effect."""
+
+    def on_purge_begun(self, purge: Purge) -> None: ...
+    def on_purge_ended(self, purge: Purge) -> None: ...
+
+
 class PurgeHistory:
     """The recent purges of a node, and those that the slab does not enforce yet."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, listener: PurgeListener) -> None:
         self._control = engine.control
         # Each purge, with the engine's sequence number before it.
         self._pending: deque[tuple[int, Purge]] = deque()
         self.recent: deque[Purge] = deque(maxlen=RECENT_MAX)
-        self.on_purge: Callable[[Purge], None] = lambda _: None
-        self.on_purge_ended: Callable[[Purge], None] = lambda _: None
+        self._listener = listener
 
     def begin(self, purge: Purge) -> None:
         """Keep fetches in flight from storing or sharing what a purge matches.
@@ -42,12 +46,12 @@ class PurgeHistory:
         previous = self._control(Control.BEGIN_PURGE, encode((keys, prefixes, tags, [])))
         self._pending.append((max(0, previous), purge))  # Negative if the engine has stopped.
         self.recent.append(purge)
-        self.on_purge(purge)
+        self._listener.on_purge_begun(purge)
 
     def end(self, count: int) -> None:
         """Record that the `count` oldest pending purges have been enforced or abandoned."""
         for _ in range(count):
-            self.on_purge_ended(self._pending.popleft()[1])
+            self._listener.on_purge_ended(self._pending.popleft()[1])
         oldest = self._pending[0][0] if self._pending else _NONE_PENDING
         self._control(Control.SET_PENDING_PURGES, number=oldest)
 

@@ -36,10 +36,11 @@ from neuro.engine.cache.purge_rule import (
 )
 from neuro.purge.cluster_purge import ClusterPurges
 from neuro.purge.log import GENERATION_ANY, LoggedPurge, PurgeJob
-from neuro.util.tasks import finish_in_thread, keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
     from neuro.engine.storage import ObjectStore
@@ -111,7 +112,7 @@ class PurgeReport:
         }
 
 
-class Purger:
+class Purger(Service):
     """Service that logs a node's purges, enforces them in the slab and sweeps purged objects."""
 
     def __init__(
@@ -138,11 +139,11 @@ class Purger:
         self._log_lock = asyncio.Lock()
         self._wakes_logger = asyncio.Event()
         self._wakes_sweeper = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._is_running = False
         self.is_disk_failing = False
         """Whether purge log writes are failing. They are retried until they succeed."""
 
-    def start(self) -> None:
+    async def _lifespan(self) -> AsyncIterator[None]:
         """Reapply purges left unfinished by the previous process, and start the workers."""
         self._unswept = self._find_unfinished()
         if self._unswept:
@@ -153,12 +154,16 @@ class Purger:
         elif self._log.last_sequence and self._store.restore_status().previous != "killed":
             # After a kill, the previous process's removals may not be on disk yet.
             self._log.forget(self._log.last_sequence)
-        self._tasks = [
-            keep_running(self._run_logger, "purge-log"),
-            keep_running(self._run_sweeper, "purge-sweep"),
-        ]
-        if self._shared is not None:
-            self._shared.start()
+        async with run_tasks(self._run_logger, self._run_sweeper):
+            self._is_running = True
+            async with self._shared or contextlib.nullcontext():
+                yield
+            self._is_running = False
+        for job in (*self._queue, *self._waiting):
+            for future in (job.in_effect, job.swept):
+                future.cancel()
+        self._queue.clear()
+        self._waiting.clear()
 
     def use_cluster_log(
         self,
@@ -168,7 +173,7 @@ class Purger:
         node: int,
         may_have_missed: bool,
     ) -> ClusterPurges:
-        """Route purges through the cluster's replicated log. Call this before `start`.
+        """Route purges through the cluster's replicated log. Call this before entering.
 
         With `may_have_missed`, cached objects are hidden until purge catch-up has finished.
         """
@@ -176,21 +181,6 @@ class Purger:
             self, self._log, log, has_had_peers, node=node, may_have_missed=may_have_missed
         )
         return self._shared
-
-    async def stop(self) -> None:
-        """Stop the workers. Acknowledged purges are completed at the next start. Idempotent."""
-        if self._shared is not None:
-            await self._shared.stop()
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-        for job in (*self._queue, *self._waiting):
-            for future in (job.in_effect, job.swept):
-                future.cancel()
-        self._queue.clear()
-        self._waiting.clear()
 
     async def purge(
         self, selectors: Sequence[Selector], *, is_soft: bool, actor: str
@@ -213,7 +203,7 @@ class Purger:
         except TimeoutError:
             raise PurgeBusy("too many purges are in progress; try again later") from None
         try:
-            if not self._tasks:
+            if not self._is_running:
                 raise PurgeBusy("the node is starting or stopping; try again later")
             return await self._execute(purge)
         finally:
@@ -252,7 +242,7 @@ class Purger:
         return sequence, job, await shared.wait_applied(sequence)
 
     async def _apply_locally(self, purge: Purge) -> tuple[int, PurgeJob]:
-        if not self._tasks:
+        if not self._is_running:
             raise PurgeBusy("the node is stopping; try again later")
         job = self.enqueue(purge)
         return (await asyncio.shield(job.in_effect)).purge.sequence, job

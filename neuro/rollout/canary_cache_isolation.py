@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.engine.settings import EdgeSettings, SiteSettings
-    from neuro.purge.purger import Purger
+    from neuro.rollout.node_interfaces import Purger
 
     Pair = tuple[SiteSettings | None, SiteSettings | None]
 

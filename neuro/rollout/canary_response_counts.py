@@ -10,7 +10,7 @@ import heapq
 from collections import deque
 from dataclasses import replace
 from operator import sub
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.rollout.canary_cache_isolation import diff_sites_by_host
 from neuro.rollout.state_machine import ALL_CHANGED, SiteCanaryCounts, SiteResponseCounts
@@ -18,10 +18,10 @@ from neuro.sites.host_routing import ENGINE_ROWS_MAX
 from neuro.telemetry.site_metrics import STATUS_2XX
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from neuro.engine.settings import EdgeSettings
-    from neuro.overload.admission_registry import AdmissionRegistry
+    from neuro.rollout.node_interfaces import ShedCounts
     from neuro.telemetry.site_metrics import SiteCounts
 
 SITES_MAX: Final = 32
@@ -31,15 +31,6 @@ READINGS_KEPT: Final = 3
 """So the baseline covers the last 60 to 90 s. One reading takes up to 2 MiB."""
 _NO_SITE: Final = ""
 """Title under which the engine counts requests for unknown hosts."""
-
-
-class SiteCountSource(Protocol):
-    """The parts of the edge service that count responses and shed requests per site."""
-
-    @property
-    def overload(self) -> AdmissionRegistry: ...
-
-    def read_site_counts(self) -> SiteCounts: ...
 
 
 def find_changed_site_names(old: EdgeSettings, new: EdgeSettings) -> frozenset[str] | None:
@@ -93,8 +84,8 @@ class SiteSampler:
     against which the canary's error rate is compared.
     """
 
-    def __init__(self, edge: SiteCountSource) -> None:
-        self._edge = edge
+    def __init__(self, read_site_counts: Callable[[], SiteCounts], shed: ShedCounts) -> None:
+        self._read_site_counts, self._shed = read_site_counts, shed
         self._history: deque[_Reading] = deque(maxlen=READINGS_KEPT)
         self._reading_due_s = 0.0
         self._titles: frozenset[str] | None = None
@@ -159,6 +150,4 @@ class SiteSampler:
         )
 
     def _read(self) -> _Reading:
-        return _Reading(
-            self._edge.read_site_counts(), dict(self._edge.overload.clients.shed_by_site)
-        )
+        return _Reading(self._read_site_counts(), dict(self._shed.shed_by_site))

@@ -1,30 +1,19 @@
 """Interfaces through which a rollout validates and applies a configuration revision on a node.
 
-`neuro.server` implements them. They are declared here because it is a higher layer.
+`neuro.server` and other features implement them, and this package may import neither.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from neuro.rollout.canary_response_counts import SiteCountSource
-
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping, Sequence
 
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
-    from neuro.engine.access_log_feed import AccessFeed
-    from neuro.engine.settings import EdgeSettings, OriginSettings
-    from neuro.native import RequestEvent
-    from neuro.telemetry.schemas.counters import EdgeStats
-
-
-class CertificateLoader(Protocol):
-    """The service that loads the certificates of a configuration."""
-
-    async def prepare(self, config: Config) -> object:
-        """Load the certificates without serving them. Raises `ConfigError` if they are unusable."""
+    from neuro.engine.cache.purge_rule import Selector
+    from neuro.engine.settings import EdgeSettings
 
 
 class ConfigReloader(Protocol):
@@ -50,25 +39,28 @@ class ConfigReloader(Protocol):
 class EdgeSettingsFactory(Protocol):
     """Converter from a node's configuration to the settings of its edge service."""
 
-    mark: Callable[[EdgeSettings], EdgeSettings]
-    """Applied to every result of `make`. A canary uses it to tag the objects that it caches."""
+    def set_marker(self, mark: Callable[[EdgeSettings], EdgeSettings] | None) -> None:
+        """Adjust the settings of later reloads. A canary tags the objects that it caches."""
 
     def make(self, config: Config) -> EdgeSettings:
         """Build the edge settings for `config`. May block on reading files."""
 
 
-class RolloutEdge(SiteCountSource, Protocol):
-    """The parts of the edge service needed to validate a revision and to monitor its canary."""
+class Purger(Protocol):
+    """The purges that remove what a canary or a rolled-back revision has cached."""
+
+    async def purge(
+        self, selectors: Sequence[Selector], *, is_soft: bool, actor: str
+    ) -> object: ...
+    async def purge_locally(self, selectors: Sequence[Selector], *, actor: str) -> None: ...
+    def hide_matching(self, selectors: Sequence[Selector]) -> None: ...
+    def block_rules(self, digest: bytes) -> None: ...
+
+
+class ShedCounts(Protocol):
+    """The 503 responses of overload protection, which do not count against a revision."""
 
     @property
-    def access(self) -> AccessFeed: ...
-
-    async def check(self, settings: EdgeSettings) -> None: ...
-
-    async def probe_origin(self, settings: OriginSettings) -> str: ...
-
-    def watch_responses(self, listener: Callable[[RequestEvent, int], None]) -> None: ...
-
-    def stats(self) -> EdgeStats: ...
-
-    def count_shed(self) -> int: ...
+    def shed_count(self) -> int: ...
+    @property
+    def shed_by_site(self) -> Mapping[str, int]: ...

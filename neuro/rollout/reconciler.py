@@ -34,20 +34,20 @@ from neuro.rollout.state_machine import Counts, Report
 from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.config import LoadedConfig
     from neuro.config.revision import Revision, SharedText
+    from neuro.edge.feature import Feature
+    from neuro.edge.service import EdgeService
     from neuro.engine.settings import EdgeSettings
-    from neuro.engine.storage import ObjectStore
-    from neuro.purge.purger import Purger
     from neuro.rollout.dry_run import HandlingChange
     from neuro.rollout.node_interfaces import (
-        CertificateLoader,
         ConfigReloader,
         EdgeSettingsFactory,
-        RolloutEdge,
+        Purger,
+        ShedCounts,
     )
     from neuro.rollout.state_machine import Entry, State
     from neuro.rollout.status import RevisionStatus
@@ -71,10 +71,10 @@ class ReconcilerDependencies:
     plane: ClusterControlPlane
     reloader: ConfigReloader
     settings_factory: EdgeSettingsFactory
-    edge: RolloutEdge
+    edge: EdgeService
     purger: Purger
-    https: CertificateLoader
-    store: ObjectStore
+    shed: ShedCounts
+    features: Iterable[Feature]
     has_peers: Callable[[], bool]
 
 
@@ -116,11 +116,11 @@ class Reconciler:
         self._pending_purges = canary_cache_isolation.PendingPurgeList(
             self._directory, parts.purger
         )
-        self._recent = RecentRequests(parts.store.find_key)
+        self._recent = RecentRequests(parts.edge.store.find_key)
         self._now_s = asyncio.get_running_loop().time
         self._counts: deque[Counts] = deque([Counts()], maxlen=READINGS_KEPT)
         self._baseline_due_s = 0.0
-        self._sampler = SiteSampler(parts.edge)
+        self._sampler = SiteSampler(parts.edge.read_site_counts, parts.shed)
         self._counted_s = self._heard_s = self._now_s()
         self._report = Report()
         self._canary_run: _CanaryRun | None = None
@@ -172,7 +172,8 @@ class Reconciler:
             shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
             await asyncio.to_thread(_require_files, revision, self._reloader.loaded)
             loaded = await self._reloader.preview_cluster_config(shared)
-            await parts.https.prepare(loaded.config)
+            for feature in parts.features:
+                await feature.prepare(loaded.config)
             old = await self._build_settings()
             new = await asyncio.to_thread(parts.settings_factory.make, loaded.config)
             await parts.edge.check(new)
@@ -190,7 +191,7 @@ class Reconciler:
     async def run(self) -> None:
         """Reconcile on every change of the cluster's state or the file, until cancelled."""
         edge, table, changed_event = self._parts.edge, self._parts.plane.system, self._changed
-        edge.watch_responses(self._recent.record)
+        edge.fetches.watch_responses(self._recent.record)
         subscription = edge.access.subscribe(pick=self._recent.pick)
         watches = contextlib.ExitStack()
         for owner in (owners.REVISIONS, owners.ROLLOUT_REPORTS):
@@ -386,7 +387,6 @@ class Reconciler:
         ):
             return
         name, settings_factory = b"canary-%d" % entry.number, self._parts.settings_factory
-        plain = settings_factory.mark
         try:
             if stable is None or self.apply_error:
                 raise revisions.make_config_error(
@@ -395,10 +395,10 @@ class Reconciler:
             new, _ = await self._fetch(entry)
             changed = await self._pair(new)
             await self._pending_purges.add(changed)
-            settings_factory.mark = canary_cache_isolation.make_canary_marker(changed, name)
+            settings_factory.set_marker(canary_cache_isolation.make_canary_marker(changed, name))
             await self._reloader.apply_cluster_config(new)
         except (ConfigError, OSError) as error:
-            settings_factory.mark = plain
+            settings_factory.set_marker(None)
             self._pending_purges.schedule_purge()
             self._report = replace(self._report, candidate_error=_describe(error))
             return
@@ -424,7 +424,7 @@ class Reconciler:
             if entry and state.stable == canary_run.number
             else None
         )
-        self._parts.settings_factory.mark = lambda settings: settings
+        self._parts.settings_factory.set_marker(None)
         if packed is not None and candidate is not None:
             await self._reloader.apply_cluster_config(candidate)
             self._canary_run = None
@@ -476,7 +476,7 @@ class Reconciler:
     # ------------------------------------------------------------- helpers
 
     def _read_counts(self) -> Counts:
-        return Counts.from_stats(self._parts.edge.stats(), self._parts.edge.count_shed())
+        return Counts.from_stats(self._parts.edge.stats(), self._parts.shed.shed_count)
 
     async def _build_settings(self) -> EdgeSettings:
         return await asyncio.to_thread(

@@ -30,7 +30,7 @@ from neuro.rollout import state_machine
 from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
 from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
-from neuro.util.tasks import keep_running
+from neuro.util.service import run_tasks
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping
@@ -66,19 +66,11 @@ async def run_reconciler(
     commands = RevisionCommands(parts)
     if commands.reconciler.revision_store.read()[1].stable:  # For example, from a restored backup.
         await parts.reloader.set_revision_missing(is_missing=True)
-    tasks = [
-        keep_running(commands.reconciler.run, "revision reconciler"),
-        keep_running(commands.restore_saved_revision, "restore saved revision"),
-    ]
-    try:
+    async with run_tasks(commands.reconciler.run, commands.restore_saved_revision):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_WAIT_S):
                 await _wait_for_start(parts, commands.reconciler, is_first_worker=is_first_worker)
         yield commands
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def _wait_for_start(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -127,3 +127,9 @@ class RevisionStatus(TypedDict):
     is_canary: Annotated[bool, "Whether the node is running a new revision as the canary"]
     error: Annotated[str | None, "Why the node cannot apply the active revision"]
     file_error: Annotated[str | None, "Why the node's changed file has not become a revision"]
+
+
+class RolloutFields(TypedDict):
+    """The fields that rollouts add to the status of a node."""
+
+    revision: NotRequired[Annotated[RevisionStatus | None, "Null without a control plane"]]

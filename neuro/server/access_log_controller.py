@@ -15,19 +15,22 @@ import logging
 import os
 import sys
 import threading
+import weakref
 from concurrent.futures import Future
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.errors import StartError
 from neuro.telemetry.access_log_tail import AccessTap, parse_filter, stream_events
+from neuro.util.service import Commit, Service, cancel_tasks
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Mapping
+    from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 
     from neuro.config.sections.log import LogConfig
-    from neuro.server.edge_service import EdgeService
+    from neuro.edge.service import EdgeService
 
 RETRY_S: Final = 1.0
 OPEN_TIMEOUT_S = 10.0
@@ -38,14 +41,19 @@ _REOPEN: Final = "reopen access log"
 _log = logging.getLogger("neuro.server")
 
 
-class AccessLogController:
+class AccessLogController(Service):
     """Controller that starts and stops the access log at run time.
 
     Its `tap`, which streams live entries to admin API clients, stays the same when the log
     restarts.
+
+    Args:
+        is_required: Whether a file that cannot be opened fails the start with `StartError`.
+            Otherwise the controller sets `error` and keeps trying.
     """
 
-    def __init__(self, edge: EdgeService) -> None:
+    def __init__(self, edge: EdgeService, config: LogConfig, *, is_required: bool = True) -> None:
+        self._first_config, self._is_required = config, is_required
         self._edge = edge
         self._config: LogConfig | None = None
         self._descriptor: int | None = None
@@ -57,15 +65,24 @@ class AccessLogController:
         self.error: str | None = None
         """Why the configured file is not being written."""
 
-    async def apply_eventually(self, config: LogConfig) -> None:
-        """Like `apply`, but if the file cannot be opened, set `error` and keep trying."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Run the log. The engine writes the remaining lines when it stops."""
+        config = self._first_config
         try:
-            await self.apply(config)
+            self._use(config, await _open(config, OPEN_TIMEOUT_S))
         except OSError as error:
-            self._config = config
-            self.error = f"cannot open the access log `{error.filename}`: {error.strerror}"
-            _log.error("serving without the access log", extra={"reason": self.error})
-            self._tasks[_REOPEN] = keep_running(partial(self._open_until_success, config), _REOPEN)
+            if self._is_required:
+                raise StartError(
+                    f"cannot open the access log `{config.access_file}`: {error.strerror}",
+                    hint="choose a file that this user can write with `--access-log-file FILE`",
+                ) from error
+            self._keep_trying(config, error)
+        # Always consume the ring, so that an overflow really means lost records.
+        self._edge.access.subscribe(pick=lambda _: b"")
+        yield
+        _close(self._descriptor)
+        self._config = self._descriptor = None
+        await cancel_tasks(*self._tasks.values())
 
     async def _open_until_success(self, config: LogConfig) -> None:
         while self.error:
@@ -73,17 +90,33 @@ class AccessLogController:
             with suppress(OSError):
                 self._use(config, await _open(config))
 
-    async def apply(self, config: LogConfig) -> None:
-        """Reconfigure the access log.
+    def _keep_trying(self, config: LogConfig, error: OSError) -> None:
+        self._config = config
+        self.error = f"cannot open the access log `{error.filename}`: {error.strerror}"
+        _log.error("serving without the access log", extra={"reason": self.error})
+        self._tasks[_REOPEN] = keep_running(partial(self._open_until_success, config), _REOPEN)
+
+    async def prepare(self, config: LogConfig) -> Commit:
+        """Open the new file. It is closed again if the result is dropped without a call.
 
         Raises:
-            OSError: The file cannot be opened in time. The previous settings stay in effect.
+            OSError: The file cannot be opened in time.
         """
         if config == self._config:
-            return
-        self._use(config, await _open(config, OPEN_TIMEOUT_S))
-        if reopening := self._tasks.pop(_REOPEN, None):
-            reopening.cancel()  # It may be waiting for the previous file.
+            return lambda: None
+        descriptor = await _open(config, OPEN_TIMEOUT_S)
+
+        def commit() -> None:
+            close_unused.detach()
+            if reopening := self._tasks.pop(_REOPEN, None):
+                reopening.cancel()  # It may be waiting for the previous file.
+            try:
+                self._use(config, descriptor)
+            except OSError as error:  # No descriptor is free, or the log thread is blocked.
+                self._keep_trying(config, error)
+
+        close_unused = weakref.finalize(commit, _close, descriptor)
+        return commit
 
     async def follow(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None]:
         """Stream the matching entries as server-sent events, after an empty first item.
@@ -112,13 +145,6 @@ class AccessLogController:
                     "access log reopen failed, still writing to the old file",
                     extra={"file": str(config.access_file), "reason": error.strerror},
                 )
-
-    def stop(self) -> None:
-        """Stop permanently. The engine writes the remaining lines when it stops. Idempotent."""
-        _close(self._descriptor)
-        self._config = self._descriptor = None
-        while self._tasks:
-            self._tasks.popitem()[1].cancel()
 
     def _is_host_of(self, site: str, authority: str) -> bool:
         return self._edge.sites.is_host_of(site, authority)  # A reload can replace the table.

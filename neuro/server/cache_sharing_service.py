@@ -1,6 +1,6 @@
 """A node's participation in the cluster's shared cache.
 
-Runs object announcements, cache warming and access pattern recording, and reports their status and
+Runs object announcements, cache warming and the measurement of peers, and reports their status and
 effect on readiness. The transport is in `neuro.cluster`, and
 `neuro.peers.object_directory_announcer` chooses what to announce.
 """
@@ -9,28 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
-from datetime import UTC, datetime
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
-from neuro.cluster.metadata.access_patterns import TICKS_PER_S
+from neuro.peers.cache_warming import PeerCopier
 from neuro.peers.object_directory_announcer import Announcer
-from neuro.purge.lag_monitor import PurgeLagMonitor
-from neuro.util.tasks import Changes, keep_running
+from neuro.peers.warmup_scheduler import WarmupGate
+from neuro.util.service import Service, cancel_tasks, run_tasks
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
-    from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.lifecycle.membership_admin import Control
-    from neuro.cluster.metadata.access_patterns import AccessPattern
-    from neuro.engine.storage import ObjectStore
-    from neuro.learning.sessions.access_patterns import PatternPublisher
-    from neuro.learning.status.prediction import Pattern, Patterns, PatternStats
-    from neuro.peers.warmup_scheduler import WarmupGate
-    from neuro.purge.cluster_purge import ClusterPurges
-    from neuro.purge.status import PurgeStats
+    from neuro.config import Config
+    from neuro.edge.feature import Features
+    from neuro.edge.service import EdgeService
     from neuro.server.cache_sharing_status import Shared
 
 _log = logging.getLogger("neuro.server")
@@ -46,65 +39,51 @@ UNREACHABLE_REASONS: Final = frozenset(
 """Reason codes that mean the cluster is unreachable, so the wait could be unbounded."""
 
 
-class SharedCache:
+@runtime_checkable
+class PurgeProgress(Protocol):
+    """The feature that applies the cluster's purges."""
+
+    def is_catching_up(self) -> bool: ...
+    def is_lagging(self) -> bool: ...
+    def get_position(self) -> int: ...
+
+
+class SharedCache(Service):
     """Background services through which a node shares its cache with the cluster.
 
-    They tell peers which objects this node has, warm its cache from peers, and record access
-    patterns. The class also reports whether the node has applied all of the cluster's purges.
+    They tell peers which objects this node has, and warm its cache from peers. The class also
+    reports whether the node has applied all of the cluster's purges.
     """
 
     def __init__(
         self,
-        plane: ClusterControlPlane,
-        purges: ClusterPurges,
-        store: ObjectStore,
+        get_config: Callable[[], Config],
+        edge: EdgeService,
         control: Control,
-        pattern_recorder: PatternPublisher | None = None,
-        warmer: WarmupGate | None = None,
-        *,
-        activity: Changes,
-        purge_lag_max_ms: int,
+        features: Features,
     ) -> None:
-        self._warmer = warmer
-        self._plane = plane
-        self._control = control
+        assert edge.peers is not None
+        self._control, self._peers = control, edge.peers
+        self._plane = plane = control.plane
+        self._purges = features[PurgeProgress]
         self._wait = StartupReadinessGate(self._get_problems)
-        self._pattern_recorder = pattern_recorder
-        self._purges = purges
-        self._lag = PurgeLagMonitor(
-            plane.purges,
-            store.slab,
-            lambda: control.has_peers,
-            lag_max_s=purge_lag_max_ms / 1_000,
-            now_s=asyncio.get_running_loop().time(),
+        self._announcer = Announcer(
+            edge.store, plane.metadata, plane.membership, edge.access.activity
         )
-        self._lag_task: asyncio.Task[None] | None = None
-        self._announcer = Announcer(store, plane.metadata, plane.membership, activity)
+        self._warmer = WarmupGate(
+            get_config(),
+            edge.peers,
+            edge.access,
+            edge.store,
+            plane.metadata,
+            features[PeerCopier],
+            is_behind=lambda: bool(self._get_problems()) or get_config().lacks_revision,
+            record_hits=self._announcer.record_hits,
+        )
 
-    def start(self) -> None:
-        """Start announcing cached objects to peers, cache warming and access pattern recording.
-
-        A node without a cluster announces nothing.
-        """
-        self._wait.start()
-        self._lag_task = keep_running(self._lag.run, "purge lag")
-        self._announcer.start()
-        if self._warmer is not None:
-            self._warmer.start(self._get_problems, self._announcer.record_hits)
-        if self._pattern_recorder is not None:
-            self._pattern_recorder.start()
-
-    async def stop(self) -> None:
-        """Stop the background tasks and release all pins."""
-        if self._pattern_recorder is not None:
-            await self._pattern_recorder.stop()
-        if self._warmer is not None:
-            await self._warmer.stop()
-        await self._announcer.stop()
-        await self._wait.stop()
-        if self._lag_task is not None:
-            self._lag_task.cancel()
-            await asyncio.wait([self._lag_task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._peers.topology.run), self._wait, self._announcer, self._warmer:
+            yield
 
     def _get_problems(self) -> Sequence[str]:
         """Return the root-cause codes for why this node may be behind the cluster.
@@ -112,7 +91,7 @@ class SharedCache:
         `purges_replaying` means that it is connected, but hides older objects until it has caught
         up.
         """
-        replaying = ["purges_replaying"] if self._purges.is_catching_up else []
+        replaying = ["purges_replaying"] if self._purges.is_catching_up() else []
         return self._control.find_faults() or replaying
 
     def find_unready_reasons(self) -> Sequence[str]:
@@ -123,48 +102,16 @@ class SharedCache:
         """
         self._wait.end_if_caught_up()
         problems = self._get_problems()
-        if not problems and self._warmer is not None and self._warmer.is_due:
+        if not problems and self._warmer.is_due:
             return ["warming"]
         return [problem for problem in problems if self._blocks_readiness(problem)]
 
     def find_warnings(self) -> Sequence[str]:
         """Return the codes of cluster problems that do not make the node unready."""
-        warnings = [code for code in self._get_problems() if not self._blocks_readiness(code)]
-        return [*warnings, "purges_lagging"] if self._lag.is_lagging else warnings
+        return [code for code in self._get_problems() if not self._blocks_readiness(code)]
 
     def _blocks_readiness(self, problem: str) -> bool:
         return problem == "store_removed" or not self._wait.is_over
-
-    def purge_stats(self) -> PurgeStats:
-        """Return this node's progress in applying the cluster's purges.
-
-        `lag` is the number of purges not yet applied. `catchup_active` is 1 while the node is
-        applying purges that it missed, and `revalidating` is 1 while it may be missing some.
-        """
-        behind = self._plane.purges.last_sequence - self._purges.position
-        return {
-            "catchup_active": int(self._purges.is_catching_up),
-            "lag": max(0, behind),
-            "revalidating": int(self._lag.is_lagging),
-        }
-
-    def pattern_stats(self) -> PatternStats:
-        """Return statistics on the access patterns stored here, and on those this node records."""
-        patterns = self._plane.patterns
-        return {
-            "batches": patterns.batch_count,
-            "bytes": patterns.size_bytes,
-            "lost": patterns.lost,
-            "sampling": None if self._pattern_recorder is None else self._pattern_recorder.stats(),
-        }
-
-    async def describe_patterns(self, count: int, skip: int) -> Patterns:
-        """Return `count` access patterns, oldest first, skipping the newest `skip`.
-
-        They are decoded in a thread, because there may be many.
-        """
-        batches = self._plane.patterns.recent()
-        return {"sessions": await asyncio.to_thread(_read_newest, batches, count, skip)}
 
     def describe(self) -> Shared:
         """Return the `shared` section of the status document."""
@@ -183,11 +130,10 @@ class SharedCache:
             ],
             "entries": plane.entry_count,
             "entry_bytes": plane.memory_bytes,
-            "purge_position": self._purges.position,
+            "purge_position": self._purges.get_position(),
             "purge_last": plane.purges.last_sequence,
-            "purge_catchup": self._purges.is_catching_up,
-            "purge_revalidating": self._lag.is_lagging,
-            "patterns": self.pattern_stats(),
+            "purge_catchup": self._purges.is_catching_up(),
+            "purge_revalidating": self._purges.is_lagging(),
             "pending": len(member.pending),
             "counts": {
                 "batches": member.batches_sent,
@@ -199,32 +145,13 @@ class SharedCache:
         }
 
 
-def _read_newest(
-    batches: Iterable[tuple[AccessPattern, ...]], count: int, skip: int
-) -> list[Pattern]:
-    newest = deque(chain.from_iterable(batches), maxlen=count + skip)
-    return [
-        {
-            "client": pattern.client_id.hex(),
-            "started_at": datetime.fromtimestamp(pattern.started_s, UTC)
-            .isoformat()
-            .replace("+00:00", "Z"),
-            "steps": [
-                {"after_s": time / TICKS_PER_S, "url": url.decode("latin-1")}
-                for url, time in zip(pattern.urls, pattern.times, strict=True)
-            ],
-        }
-        for pattern in islice(newest, max(0, len(newest) - skip))
-    ]
-
-
 # -- Startup wait for the cluster. A cluster without a leader may be down for hours, and its last
 # node must serve meanwhile. That node serves nothing purged, because objects from before the
 # restart stay hidden (neuro.purge.cluster_purge). If the cluster is reachable, the node waits
 # however long catching up takes.
 
 
-class StartupReadinessGate:
+class StartupReadinessGate(Service):
     """Readiness gate that holds a starting node until it has caught up with the cluster.
 
     If the cluster is unreachable, the gate opens after a timeout, so that the node can serve alone.
@@ -237,9 +164,10 @@ class StartupReadinessGate:
         self.is_over = False
         """Whether the wait has ended. Later cluster outages do not reset this."""
 
-    def start(self) -> None:
-        """Start polling the cluster's state in the background."""
+    async def _lifespan(self) -> AsyncIterator[None]:
         self._task = keep_running(self._run, "wait for the cluster")
+        yield
+        await cancel_tasks(self._task)
 
     def end_if_caught_up(self) -> None:
         """End a started wait now if the node has caught up, instead of at the next poll.
@@ -249,12 +177,6 @@ class StartupReadinessGate:
         if self._task is not None and not self._get_problems():
             self.is_over = True
             self._task.cancel()
-
-    async def stop(self) -> None:
-        """Cancel the wait. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
         unreachable_s = 0.0

@@ -6,7 +6,6 @@ from typing import Annotated
 
 from typing_extensions import TypedDict
 
-from neuro.learning.status.prediction import PatternStats
 from neuro.telemetry.schemas.status import ControlPlane
 
 
@@ -38,4 +37,3 @@ class Shared(TypedDict):
     ]
     pending: Annotated[int, "Announcements that are not sent yet"]
     counts: dict[str, int]
-    patterns: PatternStats

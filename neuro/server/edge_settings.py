@@ -31,6 +31,7 @@ from neuro.engine.settings import (
     BETWEEN_BYTES_MS,
     CONNECT_MS,
     FIRST_BYTE_MS,
+    MODELS_DIRECTORY_NAME,
     EdgeSettings,
     ListenSettings,
     ObjectApiSettings,
@@ -41,7 +42,6 @@ from neuro.engine.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
-from neuro.learning.gpt.model_store import DIRECTORY_NAME
 from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
 from neuro.sites.site_policy_builder import PERMISSIVE
@@ -90,8 +90,16 @@ class EdgeSettingsBuilder:
         self._name = name
         self._cached: list[tuple[object, EdgeSettings]] = []
         self._cas = CaDigests()
-        self.mark: Callable[[EdgeSettings], EdgeSettings] = lambda settings: settings
-        """Hook for a final adjustment of the settings before they are activated."""
+        self._mark: Callable[[EdgeSettings], EdgeSettings] | None = None
+
+    def set_marker(self, mark: Callable[[EdgeSettings], EdgeSettings] | None) -> None:
+        """Set or remove the final adjustment of the settings that are activated from now on."""
+        self._mark = mark
+
+    def make_marked(self, config: Config) -> EdgeSettings:
+        """Like `make`, for settings that are about to be activated."""
+        mark, settings = self._mark, self.make(config)
+        return settings if mark is None else mark(settings)
 
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
         """Build the edge settings for `config` with `make_edge_settings`. Safe in any thread."""
@@ -150,7 +158,7 @@ def make_edge_settings(
         prediction=PredictionSettings(
             config=config.prediction,
             patterns=config.patterns,
-            models=config.node.data_dir / DIRECTORY_NAME,
+            models=config.node.data_dir / MODELS_DIRECTORY_NAME,
             table_bytes=choose_table_bytes(read_memory_limit_bytes()),
         )
         if config.prediction.enabled

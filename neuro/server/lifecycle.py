@@ -14,12 +14,13 @@ import logging
 import os
 import signal
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import uvloop
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.sections.https import AUTO
+from neuro.config.sections.https import AUTO, LOCAL_CA_FILE
 from neuro.errors import NeuroCacheError
 from neuro.server.node import Node
 from neuro.server.reload import merge_reloadable
@@ -28,9 +29,9 @@ from neuro.server.supervisor.worker_link import WorkerLink
 from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
-from neuro.tls.internal_ca import get_local_ca_path
 from neuro.util.linux_process import trim_heap
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.service import run_tasks
+from neuro.util.tasks import sleep_until_tick
 from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
     from neuro.server.node import AdminPort
     from neuro.server.reload import ReloadReport
+    from neuro.server.reports.services import NodeServices
 
 STALLED_PROBES = 10
 """Heartbeats, 5 s in total, that an engine thread may miss before the node reports it."""
@@ -93,15 +95,14 @@ class _Signals:
         self.first: asyncio.Future[signal.Signals] = asyncio.get_running_loop().create_future()
         self._reloads: set[asyncio.Task[ReloadReport]] = set()
 
-    def install(self, node: Node) -> None:
+    def install(self, services: NodeServices) -> None:
         """Handle signals from now on, including those that have arrived during the start."""
         loop = asyncio.get_running_loop()
         for number in (*STOP_SIGNALS, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_signal, number)
-        if node.reloader.has_file:
-            loop.add_signal_handler(signal.SIGHUP, self._reload, node)
-        assert node.access_log is not None
-        loop.add_signal_handler(signal.SIGUSR1, node.access_log.reopen)
+        if services.reloader.has_file:
+            loop.add_signal_handler(signal.SIGHUP, self._reload, services)
+        loop.add_signal_handler(signal.SIGUSR1, services.access_log.reopen)
         loop.add_signal_handler(  # It is meant for the supervisor.
             signal.SIGUSR2, lambda: _log.warning("signal ignored", extra={"signal": "SIGUSR2"})
         )
@@ -112,11 +113,11 @@ class _Signals:
         if self._reloads:
             await asyncio.wait(self._reloads)
 
-    def _reload(self, node: Node) -> None:
+    def _reload(self, services: NodeServices) -> None:
         # During a handover, the supervisor repeats the signal for the new worker.
         if not self.first.done() and not self._link.must_release.is_set():
             self._link.channel.send(Kind.RELOADING)
-            task = asyncio.get_running_loop().create_task(node.reloader.run(by="SIGHUP"))
+            task = asyncio.get_running_loop().create_task(services.reloader.run(by="SIGHUP"))
             self._reloads.add(task)
             task.add_done_callback(self._end_reload)
 
@@ -130,27 +131,11 @@ class _Signals:
             self.first.set_result(number)
 
 
-async def _send_heartbeats(node: Node, channel: Channel) -> None:
+async def _send_heartbeats(services: NodeServices, channel: Channel) -> None:
     """Probe the engine's threads, and report to the health checks and to the supervisor."""
-    assert node.services is not None
-    edge, readiness = node.services.edge, node.services.readiness
     while True:
-        thread = edge.probe_threads(STALLED_PROBES)
-        if thread and not readiness.is_engine_stalled:
-            _log.error("engine thread stalled", extra={"thread_id": thread})
-        readiness.is_engine_stalled = bool(thread)
-        channel.send(Kind.HEARTBEAT, stalled_thread=thread)
+        channel.send(Kind.HEARTBEAT, stalled_thread=services.readiness.probe_engine(STALLED_PROBES))
         await sleep_until_tick(HEARTBEAT_S)
-
-
-async def _hand_over(node: Node, link: WorkerLink, timeout_ms: int) -> int:
-    """Release the node for the new worker, and drain. After a failure, the exit releases it."""
-    await node.release()
-    link.channel.send(Kind.RELEASED)
-    timeout = format_duration_ms(timeout_ms)
-    _log.info("handed over", extra={"new_pid": link.successor_pid, "timeout": timeout})
-    _log_stopped(node, is_complete=await node.finish(timeout_ms))
-    return 0
 
 
 @contextlib.contextmanager
@@ -175,12 +160,26 @@ async def _serve(
     admin: AdminPort,
     pipe: LogPipe,
 ) -> int:
-    config = loaded.config
     node = Node(loaded, load, admin, log_records_dropped=lambda: pipe.dropped, link=link)
-    await node.start()
-    signals = _Signals(link)
-    signals.install(node)
-    heartbeat = keep_running(lambda: _send_heartbeats(node, link.channel), "heartbeat")
+    signals, stack = _Signals(link), contextlib.AsyncExitStack()
+    await stack.enter_async_context(node)
+    try:
+        async with stack, run_tasks(partial(_send_heartbeats, node.services, link.channel)):
+            signals.install(node.services)
+            _report_ready(node.services, link)
+            is_complete = await _run_until_drained(node, loaded.config, link, signals)
+    except NeuroCacheError:
+        _log.exception("shutdown failed")
+        return 1
+    finally:
+        # Closing the loop restores the default actions, and a signal may still be repeated.
+        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+    _log_stopped(node, is_complete=is_complete)
+    return 0
+
+
+def _report_ready(services: NodeServices, link: WorkerLink) -> None:
+    config, control = services.reloader.loaded.config, services.cluster.control
     # Objects created at startup live until exit, so exclude them from garbage collection.
     gc.collect()
     gc.freeze()
@@ -189,50 +188,41 @@ async def _serve(
     _log.info(
         "ready",
         extra={
-            "edge": str(node.edge_address),
-            "admin": str(node.admin_address),
-            "raft": node.control.describe_listener() if node.control else None,
-            "client": node.control.client_address if node.control else None,
+            "edge": str(services.identity.edge_address),
+            "admin": str(services.identity.admin_address),
+            "raft": control.describe_listener() if control else None,
+            "client": control.client_address if control else None,
             "region": config.node.region,
-            "sites": _name_sites(node.reloader.loaded.config),
+            "sites": _name_sites(config),
             "threads": config.edge.threads,
             "cache_size_bytes": config.node.cache_size_bytes,
-            "cache": node.capacity_monitor.sizes if node.capacity_monitor else None,
+            "cache": services.monitors.capacity.sizes,
             "pid": link.state["pid"],
             "worker_pid": os.getpid(),
         },
     )
     if link.cause == Cause.FIRST:
-        _print_banner(make_banner(node.reloader.loaded.config, node))
-    try:
-        return await _run_until_stopped(node, config, link, signals)
-    finally:
-        heartbeat.cancel()
-        # Closing the loop restores the default actions, and a signal may still be repeated.
-        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        _print_banner(make_banner(config, services))
 
 
-async def _run_until_stopped(
+async def _run_until_drained(
     node: Node, config: Config, link: WorkerLink, signals: _Signals
-) -> int:
+) -> bool:
+    """Serve until a stop or a restart, and return whether all requests in flight have finished."""
     replaced = asyncio.create_task(link.must_release.wait())
     endings: set[asyncio.Future[Any]] = {signals.first, replaced}
     await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
+    timeout = format_duration_ms(config.node.shutdown_timeout_ms)
     if replaced.done():
         await signals.finish_reloads()
-        return await _hand_over(node, link, config.node.shutdown_timeout_ms)
-    link.report_stopping()
-    timeout = format_duration_ms(config.node.shutdown_timeout_ms)
-    _log.info("stopping", extra={"signal": signals.first.result().name, "timeout": timeout})
-    try:
-        is_complete = await node.stop(
-            config.node.shutdown_timeout_ms, delay_ms=config.node.drain_delay_ms
-        )
-    except NeuroCacheError:
-        _log.exception("shutdown failed")
-        return 1
-    _log_stopped(node, is_complete=is_complete)
-    return 0
+        await node.release()  # After a failure, the exit of this process releases the node.
+        link.channel.send(Kind.RELEASED)
+        _log.info("handed over", extra={"new_pid": link.successor_pid, "timeout": timeout})
+    else:
+        link.report_stopping()
+        _log.info("stopping", extra={"signal": signals.first.result().name, "timeout": timeout})
+        await node.leave(config.node.drain_delay_ms)
+    return await node.finish(config.node.shutdown_timeout_ms)
 
 
 def _log_stopped(node: Node, *, is_complete: bool) -> None:
@@ -258,10 +248,10 @@ def _print_banner(text: str) -> None:
             return
 
 
-def make_banner(config: Config, node: Node) -> str:
+def make_banner(config: Config, services: NodeServices) -> str:
     """Return the startup banner, with this node's addresses and example commands."""
-    edge = f"http://{node.edge_address}"
-    admin = f"http://{node.admin_address}"
+    edge = f"http://{services.identity.edge_address}"
+    admin = f"http://{services.identity.admin_address}"
     lines = [f"NeuroCache node {config.node.id} is ready"]
     if not config.sites:
         lines.append(f"  edge    {edge}  (no site yet: only the object API is served)")
@@ -270,19 +260,18 @@ def make_banner(config: Config, node: Node) -> str:
     else:
         lines.append(f"  edge    {edge}  for {', '.join(_name_sites(config))}")
     if config.https.certificates == AUTO:
-        ca_file = get_local_ca_path(config.node.data_dir)
+        ca_file = config.node.data_dir / LOCAL_CA_FILE
         lines.append(f"  https   on the same port; clients must trust the local CA {ca_file}")
-    if node.capacity_monitor is not None:
-        lines.append(f"  cache   {node.capacity_monitor.sizes}")
+    lines.append(f"  cache   {services.monitors.capacity.sizes}")
     if config.cluster.enabled and config.cluster.control_plane:
         lines.append(f"  etcd    {','.join(map(str, config.cluster.control_plane))}")
-    elif node.control is not None:
-        lines.append(f"  kv      {node.control.client_address}")
+    elif services.cluster.control is not None:
+        lines.append(f"  kv      {services.cluster.control.client_address}")
     lines.append(f"  admin   {admin}/  (dashboard)")
     if not config.sites and config.cluster.enabled:
         lines += [
             "to add a site, open the login link that this command prints in another terminal:",
-            f"  neurocache ctl dashboard --admin {node.admin_address}",
+            f"  neurocache ctl dashboard --admin {services.identity.admin_address}",
         ]
     lines.append("try:")
     edge = edge.replace("[::]", "127.0.0.1")
@@ -296,8 +285,8 @@ def make_banner(config: Config, node: Node) -> str:
             f"  curl -i {edge}/cache/hello.txt",
         ]
     lines += [
-        f"  neurocache ctl status --admin {node.admin_address}",
-        f"  neurocache ctl log --admin {node.admin_address}",
+        f"  neurocache ctl status --admin {services.identity.admin_address}",
+        f"  neurocache ctl log --admin {services.identity.admin_address}",
         "stop with Ctrl-C",
     ]
     return "\n".join(lines)

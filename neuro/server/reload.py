@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.config.file_import import FileState, describe_file_error, read_import_record
 from neuro.config.file_snapshot import config_files
@@ -25,7 +25,7 @@ from neuro.server.config_file_digests import digest_named_files, find_replaced_f
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
-    from neuro.rollout.file_importer import FileImporter
+    from neuro.edge.feature import Features
     from neuro.telemetry.schemas.stats import Reload, Setting
 
 _log = logging.getLogger("neuro.server")
@@ -71,6 +71,22 @@ class ReloadReport:
         }
 
 
+class FileImporter(Protocol):
+    """The component that turns a changed configuration file into a revision."""
+
+    @property
+    def error(self) -> str: ...
+    def compare(self, loaded: LoadedConfig) -> FileState: ...
+    async def settle(self) -> bool: ...
+
+
+@runtime_checkable
+class Revisions(Protocol):
+    """The feature that replicates the configuration. It has no importer without a cluster."""
+
+    def get_importer(self) -> FileImporter | None: ...
+
+
 class Reloader:
     """Holder of a node's active configuration, which applies reloads one at a time."""
 
@@ -79,6 +95,7 @@ class Reloader:
         loaded: LoadedConfig,
         load: Callable[[], LoadedConfig],
         apply: Callable[[Config], Awaitable[None]],
+        features: Features,
         on_reload: Callable[[], None] = lambda: None,
     ) -> None:
         self._loaded = loaded
@@ -86,8 +103,14 @@ class Reloader:
         self._load = load
         self._apply = apply
         self._on_reload = on_reload
-        self._lock = asyncio.Lock()
-        self.importer: FileImporter | None = None
+        self.lock = asyncio.Lock()
+        """Held while a configuration is being applied."""
+        self._features = features
+
+    @property
+    def _importer(self) -> FileImporter | None:
+        revisions = self._features.find(Revisions)
+        return None if revisions is None else revisions.get_importer()
 
     @property
     def has_file(self) -> bool:
@@ -117,13 +140,13 @@ class Reloader:
         Raises:
             ConfigError, OSError: The configuration was not applied, and nothing has changed.
         """
-        async with self._lock:
+        async with self.lock:
             await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
 
     async def confirm_file(self, shared: SharedText) -> bool:
         """Return whether `shared` equals the running file, and if so make it the revision."""
         digest = await asyncio.to_thread(digest_settings, shared.text)
-        async with self._lock:
+        async with self.lock:
             loaded = self._loaded
             is_served = loaded.file_state.runs_file and not loaded.config.lacks_revision
             if not is_served or digest != loaded.own.digest:
@@ -133,7 +156,7 @@ class Reloader:
 
     async def set_revision_missing(self, *, is_missing: bool) -> None:
         """Make a node that runs no revision respond with 503, or serve its own sites again."""
-        async with self._lock:
+        async with self.lock:
             if self._loaded.shared is None and self._loaded.config.lacks_revision != is_missing:
                 await self._put(self._loaded.with_missing_revision(is_missing=is_missing))
 
@@ -161,10 +184,10 @@ class Reloader:
         Args:
             by: The requester, for the audit log.
         """
-        async with self._lock:
+        async with self.lock:
             report = await self._run(is_dry_run=is_dry_run)
-        if report.is_applied and self.importer is not None:
-            report = await self._await_revision(self.importer, report)
+        if report.is_applied and self._importer is not None:
+            report = await self._await_revision(self._importer, report)
         if report.is_applied and report.errors:
             warnings = (*report.warnings, "only the node settings were reloaded")
             report = replace(report, is_applied=False, warnings=warnings)
@@ -214,8 +237,8 @@ class Reloader:
         state, shared = new.file_state, old.shared or new.shared
         if shared is None:
             new = new.with_missing_revision(is_missing=old.config.lacks_revision)
-        elif self.importer is not None:
-            state = self.importer.compare(new)
+        elif self._importer is not None:
+            state = self._importer.compare(new)
         else:
             record = read_import_record(old.config.node.data_dir)
             state = new.compare_file(record, digest_settings(shared.text))

@@ -29,15 +29,15 @@ from neuro.telemetry.access_records import (
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.request_history_store import MINUTE_S, HistoryStore, Sample, Selection
 from neuro.telemetry.schemas.counters import OUTCOMES
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
 
     from neuro.config import Config
-    from neuro.server.edge_service import EdgeService
+    from neuro.edge.feature import Features
+    from neuro.edge.service import EdgeService
     from neuro.telemetry.site_metrics import SiteCounts
-    from neuro.util.clock import Clock
 
 FILE_BYTES_MAX: Final = 64 << 20
 """Size of the history on disk, which holds about 250,000 samples."""
@@ -59,34 +59,30 @@ class _Counters(NamedTuple):
     savings: Counter[str]
 
 
-class RequestHistory:
+class RequestHistory(Service):
     """This node's part of the request history."""
 
-    def __init__(self, get_config: Callable[[], Config], edge: EdgeService, clock: Clock) -> None:
-        self._get_config, self._edge, self._clock = get_config, edge, clock
+    def __init__(
+        self, get_config: Callable[[], Config], edge: EdgeService, features: Features
+    ) -> None:
+        self._get_config, self._edge, self._clock = get_config, edge, edge.clock
         data_dir, log = get_config().node.data_dir, get_config().log
         self._is_enabled = log.history
         age_s_max = log.history_age_ms // 1_000 if log.history else None
         self._store = HistoryStore(data_dir, FILE_BYTES_MAX, age_s_max)
         self._thread = ThreadPoolExecutor(1, "request-history")
-        self._task: asyncio.Task[None] | None = None
-        self._savings = SavingsCounter(edge)
-        self._counted_s = clock.wall_s()
+        self._savings = SavingsCounter(edge, features)
+        self._counted_s = edge.clock.wall_s()
         # What the store includes. Only the thread uses it, so a canceled write loses no counts.
         self._stored_sites, self._stored_savings = b"", Counter[str]()
         self.error: str | None = None
         """Why the last write has failed."""
 
-    def start(self) -> None:
-        """Start recording. If the history is disabled, delete its samples first."""
-        self._task = keep_running(self._run, "request history")
-
-    async def stop(self) -> None:
-        """Write the pending samples and counts, and stop."""
-        if self._task is not None:
-            self._task.cancel()
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._flush(with_counts=True), _WRITE_TIMEOUT_S)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._flush(with_counts=True), _WRITE_TIMEOUT_S)
         self._thread.submit(self._store.close)
         self._thread.shutdown(wait=False)
 

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import errno
 import fcntl
-import importlib
 import logging
 import os
 import re
@@ -29,24 +28,22 @@ from neuro.config.cache_sizing import (
     estimate_slab_table_bytes,
     read_memory_limit_bytes,
 )
-from neuro.config.sections.https import ACME, AUTO, OFF, certificate_names
+from neuro.config.sections.https import AUTO, OFF, certificate_names
 from neuro.engine.storage import ObjectStore
 from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.errors import SlabError, SlabFull, StartError
-from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.supervisor.channel import Channel, Kind
-from neuro.tls.certificate_store import PreparedCertificates, preload_certificates
 from neuro.util.atomic_files import check_free_space, replace_file
 from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.util.listener import bind_listener, describe_bind_error
+from neuro.util.service import Service
 from neuro.util.tasks import wait_until
 from neuro.util.units import Address, format_size_bytes
-from neuro.util.unpacked_program import is_unpacked
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
 
     from neuro.config import Config
     from neuro.server.supervisor.inherited_sockets import InheritedSockets
@@ -61,10 +58,6 @@ PROGRESS_INTERVAL_S = 5.0
 """How often a worker reports that it is still opening the cache."""
 UNLOCK_WAIT_S = 3.0
 """How long the worker of a killed node may take to exit, and to free its lock and ports."""
-_CLUSTER_MODULES = (
-    *("neuro.server.cache_sharing_service", "neuro.rollout.revision_admin_commands"),
-    *("neuro.peers.listener", "neuro.peers.access_log_relay", "neuro.peers.warmup_scheduler"),
-)
 _log = logging.getLogger("neuro.server")
 
 
@@ -209,37 +202,15 @@ def probe_addresses(config: Config, inherited: InheritedSockets) -> None:
         probe_address(config.admin.bind, "--admin")
 
 
-def prepare_takeover(config: Config) -> PreparedCertificates | None:
-    """Do the part of a start that is possible while the old worker is still serving.
-
-    Returns:
-        The certificates, if they come from files.
+def check_takeover(config: Config) -> None:
+    """Make the checks of a start that are possible while the old worker is still serving.
 
     Raises:
-        ConfigError: A token, certificate or other file that the configuration names is unusable.
+        ConfigError: A token or other file that the configuration names is unusable.
         StartError: The host has too little disk space or memory for the cache.
     """
     _check_cache_size(config)
     EdgeSettingsBuilder("").make(config, load_tokens(config))
-    return preload_certificates(config)
-
-
-def import_lazy_modules(config: Config) -> None:
-    """Import what a start would import, so that a new worker does not need the files on disk."""
-    native.load_all()
-    names = ["encodings.ascii", "encodings.idna", "uvicorn.lifespan.off"]
-    if config.cluster.enabled and config.cluster.control_plane:
-        names += [*_CLUSTER_MODULES, "neuro.cluster.lifecycle.etcd_control_plane"]
-    elif config.cluster.enabled:
-        names += [*_CLUSTER_MODULES, "neuro.cluster.lifecycle.raft_control_plane"]
-        names += [f"neuro.kvstore.transport.{config.cluster.transport}"]
-    if config.https.certificates == ACME or config.cluster.managed_ca:
-        names += ["neuro.tls.acme_issuer"]
-        # A revision may enable ACME later, and only the single binary keeps its files until then.
-        if config.https.certificates == ACME or not is_unpacked():
-            names += ["neuro.tls.acme_client", "netrc"]  # Its HTTP client imports the latter.
-    for name in names:
-        importlib.import_module(name)
 
 
 def probe_address(address: Address, option: str) -> None:
@@ -353,18 +324,6 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
         ) from error
 
 
-def open_purge_log(config: Config) -> LocalPurgeLog:
-    """Open the purge log in the data directory, or raise `StartError`."""
-    path = config.node.data_dir / PURGE_LOG_NAME
-    try:
-        return LocalPurgeLog(path)
-    except OSError as error:
-        raise StartError(
-            f"cannot open the purge log `{path}`: {error.strerror}",
-            hint="choose a directory that this user can write with `--data DIR`",
-        ) from error
-
-
 def close_store(store: ObjectStore) -> None:
     """Close the object store. If it is still in use, log that bug without failing the shutdown."""
     try:
@@ -387,7 +346,7 @@ def make_arena_identity(config: Config) -> bytes:
 # serves, and its progress is polled here.
 
 
-class RestoreLogger:
+class RestoreLogger(Service):
     """Logger of the progress and result of an object store's recovery scan."""
 
     def __init__(self, store: ObjectStore, *, is_handover: bool = False) -> None:
@@ -396,7 +355,7 @@ class RestoreLogger:
         self._due_us = RESTORE_FIRST_US
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self) -> None:
+    async def _lifespan(self) -> AsyncIterator[None]:
         """Log why the previous cache was discarded, or else start polling the recovery scan."""
         attachment = self._store.restore_status()
         reason = attachment.drop_reason
@@ -406,12 +365,9 @@ class RestoreLogger:
             _log.warning("cache starting empty", extra={"reason": reason})
         elif attachment.previous != "none":
             self._poll()
-
-    def stop(self) -> None:
-        """Stop polling the scan. Idempotent."""
+        yield
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
 
     def _poll(self) -> None:
         attachment = self._store.restore_status()

@@ -20,6 +20,8 @@ class Site:
     policy: SharedCachePolicy
     origins: SiteOrigins
     decisions: DecisionLog
-    has_staleness_budget: bool
+    has_staleness_budget: bool = False
+    overload_challenge: tuple[object, ...] = ()
+    """The encoded policy of the proof-of-work challenge during an overload, if there is one."""
     cdn_id: bytes
     """This node's name in CDN-Loop."""

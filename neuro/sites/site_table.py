@@ -80,8 +80,12 @@ class SiteTable:
         settings: EdgeSettings | None = None,
         active: SiteTable | None = None,
         checked: SiteTable | None = None,
+        *,
+        saved_ids: SiteIds | None = None,
     ) -> None:
         """Build the table, reusing the unchanged sites of the `active` and `checked` tables.
+
+        `saved_ids` are the site IDs of the previous process, for the first table after a start.
 
         Raises:
             ConfigError, OSError: A file that a site refers to is unusable.
@@ -126,7 +130,7 @@ class SiteTable:
         for title in self.titles:
             if len(self.rows) < ENGINE_ROWS_MAX:
                 self.rows.setdefault(title, len(self.rows))
-        previous_ids = active.ids if active else {}
+        previous_ids = saved_ids or (active.ids if active else {})
         self.ids: SiteIds = previous_ids
         """The IDs of the sites. A node that waits for its configuration keeps the previous ones."""
         if not settings.lacks_revision:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from typing import Annotated
 
 from typing_extensions import TypedDict
@@ -10,6 +11,7 @@ from typing_extensions import TypedDict
 from neuro.telemetry.stat_declarations import (
     Histogram,
 )
+from neuro.util.service import Service
 from neuro.util.tasks import find_tick_delay_s
 
 INTERVAL_S = 0.5
@@ -29,7 +31,7 @@ class LoopLagStats(TypedDict):
     lag_sum_us: float
 
 
-class LoopLag:
+class LoopLag(Service):
     """Histogram of event loop lag, sampled by a timer that fires twice per second."""
 
     def __init__(self) -> None:
@@ -37,19 +39,17 @@ class LoopLag:
         self.sum_s = 0.0
         self.last_s = 0.0
         self._due_s = 0.0
-        self._handle: asyncio.TimerHandle | None = None
+        self._handle: asyncio.TimerHandle
 
-    def start(self) -> None:
-        """Start sampling the lag of the running event loop."""
+    def _schedule(self) -> None:
         loop = asyncio.get_running_loop()
         self._due_s = loop.time() + find_tick_delay_s(INTERVAL_S)
         self._handle = loop.call_at(self._due_s, self._on_due)
 
-    def stop(self) -> None:
-        """Stop sampling event loop lag. Idempotent."""
-        if self._handle is not None:
-            self._handle.cancel()
-            self._handle = None
+    async def _lifespan(self) -> AsyncIterator[None]:
+        self._schedule()
+        yield
+        self._handle.cancel()
 
     def record(self, lag_s: float) -> None:
         """Add one lag measurement, in seconds, to the histogram."""
@@ -64,4 +64,4 @@ class LoopLag:
 
     def _on_due(self) -> None:
         self.record(max(0.0, asyncio.get_running_loop().time() - self._due_s))
-        self.start()
+        self._schedule()

@@ -9,12 +9,16 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from neuro.util.service import Service
+
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.telemetry.schemas.status import Failures
     from neuro.util.clock import Clock
 
 
-class UnhandledErrorCounter(logging.Handler):
+class UnhandledErrorCounter(logging.Handler, Service):
     """Logging handler that counts the process's logged exceptions and remembers the latest."""
 
     def __init__(self, clock: Clock) -> None:
@@ -23,12 +27,10 @@ class UnhandledErrorCounter(logging.Handler):
         self.count = 0
         self._last = ("", 0)
 
-    def start(self) -> None:
-        """Install this as the first root handler, because the queue handler clears `exc_info`."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Be the first root handler, because the queue handler clears `exc_info`."""
         logging.getLogger().handlers.insert(0, self)
-
-    def stop(self) -> None:
-        """Remove this handler from the root logger. Idempotent."""
+        yield
         logging.getLogger().removeHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:

@@ -7,7 +7,7 @@ them. DNS-01 is delegated to the DNS service; `dns_challenge` handles zones at o
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.cluster.metadata import owners
 from neuro.engine.settings import Certificate
@@ -55,6 +55,7 @@ class ChallengeResponse:
     is_in_dns: bool = False
 
 
+@runtime_checkable
 class DnsChallenges(Protocol):
     """A name server that can publish one DNS-01 challenge response of this node."""
 

@@ -33,10 +33,10 @@ from neuro.tls.acme_challenges import DNS_01, METHODS, AcmeFailed
 from neuro.tls.certificate_cleanup import encode_host
 from neuro.tls.dns_challenge import publish_record
 from neuro.tls.pem import make_server_certificate
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
     from random import Random
 
     from neuro.cluster.system.table import SystemTable
@@ -88,7 +88,7 @@ class _NameState:
     failure_record: bytes = b""  # Latest failure record shared through the cluster.
 
 
-class AcmeIssuer:
+class AcmeIssuer(Service):
     """Background service that obtains and renews one ACME certificate per host name."""
 
     def __init__(
@@ -124,52 +124,27 @@ class AcmeIssuer:
         self._renewal_info_at = datetime.min.replace(tzinfo=UTC)
         self._random = random.Random()
         self._changed_event = asyncio.Event()
-        self._watches = contextlib.ExitStack()
-        self._task: asyncio.Task[None] | None = None
-        self._order = former
+        self.order = former
         self._is_new = True
         self._is_undelivered = False
 
-    async def preload(self) -> None:
-        """Parse the stored certificates in a thread, so that `start` does not block the loop.
-
-        Thousands of certificates take seconds.
-        """
-        await asyncio.to_thread(self._load_certificates, self._find_certificates(self._names))
-
-    def start(self) -> None:
-        """Deliver the stored certificates, and start ordering missing ones.
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Deliver the stored certificates, and order missing ones.
 
         Earlier failures are retried immediately, because a restart suggests that something was
-        fixed.
+        fixed. Issuance is rate limited, so the exit leaves a running `order` to the owner, which
+        passes it to the next issuer or cancels it.
         """
+        # Thousands of certificates take seconds to parse.
+        await asyncio.to_thread(self._load_certificates, self._find_certificates(self._names))
         for name, state in self._names.items():
             state.failure_record = self._table.get(self._make_key(owners.ACME_FAILURES, name))
-        for owner in (owners.CERTIFICATES, owners.ACME_FAILURES):
-            self._watches.callback(self._table.watch(owner, self._on_table_change))
-        self._load_stored(self._names)
-        self._task = keep_running(self._run, "ACME issuer")
-
-    async def retire(self) -> asyncio.Task[None] | None:
-        """Stop starting new certificate orders, but let a running one finish.
-
-        Issuance is rate limited, so a running order should still store its certificate.
-
-        Returns:
-            The task of the latest order, for the next issuer to wait for, or None if there is none.
-        """
-        self._watches.close()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-        return self._order
-
-    async def close(self) -> None:
-        """Stop placing orders, and cancel any order in progress."""
-        order = await self.retire()
-        if order is not None:
-            order.cancel()
-            await asyncio.gather(order, return_exceptions=True)
+        with contextlib.ExitStack() as watches:
+            for owner in (owners.CERTIFICATES, owners.ACME_FAILURES):
+                watches.callback(self._table.watch(owner, self._on_table_change))
+            self._load_stored(self._names)
+            async with run_tasks(self._run):
+                yield
 
     def describe(self) -> list[AcmeOrder]:
         """Return each name's certificate state, failures and next attempt, for status reports."""
@@ -250,8 +225,8 @@ class AcmeIssuer:
     # ------------------------------------------------------------------ ordering
 
     async def _run(self) -> None:
-        if self._order is not None:
-            await asyncio.wait([self._order])
+        if self.order is not None:
+            await asyncio.wait([self.order])
         if self._is_new:
             # A joining node learns of earlier failures only now, and may have caused them by being
             # in DNS before it served. Reset the backoff.
@@ -271,8 +246,8 @@ class AcmeIssuer:
                 # Writes made before the lock are visible now, and another node may have ordered.
                 self._load_stored([name])
                 if self._due_at(state) <= now:
-                    self._order = asyncio.create_task(self._order_certificate(name, state))
-                    await asyncio.shield(self._order)
+                    self.order = asyncio.create_task(self._order_certificate(name, state))
+                    await asyncio.shield(self.order)
                 else:
                     await self._release_lock()
             else:

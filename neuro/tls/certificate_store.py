@@ -27,10 +27,10 @@ from neuro.errors import ConfigError
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.tls import internal_ca, pem_index
 from neuro.tls.pem import FILE_BYTES_MAX, SNAPSHOT_GROUP, CertificateReader, list_files
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
     from pathlib import Path
 
     from neuro.config import Config
@@ -118,8 +118,8 @@ def create_ca_early(config: Config) -> None:
             internal_ca.ensure_local_ca(config.node.data_dir)
 
 
-class CertificateStore:
-    """Manager of a node's server certificates. Call `prepare`, `install`, `start`, then `close`."""
+class CertificateStore(Service):
+    """Manager of a node's server certificates. While entered, it reloads changed files."""
 
     def __init__(self, engine: TlsEngine, data_dir: Path, *, poll_s: float = POLL_S) -> None:
         self._engine = engine
@@ -133,7 +133,6 @@ class CertificateStore:
         self._rejected_stamp: _Stamp = ()
         self._issued: dict[str, list[ServerCertificate]] = {}  # Results of `find_issued`.
         self._warning = ExpiryWarner()
-        self._tasks: list[asyncio.Task[None]] = []
 
     @property
     def served(self) -> tuple[ServerCertificate, ...]:
@@ -209,15 +208,9 @@ class CertificateStore:
             self._acme = before
             raise
 
-    def start(self) -> None:
-        """Start the background task that reloads certificates."""
-        self._tasks = [keep_running(self._run, "certificate reload")]
-
-    async def close(self) -> None:
-        """Stop the background task."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
 
     def describe(self) -> ServedCertificates:
         """Return the certificates' source, names, validity and errors, for the status document."""

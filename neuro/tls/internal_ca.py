@@ -16,15 +16,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from neuro.cluster.pki import ca
+from neuro.config.sections.https import LOCAL_CA_FILE
 from neuro.tls.pem import ServerCertificate, make_server_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-DIRECTORY_NAME: Final = "https/ca"
-"""Location of the CA files, relative to the data directory."""
-CERTIFICATE_NAME: Final = "ca.pem"
 DAYS: Final = 90
 """Validity of a server certificate, which is renewed well before. Apple clients reject more than
 825 days.
@@ -39,7 +37,7 @@ _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 def get_local_ca_path(data_dir: Path) -> Path:
     """Return the path of the local CA's certificate, which clients must trust."""
-    return data_dir / DIRECTORY_NAME / CERTIFICATE_NAME
+    return data_dir / LOCAL_CA_FILE
 
 
 def ensure_local_ca(data_dir: Path) -> Path:

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.metadata import owners
 from neuro.errors import NeuroCacheError
-from neuro.util.tasks import keep_running
+from neuro.util.service import run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
 
     from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.cluster.system.table import SystemTable
@@ -61,9 +61,7 @@ class TicketKeys:
         self._spare: tuple[int, bytes] | None = None  # Generated but not yet stored.
         self._installed: list[bytes] = []  # As installed in the engine.
         self._cluster: ClusterTable | None = None
-        self._unsubscribe: list[Callable[[], None]] = []
         self._has_changed = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
 
     def install_initial(self) -> None:
         """Install the stored ticket keys in the engine, or a new one if there are none.
@@ -75,30 +73,24 @@ class TicketKeys:
             # Until the cluster is reachable, this node can at least resume its own sessions.
             self._install([self._get_spare(_now_s())[1]])
 
-    def start(self, table: SystemTable | None = None, cluster: ClusterTable | None = None) -> None:
-        """Start rotating the ticket keys, and installing those that other nodes store.
+    @contextlib.asynccontextmanager
+    async def rotate(
+        self, table: SystemTable | None = None, cluster: ClusterTable | None = None
+    ) -> AsyncIterator[None]:
+        """Rotate the ticket keys, and install those that other nodes store, until the exit.
 
-        If `table` is given, it replaces the store in which the keys are kept. `cluster`
-        announces new generations.
+        If `table` is given, it replaces the one in which the keys are kept. `cluster` announces
+        new generations.
         """
-        self._table = table or self._table
-        self._unsubscribe.append(
-            self._table.watch(owners.TICKET_KEYS, lambda _: self._on_store_change())
-        )
-        self._cluster = cluster
-        if cluster is not None:
-            for owner in (owners.GENERATION, owners.TICKET_KEYS):
-                self._unsubscribe.append(cluster.watch(owner, lambda _: self._has_changed.set()))
-        self._on_store_change()
-        self._task = keep_running(self._run, "rotate ticket keys")
-
-    async def close(self) -> None:
-        """Stop rotating the ticket keys and watching the system table for new ones."""
-        while self._unsubscribe:
-            self._unsubscribe.pop()()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        self._table, self._cluster = table or self._table, cluster
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._table.watch(owners.TICKET_KEYS, lambda _: self._on_store_change()))
+            if cluster is not None:
+                for owner in (owners.GENERATION, owners.TICKET_KEYS):
+                    stack.callback(cluster.watch(owner, lambda _: self._has_changed.set()))
+            self._on_store_change()
+            async with run_tasks(self._run):
+                yield
 
     def _on_store_change(self) -> None:
         stored = self._table.get(_NAME)

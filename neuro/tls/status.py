@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -70,3 +70,9 @@ class CertificateLoads(TypedDict):
             "Server certificates parsed from files at the start, or because they were new",
         ),
     ]
+
+
+class TlsFields(TypedDict):
+    """The fields that TLS adds to the status of a node."""
+
+    https: NotRequired[Https | None]

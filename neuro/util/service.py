@@ -11,6 +11,9 @@ order of their start, also if a later one fails to start:
                 yield
             self._save()
 
+A service with reloadable settings also has `prepare`, which does everything that can fail and
+returns a `Commit`. The node commits only after all services have prepared.
+
 `asyncio.TaskGroup` does not fit here. It cancels the task that entered it when a child fails, so
 one failed loop would stop the whole node.
 """
@@ -19,12 +22,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self
 
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine
+    from collections.abc import AsyncIterator, Coroutine
+
+
+Commit = Callable[[], None]
+"""Activates a configuration that a service has prepared. It neither fails nor waits."""
 
 
 class Service:
@@ -49,7 +57,8 @@ class Service:
 @contextlib.asynccontextmanager
 async def run_tasks(*loops: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
     """Run each function in a task until the context exits. One that fails is logged and rerun."""
-    tasks = [keep_running(loop, getattr(loop, "__qualname__", repr(loop))) for loop in loops]
+    # `func` is the function of a `functools.partial`, which has no name of its own.
+    tasks = [keep_running(loop, getattr(loop, "func", loop).__qualname__) for loop in loops]
     try:
         yield
     finally:

@@ -56,10 +56,10 @@ class WorkerProcess:
                     await asyncio.get_running_loop().sock_sendall(self._socket, part)
                 return await self._read_reply()
         except OSError:
-            await self.stop()
+            await self.kill()
             raise
 
-    async def stop(self) -> None:
+    async def kill(self) -> None:
         """End the process. No job may be in progress. Idempotent."""
         process, self._process = self._process, None
         if process is not None:
@@ -68,7 +68,7 @@ class WorkerProcess:
             await asyncio.to_thread(process.wait)
 
     async def _start(self) -> None:
-        await self.stop()
+        await self.kill()
         try:
             self._spawn()
             reply = await self._read_reply()

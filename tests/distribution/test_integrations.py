@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from neuro.admin.app import make_app
-from neuro.admin.routing import AdminRoute
+from neuro.api.routing import AdminRoute
 from neuro.cli.main import main
 from tests.distribution.scripts import load
 from tests.support.node_process import request, running_origin, served, wait_until

@@ -38,10 +38,9 @@ from neuro.engine.settings import (
     UpstreamTimeouts,
 )
 from neuro.engine.storage import ObjectStore
-from neuro.server.edge_service import EdgeService
 from neuro.telemetry.stat_declarations import read_counter
-from neuro.util.clock import SystemClock
 from neuro.util.units import Address
+from tests.support.assembled_edge import AssembledEdge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 
 WAIT_S = 30.0
@@ -256,9 +255,9 @@ class EngineDriver:
         asyncio.run_coroutine_threadsafe(work, self._loop).result(WAIT_S)
 
     async def _start(self) -> None:
-        self._service = EdgeService(self._settings, self._store, clock=SystemClock())
-        self.engine = self._service._engine
-        await self._service.start()
+        self._service = AssembledEdge(self._settings, self._store)
+        self.engine = self._service.engine
+        await self._service.__aenter__()
         # As in a cluster, Python also gets the reads of objects that are not in the slab.
         self.engine.control(Control.SET_STANDALONE, number=0)
         self.engine.defer_wakes(None)  # The commands come from the test's thread.
@@ -280,7 +279,7 @@ class EngineDriver:
         for client in self.clients:
             client.close()
         with self.origin:
-            self._run(self._service.stop())
+            self._run(self._service.__aexit__())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         if error is None:
@@ -374,7 +373,7 @@ class EngineDriver:
 
     def _collect_events(self) -> None:
         """Keep the events of requests for the test, and pass those of fetches to the edge."""
-        dispatcher = self._service._bridge
+        dispatcher = self._service._dispatcher
         assert dispatcher is not None
         with self.polling:
             for event in self.engine.poll():

@@ -19,11 +19,10 @@ from neuro.config.load import load_config
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.native import Slab
-from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder, make_edge_settings
 from neuro.sites.site_identity import FILE_NAME
-from neuro.util.clock import SystemClock
 from tests.engine.engine_driver import listen_settings
+from tests.support.assembled_edge import AssembledEdge
 from tests.support.edge import MIB, Edge, poll_until
 from tests.support.peer_cluster import run_cluster
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
@@ -80,9 +79,8 @@ class Node:
         settings = self.make_settings(text, lacks_revision=lacks_revision)
         store = ObjectStore(Slab(64 * MIB, path=str(self.directory / "arena")))
         self.stack.callback(store.close)
-        service = EdgeService(settings, store, clock=SystemClock(), data_dir=self.directory)
-        self.stack.push_async_callback(service.stop)
-        await service.start()
+        service = AssembledEdge(settings, store, data_dir=self.directory)
+        await self.stack.enter_async_context(service)
         self.edge = Edge(service, store.slab)
 
     async def reload(self, text: str) -> None:

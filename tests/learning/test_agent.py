@@ -78,9 +78,8 @@ def test_extreme_inputs_leave_the_weights_finite() -> None:
 
 async def test_weights_and_the_policy_in_effect_survive_a_restart(tmp_path: Path) -> None:
     agent = OnlineAgent(tmp_path)
-    agent.start()
-    run(agent.learner(DECISION), 1_000)
-    await agent.stop()
+    async with agent:
+        run(agent.learner(DECISION), 1_000)
     restarted = OnlineAgent(tmp_path).learner(DECISION)
     assert restarted.export() == agent.learner(DECISION).export()
     assert restarted.is_learned_active

@@ -22,10 +22,10 @@ class Admin:
     """A running node without a cluster, and its admin server."""
 
     def __init__(self, node: Node, server: AdminServer) -> None:
-        assert node.services is not None
         self.services = node.services
         self.server = server
-        self.port = node.admin_address.port
+        self.stop_server = node._admin_stack.aclose
+        self.port = node.services.identity.admin_address.port
         self.url = f"http://127.0.0.1:{self.port}"
 
     async def get(self, path: str, **headers: str) -> httpx.Response:
@@ -48,10 +48,6 @@ async def run_admin(
     )
     flags = {"--data": str(directory / "data"), "--memory": "32MiB"}
     load, server = partial(load_config, flags, {}, config_file=file), AdminServer()
-    node = Node(load(), load, server, log_records_dropped=lambda: 0)
-    await node.start()
-    server.app.state.tokens = tokens
-    try:
+    async with Node(load(), load, server, log_records_dropped=lambda: 0) as node:
+        server.app.state.tokens = tokens
         yield Admin(node, server)
-    finally:
-        await node.stop(0)

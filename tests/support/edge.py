@@ -31,11 +31,10 @@ from neuro.engine.settings import (
 from neuro.engine.storage import ObjectStore
 from neuro.native import Slab
 from neuro.peers.service import PeerServiceParts
-from neuro.purge.log import LocalPurgeLog
-from neuro.server.edge_service import EdgeService
 from neuro.telemetry.stat_declarations import read_counter
-from neuro.util.clock import Clock, SystemClock
+from neuro.util.clock import Clock
 from tests.engine.engine_driver import listen_settings
+from tests.support.assembled_edge import AssembledEdge
 from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import DEADLINE_S
 
@@ -147,7 +146,7 @@ class Client:
 class Edge:
     """A running edge with request helpers."""
 
-    def __init__(self, service: EdgeService, slab: Slab) -> None:
+    def __init__(self, service: AssembledEdge, slab: Slab) -> None:
         self.service = service
         self.slab = slab
 
@@ -158,7 +157,7 @@ class Edge:
 
     def count(self, name: str) -> int:
         """Return a counter, including everything that the engine has reported so far."""
-        while self.service._bridge.poll_events():  # type: ignore[union-attr]
+        while self.service._dispatcher.poll_events():
             pass
         return read_counter(self.service.stats(), name)
 
@@ -208,7 +207,6 @@ async def run_edge(
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
     clock: Clock | None = None,
-    purge_log: LocalPurgeLog | None = None,
     cdn_id: str = "neurocache-1",
     slab: Slab | None = None,
     data_dir: Path | None = None,
@@ -239,18 +237,10 @@ async def run_edge(
         ),
     )
     store = ObjectStore(slab)
-    service = EdgeService(
-        settings, store, clock=clock or SystemClock(), purge_log=purge_log, data_dir=data_dir
-    )
-    if peers is not None:
-        service.enable_peer_sharing(peers)
-    await service.start()
-    try:
-        edge = Edge(service, slab)
-        yield edge
-    finally:
-        await service.stop()
-        store.close()  # This raises if a pin leaked.
+    with contextlib.closing(store):  # This raises if a pin leaked.
+        service = AssembledEdge(settings, store, clock=clock, peers=peers, data_dir=data_dir)
+        async with service:
+            yield Edge(service, slab)
 
 
 @pytest_asyncio.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 
 URL = "http://site.test"
 

@@ -90,7 +90,7 @@ def _import_server() -> None:
     for name in _PRELOADED:
         importlib.import_module(name)
     from neuro.config import load_config
-    from neuro.server.startup_resources import import_lazy_modules
+    from neuro.server.node import import_lazy_modules
 
     with tempfile.NamedTemporaryFile() as empty:
         import_lazy_modules(load_config({}, {}, config_file=Path(empty.name)).config)

@@ -150,9 +150,9 @@ class Member:
 
     def set_route(self, route: PeerRoute) -> None:
         """Use this route for all sites, whatever the round-trip times."""
-        topology = self.edge.service.topology
+        topology = self.edge.service.peers.topology
         topology.route = lambda *_, **__: route
-        topology.on_change()
+        topology._on_change()
 
     @property
     def sent(self) -> Any:

@@ -35,7 +35,7 @@ def evaluate_rules(rules: str, target: bytes, cookie: bytes = b"") -> Decision:
 
 async def reload_site(edge: Any, text: str) -> None:
     """Replace the rules of a running edge's only site."""
-    settings = edge.service._settings
+    settings = edge.service.settings
     site = replace(settings.sites[0], rules=read_site(text))
     await edge.service.reload(replace(settings, sites=(site,)))
 

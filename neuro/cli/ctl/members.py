@@ -23,9 +23,9 @@ from neuro.kvstore.client_protocol.errors import ClientError, ClusterUnreachable
 from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
+    from neuro.cli.node_status import Status
     from neuro.kvstore.client.blocking import BlockingClient
     from neuro.kvstore.client_protocol.member_status import MemberStatus
-    from neuro.server.reports.schemas import Status
 
 MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")
 POLL_S: Final = 0.5

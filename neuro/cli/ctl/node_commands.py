@@ -18,7 +18,7 @@ from neuro.errors import AdminError
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.server.reports.schemas import Status
+    from neuro.cli.node_status import Status
 
 _RESTART_TIMEOUT_MS: Final = 300_000
 _RESTART_POLL_S: Final = 0.1

@@ -15,8 +15,8 @@ from neuro.util.units import Address, format_age, format_size_rounded, parse_add
 
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
+    from neuro.cli.node_status import Status
     from neuro.kvstore.client.blocking import BlockingClient
-    from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.member_health import MemberHealth
 
 MEMBER_STATUS: Final = (

@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from neuro.advice.status import SiteAdvice
+    from neuro.cli.node_status import Status
     from neuro.config import Config
-    from neuro.server.reports.schemas import Status
 
 Level = Literal["info", "ok", "warn", "fail"]
 

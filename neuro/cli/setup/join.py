@@ -40,7 +40,7 @@ from neuro.raft import Options
 from neuro.util.units import format_address, parse_address
 
 if TYPE_CHECKING:
-    from neuro.server.reports.schemas import Status
+    from neuro.cli.node_status import Status
 
 CONTACT_S: Final = 15.0
 """If no leader has contacted the node by then, its ports are probably blocked."""

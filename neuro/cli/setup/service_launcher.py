@@ -31,7 +31,7 @@ from neuro.util.config_paths import SYSTEM_FILE
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.server.reports.schemas import Status
+    from neuro.cli.node_status import Status
     from neuro.telemetry.schemas.kv_stats import Store
     from neuro.tls.status import AcmeOrder
 

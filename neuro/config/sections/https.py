@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from neuro.config.option_declaration import Values
     from neuro.config.sites.schema import SiteConfig
 
+LOCAL_CA_FILE: Final = "https/ca/ca.pem"
+"""The certificate of the node's own CA, within the data directory."""
 AUTO: Final = "auto"
 OFF: Final = "off"
 ACME: Final = "acme"

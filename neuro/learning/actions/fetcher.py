@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
+    from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.internal_request_info import RequestInfo
-    from neuro.explain.query_parser import ExplainQuery
     from neuro.native import Engine, Object, Slab
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable

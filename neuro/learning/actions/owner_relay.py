@@ -28,10 +28,11 @@ from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError
 from neuro.learning.sessions.access_patterns import Pseudonyms
 from neuro.learning.sessions.variants import BROWSER_HEADERS, HEADER_BYTES_MAX
+from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.cpu_budget import CpuBudget
@@ -153,16 +154,24 @@ def _add_offer(offers: list[Offer], offer: Offer) -> None:
     del offers[ITEMS_MAX:]
 
 
-class OwnerRelay:
+class OwnerRelay(Service):
     """One node's outgoing and incoming messages. Without peers, it does nothing."""
 
-    def __init__(self, slab: Slab, hit_counters: RequestCountTable, cpu: CpuBudget) -> None:
+    def __init__(
+        self,
+        slab: Slab,
+        hit_counters: RequestCountTable,
+        cpu: CpuBudget,
+        peers: PeerService | None,
+        on_request: Callable[[RemoteRequest], None],
+    ) -> None:
+        """Create the relay. `on_request` receives each request that a peer has learned from."""
         self._cpu = cpu
         self._pseudonyms = Pseudonyms()
         self._slab = slab
         self._hit_counters = hit_counters
-        self._peers: PeerService | None = None
-        self._find_owner: Callable[[bytes], int | None] = lambda _: None
+        self._peers = peers
+        self._find_owner = peers.find_site_owner if peers else lambda _: None
         self._seed = secrets.token_bytes(8)  # Each node prefers other peers among the near ones.
         self._requests: list[RemoteRequest] = []
         self._requested: dict[int, int] = {}  # The size of a response, by handle.
@@ -170,13 +179,9 @@ class OwnerRelay:
         self._sending: dict[int, asyncio.Task[None]] = {}
         self._balance = self._balance_bytes = 0
         self._received: list[Offer] = []
-        self.on_request: Callable[[RemoteRequest], None] = lambda _: None
-        """Called with each request that a peer has learned from."""
-
-    def connect(self, peers: PeerService, find_owner: Callable[[bytes], int | None]) -> None:
-        """Start exchanging messages. `find_owner` returns None for this node's primary keys."""
-        self._peers, self._find_owner = peers, find_owner
-        peers.handlers[PATH] = self._receive
+        self._on_request = on_request
+        if peers is not None:
+            peers.handlers[PATH] = self._receive
 
     def find_owner(self, key: bytes) -> int | None:
         """Return the peer that owns a cache key, or None if this node does."""
@@ -238,12 +243,9 @@ class OwnerRelay:
         for node in self._outgoing.keys() - self._sending.keys():
             self._sending[node] = asyncio.create_task(self._send(node, self._outgoing.pop(node)))
 
-    async def stop(self) -> None:
-        """Cancel the messages in flight."""
-        tasks = list(self._sending.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
+        await cancel_tasks(*self._sending.values())
 
     @property
     def has_peers(self) -> bool:
@@ -301,7 +303,7 @@ class OwnerRelay:
         for offer in message.offers:
             _add_offer(self._received, offer)
         for request in message.requests:
-            self.on_request(request)
+            self._on_request(request)
             yield
         for key, requests, size_bytes in message.hits:
             self._balance += requests

@@ -155,8 +155,17 @@ class RefreshAhead:
         *,
         time_scale: int = 1,
         objects_max: int = OBJECTS_MAX,
+        is_covered: Callable[[bytes], bool] = lambda _: False,
+        on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None,
     ) -> None:
-        """Create an empty tracker. `time_scale` is the speedup factor when a log is replayed."""
+        """Create an empty tracker.
+
+        Args:
+            time_scale: The speedup factor when a log is replayed.
+            is_covered: Whether the staleness budget would serve a key without a wait.
+            on_hit_count: Receives a key, its hits, and the start and end of the lifetime that is
+                about to end. It also receives 0 hits when the key is no longer tracked.
+        """
         self.table = RefreshTable()
         self.learner = learner or Learner(REFRESH)
         self._time_scale = time_scale
@@ -166,14 +175,7 @@ class RefreshAhead:
         """Under load, the hits in a lifetime that the baseline requires for a refresh. Objects that
         expire without one are then dropped, so that the tracked set cannot keep growing.
         """
-        self.is_covered: Callable[[bytes], bool] = lambda _: False
-        """Whether the staleness budget would serve this key without a wait.
-        """
-        self.on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None
-        """Called with a key, its hits, and the start and end of the lifetime that is about to end.
-
-        Also called with 0 hits when the key is no longer tracked.
-        """
+        self._is_covered, self._on_hit_count = is_covered, on_hit_count
         self._objects = objects
         self._budget = budget
         self._tracked: OrderedDict[bytes, TrackedObject] = OrderedDict()
@@ -365,7 +367,7 @@ class RefreshAhead:
             history.add_lifetime(state, hits, requested_s)
             self._histories[hash(state.key)] = history
         tracked.is_over = True
-        self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
+        self._on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
         # Requests within the stale window would not wait, so they add no benefit.
         share = max(0.0, 1 - state.grace_s / (state.expires_s - tracked.begins_s))
         forecast = _Forecast(cell_of(hits, activity), state.expires_s + state.ttl_s, None, share)
@@ -426,7 +428,7 @@ class RefreshAhead:
         """
         state, p = tracked.state, self.table.probability(forecast.cell) * forecast.benefit
         price = self._budget.compute_price(state.size_bytes, "refresh", is_page=state.is_page)
-        if price == inf or (p < CERTAIN_PROBABILITY and self.is_covered(state.key)):
+        if price == inf or (p < CERTAIN_PROBABILITY and self._is_covered(state.key)):
             return forecast
         odds = p / (1 - p)
         baseline_acts = forecast.cell < EXPIRY_CELLS and odds >= price
@@ -524,7 +526,7 @@ class RefreshAhead:
         if not keeps_handle:
             self._objects.forget(tracked.handle)
         self._tracked.pop(tracked.state.key, None)
-        self.on_hit_count(tracked.state.key, 0, 0, 0)
+        self._on_hit_count(tracked.state.key, 0, 0, 0)
 
     def _evict_one(self) -> None:
         """Evict the oldest object without recent hits, or the last one examined."""

@@ -22,11 +22,12 @@ from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.learning.actions.refresh_ahead import RefreshAhead
 from neuro.learning.actions.refresh_candidates import RefreshCandidates
 from neuro.learning.sessions import object_reader
+from neuro.util.service import Service
 from neuro.util.tasks import run_in_slices
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
@@ -34,10 +35,12 @@ if TYPE_CHECKING:
     from neuro.engine.settings import PredictionSettings, PrefetchParameters
     from neuro.engine.storage import ObjectStore
     from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.learning.actions.owner_relay import RemoteRequest
     from neuro.learning.actions.prefetch_budget import Ledger, PrefetchRecord
     from neuro.learning.actions.refresh_ahead import DueRefresh
     from neuro.learning.ppo.learner import Learner
     from neuro.learning.status.prediction import Prediction
+    from neuro.peers.service import PeerService
     from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")
@@ -64,7 +67,7 @@ _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
 
 
-class PrefetchScheduler:
+class PrefetchScheduler(Service):
     """Admits, queues and sends a node's prefetches and refresh-ahead revalidations."""
 
     def __init__(
@@ -76,14 +79,23 @@ class PrefetchScheduler:
         clock: Clock,
         learned: LearnedValues,
         learner: Learner,
+        *,
+        peers: PeerService | None,
+        on_page_prefetched: Callable[[bytes, int], None],
+        on_remote_request: Callable[[RemoteRequest], None],
     ) -> None:
+        """Create the scheduler.
+
+        Args:
+            on_page_prefetched: Receives the key and handle of each predicted object once fetched.
+            on_remote_request: Receives each request that a peer has learned from.
+        """
         objects_max, time_scale = (
             settings.table_bytes // TRACKED_OBJECT_BYTES,
             settings.config.time_scale,
         )
         self.outcomes = {source: Outcomes() for source in SOURCES}
-        self.on_page_prefetched: Callable[[bytes, int], None] = lambda *_: None
-        """Called with the key and the handle of each object that was predicted and fetched."""
+        self._on_page_prefetched = on_page_prefetched
         self._learned = learned
         self._slab = store.slab
         self._fetcher = fetcher
@@ -91,14 +103,18 @@ class PrefetchScheduler:
         self._clock = clock
         self._hit_counters = native.RequestCountTable(4 * objects_max)
         self._demand_fetches = 0
-        self.relay = OwnerRelay(store.slab, self._hit_counters, cpu)
+        self.relay = OwnerRelay(store.slab, self._hit_counters, cpu, peers, on_remote_request)
         self._objects = RefreshCandidates(store, self._hit_counters, self.relay)
         self._budget = PrefetchBudget()
         self._refresh_ahead = RefreshAhead(
-            self._objects, self._budget, learner, time_scale=time_scale, objects_max=objects_max
+            self._objects,
+            self._budget,
+            learner,
+            time_scale=time_scale,
+            objects_max=objects_max,
+            is_covered=fetcher.can_serve_stale_after_expiry,
+            on_hit_count=learned.set_hit_count,
         )
-        self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
-        self._refresh_ahead.on_hit_count = learned.set_hit_count
         self._queue = PrefetchQueue(time_scale)
         self._jobs: dict[bytes, Job] = {}
         self._is_stopped = False
@@ -116,10 +132,10 @@ class PrefetchScheduler:
         """Set the ledger that is notified of each admitted prefetch and its result."""
         self._budget.ledger = ledger
 
-    async def stop(self) -> None:
-        """Start no further requests. Those in flight are not cancelled."""
-        self._is_stopped = True
-        await self.relay.stop()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self.relay:
+            yield
+            self._is_stopped = True  # Requests in flight are not canceled.
 
     def describe(self) -> Prediction:
         """Return the budgets, the threshold, refresh-ahead and the queue as JSON data."""
@@ -323,7 +339,7 @@ class PrefetchScheduler:
             job.outcomes.record_end(job.record)
             self._budget.settle(job.record)
         elif job.offer.source in ("next", "model"):
-            self.on_page_prefetched(job.offer.key, handle)
+            self._on_page_prefetched(job.offer.key, handle)
 
 
 # Jobs for the two kinds of background request.

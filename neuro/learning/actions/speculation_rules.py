@@ -40,10 +40,11 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache.key import to_reference
 from neuro.learning.actions.cached_pages import CachedPages
 from neuro.learning.actions.fetcher import name_of
+from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
@@ -148,7 +149,7 @@ class _View:
     next_pages: NextPages | None = None
 
 
-class SpeculationRules:
+class SpeculationRules(Service):
     """Generator of the rules, with each visitor's history, recent prefetches and byte budget."""
 
     def __init__(
@@ -231,12 +232,11 @@ class SpeculationRules:
         self._reused.clear()
         self._cached.forget()
 
-    async def stop(self) -> None:
-        """Send empty rules for the queries that are waiting, and for all later ones."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """At the end, send empty rules for the queries that are waiting, and for all later ones."""
+        yield
         self._is_stopped = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_tasks(self._task)
         for query in (*self._queries, *self._waiting, *(each.query for each in self._parsed)):
             query.reply(_NO_RULES)
 

@@ -10,15 +10,15 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.learning.sessions.variants import NAVIGATION_HEADERS
 
 if TYPE_CHECKING:
-    from neuro.explain.query_parser import ExplainQuery
-    from neuro.explain.request_dry_run import Explainer
+    from neuro.engine.explain_query import ExplainQuery
+    from neuro.explain.status import Explanation
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.status.prediction import WarmResult
 
@@ -30,6 +30,13 @@ _ENCODINGS: Final = {
     b"https": (b"gzip, deflate, br", AS_BROWSERS),
 }
 """What browsers accept, by scheme. The response to the shortest list usually serves all of them."""
+
+
+@runtime_checkable
+class Explainer(Protocol):
+    """The feature that reports how the node would handle a request."""
+
+    def explain(self, query: ExplainQuery) -> Explanation: ...
 
 
 async def warm_url(

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.cluster.metadata import owners
 from neuro.errors import NeuroCacheError
 from neuro.util.atomic_files import replace_file
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
     from pathlib import Path
 
     from neuro.cluster.system.table import SystemTable
@@ -52,7 +52,7 @@ def read_erasures(table: SystemTable) -> list[Erasure]:
     return [each for value in table.items(_NAME).values() for each in _decode(value)]
 
 
-class ErasureSync:
+class ErasureSync(Service):
     """Service that replicates requests to forget URLs, and applies those of other nodes."""
 
     def __init__(
@@ -69,21 +69,12 @@ class ErasureSync:
         self._forget = forget
         self._done: set[str] = set()
         self._has_changed = asyncio.Event()
-        self._unsubscribe: Callable[[], None] | None = None
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start applying the erasure requests that this node has not applied yet."""
-        self._unsubscribe = self._table.watch(owners.ERASURES, lambda _: self._has_changed.set())
-        self._task = keep_running(self._run, "sync forgotten URLs")
-
-    async def stop(self) -> None:
-        """Stop watching for erasure requests."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        unsubscribe = self._table.watch(owners.ERASURES, lambda _: self._has_changed.set())
+        async with run_tasks(self._run):
+            yield
+        unsubscribe()
 
     async def forget_urls(self, prefix: str) -> Forgotten | None:
         """Erase what was learned about URLs with this prefix, locally and on the other nodes.

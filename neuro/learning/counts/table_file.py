@@ -20,10 +20,11 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.util.atomic_files import replacing_file
+from neuro.util.service import Service
 from neuro.util.tasks import finish_in_thread, run_in_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import AsyncIterator, Iterable, Iterator
     from pathlib import Path
 
     from neuro.learning.sessions.object_reader import ObjectReader
@@ -46,7 +47,7 @@ _NUMBER_MAX: Final = 1e15
 _ITEMS_MAX: Final = 128
 
 
-class TableFile:
+class TableFile(Service):
     """Loads and saves a node's table of counts. Without a directory, it does nothing."""
 
     def __init__(self, directory: Path | None, urls: UrlTable, reader: ObjectReader) -> None:
@@ -89,10 +90,10 @@ class TableFile:
                 self.wait_s = min(SAVE_S_MAX, pause_s)
             return is_saved
 
-    async def close(self) -> None:
-        """Save for the last time. The file may then belong to the node's next process."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
         await self.save()
-        self._file = None
+        self._file = None  # It may now belong to the node's next process.
 
     async def erase(self, prefixes: tuple[bytes, ...]) -> int:
         """Remove the URLs with these prefixes from the table and the file; return their number.

@@ -17,9 +17,10 @@ from neuro.learning.gpt.inference import BATCH_MAX, OnnxModel
 from neuro.learning.gpt.model_file import ModelInvalid, decode_model, read_pretrained
 from neuro.util.linux_process import trim_heap
 from neuro.util.ml_runtime_loader import MlUnavailable, explain_missing
+from neuro.util.service import Service
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
 
     from neuro.learning.gpt.model_store import ModelStore
     from neuro.learning.status.prediction import LoadedModel
@@ -36,7 +37,7 @@ RETRY_S: Final = 60.0
 """Time after which loading is tried again if ONNX Runtime could not be unpacked."""
 
 
-class ActiveModel:
+class ActiveModel(Service):
     """Holder of the loaded model, which follows the selection in the node's model directory."""
 
     def __init__(self, model_store: ModelStore | None) -> None:
@@ -85,8 +86,8 @@ class ActiveModel:
         if self._is_available and is_due and self._loading is None:
             self._loading = asyncio.create_task(self._reload(), name="load model")
 
-    async def stop(self) -> None:
-        """Wait until no model is being loaded."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        yield
         if self._loading is not None:
             await asyncio.wait([self._loading])
 

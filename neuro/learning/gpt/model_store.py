@@ -19,7 +19,6 @@ from neuro.learning.gpt.model_file import (
 )
 from neuro.util.atomic_files import replace_file
 
-DIRECTORY_NAME: Final = "models"
 """Name of the model directory inside a node's data directory."""
 _ACTIVE: Final = "active"
 _NAME: Final = re.compile(r"[0-9a-f]{64}")

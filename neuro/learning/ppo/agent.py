@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.engine.cpu_budget import CpuBudget
 from neuro.learning.ppo.learner import Learner
 from neuro.util.atomic_files import replace_file
-from neuro.util.tasks import finish_in_thread, keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
     from pathlib import Path
 
     from neuro.learning.ppo.learner import Decision, LearnerStatus, Mode, Score
@@ -54,7 +56,7 @@ def decode_weights(data: bytes) -> dict[str, Any]:
     return states
 
 
-class OnlineAgent:
+class OnlineAgent(Service):
     """The learners of a node. Without a data directory, nothing is saved."""
 
     def __init__(self, data_dir: Path | None, cpu: CpuBudget | None = None) -> None:
@@ -64,13 +66,13 @@ class OnlineAgent:
         self._mode: Mode = "auto"
         self._saved = self._load()
         self._save_lock = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
 
     def learner(self, decision: Decision) -> Learner:
         """Return the learner of a decision. The first call creates it from the saved weights."""
         if decision.name not in self._learners:
-            learner = self._learners[decision.name] = Learner(decision, mode=self._mode)
-            learner.has_spare_cpu = lambda: self._cpu.get_allowance().has_spare
+            learner = self._learners[decision.name] = Learner(
+                decision, mode=self._mode, has_spare_cpu=lambda: self._cpu.get_allowance().has_spare
+            )
             if decision.name in self._saved:
                 try:
                     learner.restore(self._saved[decision.name])
@@ -97,17 +99,11 @@ class OnlineAgent:
             "savings": [*map(_describe_savings, self._learners.values())],
         }
 
-    def start(self) -> None:
-        """Start saving the weights once a minute."""
-        self._task = keep_running(self._run, "save policy weights")
-
-    async def stop(self) -> None:
-        """Stop the periodic task and save the weights. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
-            await self.save()
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Save the weights once a minute, and at the end."""
+        async with run_tasks(self._run):
+            yield
+        await self.save()
 
     async def save(self) -> None:
         """Write the weights if they have changed. A failure is logged."""

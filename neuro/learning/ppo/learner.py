@@ -123,10 +123,16 @@ class Learner:
     thread; `status` and `export` may be called from another.
     """
 
-    def __init__(self, decision: Decision, seed: int = 0, mode: Mode = "auto") -> None:
+    def __init__(
+        self,
+        decision: Decision,
+        seed: int = 0,
+        mode: Mode = "auto",
+        has_spare_cpu: Callable[[], bool] = lambda: True,
+    ) -> None:
         self.decision = decision
         self.mode = mode
-        self.has_spare_cpu: Callable[[], bool] = lambda: True
+        self.has_spare_cpu = has_spare_cpu
         """Whether an update that is due may run. If not, it is skipped."""
         self.unused_reason = ""
         """Why the decisions have no effect on this node, if so."""

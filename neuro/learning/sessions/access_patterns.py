@@ -12,7 +12,6 @@ All of these privacy filters apply, although each would suffice for most sites:
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from hashlib import blake2b
 from time import monotonic
@@ -20,10 +19,11 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.cluster.metadata.access_patterns import CLIENT_ID_BYTES, TICKS_PER_S, AccessPattern
-from neuro.util.tasks import keep_running, run_in_slices, sleep_until_tick
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import run_in_slices, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
 
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.engine.cpu_budget import CpuBudget
@@ -63,7 +63,7 @@ class Pseudonyms:
         return blake2b(client.to_bytes(8), key=self._secret, digest_size=CLIENT_ID_BYTES).digest()
 
 
-class PatternPublisher:
+class PatternPublisher(Service):
     """Background service that turns sessions into access patterns for the cluster."""
 
     def __init__(
@@ -80,22 +80,14 @@ class PatternPublisher:
         self._clock = clock
         self._time_scale = time_scale
         self._pseudonyms = Pseudonyms()
-        self._task: asyncio.Task[None] | None = None
         self._share = 1.0
         self._published_count = 0
         self._excluded = {"bot": 0, "rare": 0, "short": 0}
         navigation.keeps_ended = True
 
-    def start(self) -> None:
-        """Start publishing in a background task."""
-        self._task = keep_running(self._run, "publish access patterns")
-
-    async def stop(self) -> None:
-        """Stop publishing. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
 
     def stats(self) -> PatternSampling:
         """Return the counters, and the fraction of the clients in the last batch."""

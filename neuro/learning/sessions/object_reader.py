@@ -49,11 +49,16 @@ class ObjectReader:
         urls: UrlTable,
         excluded: tuple[str, ...],
         name_site: Callable[[bytes], str],
+        on_read: Callable[[Url, bytes], None] = lambda *_: None,
     ) -> None:
-        """Create a reader. `name_site` returns the name of the configured site for a cache key."""
+        """Create a reader.
+
+        Args:
+            name_site: Returns the name of the configured site for a cache key.
+            on_read: Receives the URL and the stored headers of each new public object.
+        """
         self.variants = Variants()
-        self.on_read: Callable[[Url, bytes], None] = lambda *_: None
-        """Called with the URL and the stored headers of each new public object."""
+        self._on_read = on_read
         self._slab = slab
         self._urls = urls
         self._excluded = excluded
@@ -100,7 +105,7 @@ class ObjectReader:
         url.add_object(handle, variant, expires_s)
         if born_s < url.born_s:  # An older variant.
             return url
-        self.on_read(url, headers)
+        self._on_read(url, headers)
         url.size_bytes, url.ttl_s, url.born_s = size_bytes, expires_s - born_s, born_s
         if is_document and meta:
             url.tags = array("I", map(crc32, meta.tags[:TAGS_MAX])) if meta.tags else None

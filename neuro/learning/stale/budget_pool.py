@@ -18,10 +18,11 @@ from neuro.engine.cache import Outcome
 from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
 from neuro.learning.stale.budget import Balance
+from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine
+    from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 
     from neuro.engine.client_exchange import ClientExchange
     from neuro.engine.cpu_budget import CpuBudget
@@ -53,31 +54,29 @@ def decode_balances(data: bytes) -> dict[str, Balance]:
     raise ValueError("a balance is negative or is not a finite number")
 
 
-class BudgetPool:
+class BudgetPool(Service):
     """One node's side of the exchange. Without peers, it does nothing."""
 
-    def __init__(self, cpu: CpuBudget, get_now_s: Callable[[], float]) -> None:
+    def __init__(
+        self, cpu: CpuBudget, get_now_s: Callable[[], float], peers: PeerService | None
+    ) -> None:
         self.budgets: dict[str, StalenessBudget] = {}
         """The active budgets, by a name that is equal on nodes with the same site and rule."""
         self._cpu = cpu
         self._get_now_s = get_now_s
-        self._peers: PeerService | None = None
+        self._peers = peers
         self._idle_rounds_left = 0
         self._transfers: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def start(self, peers: PeerService) -> None:
-        """Start responding to peers and polling their balances."""
-        self._peers = peers
-        peers.handlers[PATH] = self._respond
-        self._tasks.add(keep_running(self._run, "staleness budgets of peers"))
-
-    async def stop(self) -> None:
-        """Cancel all requests to peers. Idempotent."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Respond to peers and poll their balances."""
+        if self._peers is not None:
+            self._peers.handlers[PATH] = self._respond
+            self._tasks.add(keep_running(self._run, "staleness budgets of peers"))
+        yield
         self._peers = None
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_tasks(*self._tasks)
 
     def request_tokens(self, budget: StalenessBudget, on_done: Callable[[], None]) -> None:
         """Take tokens from peers. Call `on_done` once they arrive, or after `TRANSFER_WAIT_S`."""

@@ -55,7 +55,8 @@ if TYPE_CHECKING:
     from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.status.tuning import Stale
     from neuro.native import Object, Slab
-    from neuro.sites.site import Site
+    from neuro.peers.service import PeerService
+    from neuro.sites.site_rules import SiteRules
     from neuro.sites.site_table import SiteTable
     from neuro.util.clock import Clock
 
@@ -132,15 +133,16 @@ class StaleRegistry:
         feed: AccessFeed,
         clock: Clock,
         get_sites: Callable[[], SiteTable],
+        peers: PeerService | None = None,
     ) -> None:
         self.staleness = StalenessState(agent.learner(DURATION))
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
-        self.sites: WeakKeyDictionary[Site, SiteStaleness] = WeakKeyDictionary()
+        self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
         self.slab = slab
-        self.on_latency: Callable[[str, int], None] = lambda *_: None
-        """Called with the kind of an origin's response, and its time to first byte in us."""
-        self.pool = BudgetPool(feed.cpu, lambda: self.now_s)
+        self.latency_listeners: list[Callable[[str, int], None]] = []
+        """Each gets the kind of an origin's response, and its time to first byte in us."""
+        self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
         self._feed = feed
         self._work = feed.add_budget(WorkBudget("staleness"))
         self._get_sites = get_sites
@@ -193,7 +195,7 @@ class StaleRegistry:
         if not key.startswith(SITE_PREFIXES):
             return None
         site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
-        return None if site is None else self.sites[site]
+        return None if site is None else self.sites[site.rules]
 
     def covers(self, key: bytes, at_s: float) -> bool:
         """Whether the object with this key has expired at `at_s`, but may be served stale."""
@@ -385,7 +387,8 @@ class SiteStaleness:
             if not report.is_from_peer:
                 # An unchanged object may have been a 304, which is faster.
                 kind = _classify(_read_content_type(pinned)), report.finding == Finding.UNCHANGED
-                self._registry.on_latency(f"{self._title} {kind}", report.first_byte_us)
+                for listener in self._registry.latency_listeners:
+                    listener(f"{self._title} {kind}", report.first_byte_us)
             # A peer's stale response may have been soft-purged, which its copy does not show.
             if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
                 self._track(pinned.key, pinned.born, budget).is_withheld = True

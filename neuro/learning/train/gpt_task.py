@@ -24,10 +24,11 @@ from neuro.learning.gpt.model_file import EXAMPLES_MAX
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.train.service import TaskStatus, TrainingResult
 from neuro.util.ml_runtime_loader import explain_missing
-from neuro.util.tasks import finish_in_thread, keep_running, sleep_until_tick
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread, sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
     from pathlib import Path
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
@@ -63,7 +64,7 @@ class _Shared(NamedTuple):
     required: int = PAGE_VIEWS_MIN
 
 
-class GptTask:
+class GptTask(Service):
     """The `TrainingTask` of the next-page model."""
 
     name = "gpt"
@@ -91,17 +92,11 @@ class GptTask:
         self._job_sequence = 0
         self._job_rival = ""
         self._writing = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start counting the recorded page views, and publishing the state of training."""
-        self._task = keep_running(self._run, "count sessions")
-
-    async def stop(self) -> None:
-        """Stop the background work. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Count the recorded page views, and publish the state of training."""
+        async with run_tasks(self._run):
+            yield
 
     def status(self) -> TaskStatus:
         """Return the amount of new data, and the trainer's state if that is another node."""

@@ -12,31 +12,25 @@ import contextlib
 import json
 import logging
 import time
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.cluster.metadata import owners
-from neuro.cluster.system.local_table import LocalTable
 from neuro.cluster.system.table import join_parts, split_parts
 from neuro.errors import NeuroCacheError
-from neuro.learning.counts.erasure import ErasureSync
-from neuro.learning.counts.table_file import FILE_NAME as TABLE_FILE_NAME
 from neuro.learning.gpt.active_model import SHORT_NAME_LENGTH
 from neuro.learning.gpt.model_file import (
     ModelInvalid,
     decode_model,
     hash_model,
 )
-from neuro.learning.gpt.model_store import DIRECTORY_NAME, ModelStore
-from neuro.util.tasks import keep_running
+from neuro.learning.gpt.model_store import ModelStore
+from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.system.table import SystemTable
-    from neuro.config import Config
-    from neuro.learning.pipeline import Pipeline
     from neuro.learning.status.prediction import ActiveModel, ModelList
     from neuro.learning.status.prediction import KnownModel as KnownModelDocument
 
@@ -44,8 +38,6 @@ _log = logging.getLogger("neuro.server")
 
 CHECK_INTERVAL_S: Final = 30.0
 """Interval between checks that the file of the active model is intact."""
-_LOCAL: Final = "record"
-"""File in which a standalone node keeps the model registry."""
 _KNOWN: Final = "models/catalog/"
 _IN_USE: Final = "models/in-use"
 _PARTS: Final = "models/part/"
@@ -54,50 +46,7 @@ MODELS_MAX: Final = 4
 REPORT_BYTES_MAX: Final = 16_384
 
 
-class ModelSyncEdge(Protocol):
-    """The parts of the edge service needed to distribute and load prediction models."""
-
-    @property
-    def prediction(self) -> Pipeline | None: ...
-
-
-@contextlib.asynccontextmanager
-async def run_model_sync(
-    config: Config, edge: ModelSyncEdge, control: Control | None
-) -> AsyncIterator[ModelSync | None]:
-    """Run model synchronization inside the context; yield None if prediction is disabled.
-
-    Args:
-        control: The node's connection to its cluster, or None for a standalone node.
-    """
-    directory = config.node.data_dir / DIRECTORY_NAME
-    is_learning = config.prediction.enabled and config.prediction.next_pages
-    if not is_learning:  # Erasures would not reach a table that is not loaded.
-        with contextlib.suppress(OSError):
-            (directory / TABLE_FILE_NAME).unlink()
-    if not config.prediction.enabled:
-        yield None
-        return
-    plane = None if control is None else control.plane
-    table = LocalTable(directory, _LOCAL) if plane is None else plane.system
-
-    model_sync = ModelSync(ModelStore(directory), table, config.node.id)
-    model_sync.start()
-    if edge.prediction is not None:
-        model_sync.erasure = ErasureSync(
-            table, edge.prediction.forget_urls, directory, config.node.id
-        )
-        if is_learning:
-            model_sync.erasure.start()
-    try:
-        yield model_sync
-    finally:
-        if model_sync.erasure is not None:
-            await model_sync.erasure.stop()
-        await model_sync.stop()
-
-
-class ModelSync:
+class ModelSync(Service):
     """Service that manages trained models and keeps this node on the cluster's active one.
 
     All methods must be called on the event loop.
@@ -109,10 +58,7 @@ class ModelSync:
         self.table = table
         self._registry = ModelRegistry(table)
         self._has_changed = asyncio.Event()
-        self._unsubscribe: Callable[[], None] | None = None
-        self._task: asyncio.Task[None] | None = None
         self._sync_error = ""
-        self.erasure: ErasureSync | None = None
 
     @property
     def active_name(self) -> str:
@@ -124,18 +70,11 @@ class ModelSync:
         """Where this node keeps the active model."""
         return self._model_store.locate(self.active_name)
 
-    def start(self) -> None:
-        """Start following the cluster's active model in a background task."""
-        self._unsubscribe = self.table.watch(owners.MODELS, lambda _: self._has_changed.set())
-        self._task = keep_running(self._run, "model sync")
-
-    async def stop(self) -> None:
-        """Stop the background model synchronization."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        unsubscribe = self.table.watch(owners.MODELS, lambda _: self._has_changed.set())
+        async with run_tasks(self._run):
+            yield
+        unsubscribe()
 
     # ----------------------------------------------------------- admin API
 

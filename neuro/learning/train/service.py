@@ -20,11 +20,12 @@ from neuro.config.cache_sizing import read_available_memory_bytes
 from neuro.errors import NeuroCacheError
 from neuro.learning.train.job_process import NICE_MAX, JobProcess
 from neuro.util.atomic_files import replace_file
-from neuro.util.tasks import finish_in_thread, keep_running, sleep_until_tick
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import finish_in_thread, sleep_until_tick
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
     from pathlib import Path
 
     from neuro.learning.status.prediction import Training, TrainingState
@@ -110,7 +111,7 @@ class _LastJob:
         return max(0, delay_s // time_scale - abs(now_s - self.ended_s))
 
 
-class TrainingService:
+class TrainingService(Service):
     """Scheduler of a node's training jobs."""
 
     def __init__(
@@ -139,23 +140,16 @@ class TrainingService:
         self._shortages: dict[str, str] = {}
         self._running: TrainingTask | None = None
         self._progress = ""
-        self._loop: asyncio.Task[None] | None = None
 
     def register(self, task: TrainingTask) -> None:
         """Add a task. If several are due, they run in the order of registration."""
         self._tasks.append(task)
 
-    def start(self) -> None:
-        """Start running the jobs that are due."""
-        if self._is_enabled and not self._missing:
-            self._loop = keep_running(self._run, "training")
-
-    async def stop(self) -> None:
-        """Kill the running job and stop. Idempotent."""
-        loop, self._loop = self._loop, None
-        if loop is not None:
-            loop.cancel()
-            await asyncio.wait([loop])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Run the jobs that are due, and kill the running one at the end."""
+        loops = [self._run] if self._is_enabled and not self._missing else []
+        async with run_tasks(*loops):
+            yield
 
     def describe(self) -> list[Training]:
         """Return the state of each task as JSON data."""

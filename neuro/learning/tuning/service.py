@@ -6,26 +6,24 @@ also runs the node's eviction service.
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from neuro.engine.settings import PrefetchParameters
 from neuro.learning.eviction.service import EvictionService
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.learning.tuning.core.origin_slowdown_cost import LatencyHistograms
 from neuro.telemetry.schemas.counters import HIT_OUTCOMES, LOOKUP_OUTCOMES
-from neuro.util.tasks import Changes, Watcher, keep_running
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import Watcher
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from neuro.config import Config
-    from neuro.engine.storage import ObjectStore
-    from neuro.learning.pipeline import Pipeline
-    from neuro.learning.ppo.agent import OnlineAgent
-    from neuro.learning.stale.serve_stale import StaleRegistry
+    from neuro.edge.service import EdgeService
+    from neuro.learning.feature import PredictionFeature
     from neuro.learning.status.tuning import Policy
-    from neuro.telemetry.schemas.counters import EdgeStats
-    from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.learning")
 
@@ -33,61 +31,38 @@ TICK_S: Final = 1.0
 _MS_PER_S: Final = 1_000
 
 
-class TuningEdge(Protocol):
-    """The parts of the edge service that the tuning policy observes and adjusts."""
-
-    @property
-    def agent(self) -> OnlineAgent: ...
-
-    @property
-    def prediction(self) -> Pipeline | None: ...
-
-    @property
-    def stale_budget(self) -> StaleRegistry: ...
-
-    def stats(self) -> EdgeStats: ...
-
-
-class TuningService:
+class TuningService(Service):
     """Background service that tunes a node's eviction and prefetching."""
 
-    def __init__(self, config: Config, edge: TuningEdge, store: ObjectStore, clock: Clock) -> None:
-        self._edge = edge
-        self.eviction = EvictionService(config, store.slab)
-        self._clock = clock
+    def __init__(self, config: Config, edge: EdgeService, learning: PredictionFeature) -> None:
+        self._edge, self._learning = edge, learning
+        self.eviction = EvictionService(config, edge.store.slab)
+        self._clock = edge.clock
         self._controller = TuningController(read_settings(config), self._now_s())
         self._latencies = LatencyHistograms()
-        edge.stale_budget.on_latency = self._latencies.record
-        if edge.prediction is not None:
-            edge.prediction.scheduler.set_ledger(self._controller.reward)
-        edge.agent.set_learning(is_on=config.policy.online_learning)
-        self._task: asyncio.Task[None] | None = None
+        learning.stale_budget.latency_listeners.append(self._latencies.record)
+        if learning.pipeline is not None:
+            learning.pipeline.scheduler.set_ledger(self._controller.reward)
+        learning.agent.set_learning(is_on=config.policy.online_learning)
         self._apply_knobs()
 
-    def start(self, activity: Changes) -> None:
-        """Start the tuning task, which runs after the engine's activity."""
-        self._task = keep_running(lambda: self._run(activity), "policy")
-
-    async def stop(self) -> None:
-        """Stop the tuning task. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with run_tasks(self._run):
+            yield
 
     def configure(self, config: Config) -> None:
         """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
         self.eviction.configure(config)
-        self._edge.agent.set_learning(is_on=config.policy.online_learning)
+        self._learning.agent.set_learning(is_on=config.policy.online_learning)
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
 
     def describe(self) -> Policy:
         """Return the tuning state, as served by `GET /api/v1/policy`."""
-        learning = self._edge.agent.describe()
+        learning = self._learning.agent.describe()
         learning["savings"].append(self.eviction.describe_savings())
         return self._controller.describe() | {
-            "stale": self._edge.stale_budget.describe(),
+            "stale": self._learning.stale_budget.describe(),
             "learning": learning,
         }
 
@@ -102,8 +77,8 @@ class TuningService:
     def _now_s(self) -> float:
         return self._clock.wall_ms() / _MS_PER_S
 
-    async def _run(self, activity: Changes) -> None:
-        watcher = Watcher(activity, TICK_S)
+    async def _run(self) -> None:
+        watcher = Watcher(self._edge.access.activity, TICK_S)
         while True:
             await watcher.wait()
             self.tick()
@@ -125,8 +100,8 @@ class TuningService:
             }
             _log.info("knob changed", extra=attributes)
         knobs = self._controller.knobs
-        if self._edge.prediction is not None:
-            self._edge.prediction.scheduler.apply_settings(
+        if self._learning.pipeline is not None:
+            self._learning.pipeline.scheduler.apply_settings(
                 PrefetchParameters(
                     origin_cost=knobs["origin_cost"],
                     refresh_threshold=knobs["refresh_threshold"],

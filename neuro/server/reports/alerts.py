@@ -7,21 +7,19 @@ condition.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final
 
+from neuro.telemetry.alerts import Level, Row, make_alerts, make_expiry_alert
 from neuro.util.units import format_age
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from neuro.dns.status import Dns
-    from neuro.overload.status import OriginOverload
     from neuro.server.reports.schemas import Status
     from neuro.telemetry.schemas.kv_stats import Store
     from neuro.telemetry.schemas.member_health import MemberHealth
     from neuro.telemetry.schemas.node_stats import Origin
     from neuro.telemetry.schemas.status import Alert
-    from neuro.tls.status import Https
 
 ERRORS_SHARE_MAX: Final = 0.01
 """Share of recent responses that may be 5xx. Occasional origin errors below this are normal."""
@@ -33,8 +31,6 @@ FAILURE_S: Final = 3_600.0
 """How long an unhandled exception stays visible as an alert, so that it is not missed."""
 CRASH_S: Final = 86_400.0
 """How long a crash stays visible as an alert."""
-_DAYS_MIN: Final = 2.0
-"""Shorter remaining validity is shown in hours, because some certificates last only a day."""
 
 _REASONS: Final = {
     "edge_not_listening": ("the edge is not listening yet", "neurocache ctl health"),
@@ -84,22 +80,19 @@ _STORE_REASONS: Final = {
 def evaluate_alerts(
     status: Status,
     minutes: Sequence[Mapping[str, float]],
-    overloads: Sequence[OriginOverload] = (),
-    caching: Iterable[tuple[Level, str]] = (),
+    of_features: Iterable[Alert] = (),
 ) -> list[Alert]:
     """Return the node's current alerts, errors first.
 
     Args:
         status: The document of `/api/v1/status`.
         minutes: History points of the last few minutes.
-        overloads: `origins` of `/api/v1/overload`.
-        caching: The alerts of the caching advice.
+        of_features: The alerts that the features report themselves.
 
     Returns:
         Rows with `level` (`error`, `warning` or `notice`), `text`, `command` and `page`.
     """
-    overloaded = [each for each in overloads if each["overloaded_for_s"] is not None]
-    dns, store = status.get("dns"), status["store"]
+    store = status["store"]
     by_page: list[tuple[str, Iterable[Row]]] = [
         ("cluster", _check_node(status)),
         ("", _check_failures(status)),
@@ -107,26 +100,13 @@ def evaluate_alerts(
         ("cluster", _check_members(status)),
         ("history?kind=5xx&range=hour", _check_error_rate(minutes)),
         ("history", _check_history(status)),
-        ("", _check_parser(status)),
         ("", check_supervisor(status)),
-        ("traffic", map(_make_overload_alert, overloaded)),
         *(("origins", _check_origin(origin)) for origin in status["origins"]),
-        ("configuration", _check_revision(status)),
-        ("cluster", () if dns is None else _check_dns(dns)),
         ("configuration", _check_certificates(status)),
         ("cluster", () if store is None else _check_kv_store(store)),
-        ("", ((level, text, "neurocache doctor") for level, text in caching)),
     ]
-    found: list[Alert] = [
-        {"level": level, "text": text, "command": command, "page": page}
-        for page, rows in by_page
-        for level, text, command in rows
-    ]
-    return sorted(found, key=lambda row: row["level"] != "error")
-
-
-Level = Literal["error", "warning", "notice"]
-Row = tuple[Level, str, str]
+    found = [alert for page, rows in by_page for alert in make_alerts(page, rows)]
+    return sorted([*found, *of_features], key=lambda row: row["level"] != "error")
 
 
 def _check_failures(status: Status) -> Iterator[Row]:
@@ -143,81 +123,16 @@ def _check_cache(status: Status) -> Iterator[Row]:
         yield "warning", f"{warning['text']}; {warning['fix']}", "neurocache doctor"
 
 
-def _check_parser(status: Status) -> Iterator[Row]:
-    if error := status.get("parser_error"):
-        text = (
-            f"pages get no Early Hints or speculation rules, because the parser worker {error}; "
-            "it needs seccomp and permission to start a process"
-        )
-        yield "warning", text, "neurocache doctor"
-
-
 def _check_history(status: Status) -> Iterator[Row]:
     if error := status.get("history_error"):
         yield "warning", error, "neurocache doctor"
 
 
-def _check_revision(status: Status) -> Iterator[Row]:
-    if (revision := status.get("revision")) and (apply_error := revision["error"]):
-        text = f"this node cannot apply the cluster configuration: {apply_error}"
-        yield "error", text, "neurocache ctl config history"
-    if revision and (file_error := revision.get("file_error")):
-        yield "error", file_error, "neurocache ctl config history"
-
-
 def _check_certificates(status: Status) -> Iterator[Row]:
-    if (https := status.get("https")) is not None:
-        yield from _check_https(https)
     for each in status["certificates"]:
         if each["expiring_soon"]:
             command = each["fix"] or "neurocache ctl status -o json"
-            yield _make_expiry_alert(each["file"], each["days_left"], command)
-
-
-def _check_https(https: Https) -> Iterator[Row]:
-    if https["error"]:
-        yield "error", f"certificates: {https['error']}", "neurocache ctl config reload --dry-run"
-    if reason := https.get("http3_error"):
-        yield (
-            "warning",
-            f"HTTP/3 is off, because its UDP port cannot be opened: {reason}",
-            "ss -uanp",
-        )
-    if reason := https.get("public_url_error"):
-        text = f"peers do not redirect clients to `sharing.public_url`: {reason}"
-        yield "warning", text, "neurocache doctor"
-    for order in https.get("acme") or ():
-        if order["failures"] and not order["has_certificate"]:
-            text = f"{order['name']} has no publicly trusted certificate: {order['reason']}"
-            yield "error", text, "neurocache ctl status -o json"
-        elif order["failures"]:
-            text = f"the certificate for {order['name']} cannot be renewed: {order['reason']}"
-            yield "warning", text, "neurocache ctl status -o json"
-    for certificate in https["certificates"]:
-        if certificate["expiring_soon"]:
-            subject = f"the certificate for {', '.join(certificate['names'])}"
-            yield _make_expiry_alert(
-                subject, certificate["days_left"], "neurocache ctl status -o json"
-            )
-
-
-def _check_dns(dns: Dns) -> Iterator[Row]:
-    if dns["error"]:
-        yield "error", f"DNS server: {dns['error']}", "neurocache doctor"
-    for node in dns["nodes"]:
-        if node["state"] == "unreached":
-            text = (
-                f"node {node['node']} is running, but other nodes cannot connect to its public "
-                "address"
-            )
-            yield "error", text, "neurocache doctor"
-
-
-def _make_expiry_alert(subject: str, days_left: float, command: str) -> Row:
-    if days_left <= 0:
-        return "error", f"{subject} has expired", command
-    left = f"{days_left:.0f} days" if days_left >= _DAYS_MIN else f"{24 * days_left:.0f} hours"
-    return "warning", f"{subject} expires in {left}", command
+            yield make_expiry_alert(each["file"], each["days_left"], command)
 
 
 def _check_node(status: Status) -> Iterator[Row]:
@@ -283,19 +198,6 @@ def _check_error_rate(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
     if requests >= REQUESTS_MIN and errors > ERRORS_SHARE_MAX * requests:
         share = f"{100 * errors / requests:.1f}% of responses are server errors (5xx)"
         yield "error", share, "neurocache ctl log --status 5xx"
-
-
-def _make_overload_alert(overload: OriginOverload) -> Row:
-    done = (
-        "requests are being queued"
-        if overload["is_active"]
-        else "overload protection is in dry-run mode"
-    )
-    return (
-        "warning",
-        f"origin {overload['url']} is overloaded: {done}",
-        "neurocache ctl site overload",
-    )
 
 
 def _check_origin(origin: Origin) -> Iterator[Row]:

@@ -20,11 +20,11 @@ from neuro.config.cache_sizing import (
     check_memory_size,
     describe_sizes,
 )
-from neuro.util.tasks import keep_running
+from neuro.util.service import Service, run_tasks
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
 
     from neuro.config.sections.node import NodeConfig
     from neuro.engine.storage import ObjectStore
@@ -73,29 +73,21 @@ READ_ONLY: Final = CapacityWarning(
 _log = logging.getLogger("neuro.server")
 
 
-class CapacityMonitor:
+class CapacityMonitor(Service):
     """Background check of the cache's memory and disk. `warnings` holds the latest results."""
 
     def __init__(self, node: NodeConfig, store: ObjectStore) -> None:
         self._directory, self._store = node.data_dir, store
         self._samples: deque[SlabStats] = deque(maxlen=STEPS + 1)
-        self._task: asyncio.Task[None] | None = None
         size, memory = node.cache_size_bytes, store.stats()["memory_bytes_max"]
         self._lasting = [*check_memory_size(node.data_dir, size, node.memory_bytes, memory)]
         self.sizes = describe_sizes(size, memory)
         self.warnings: list[CapacityWarning] = []
 
-    async def start(self) -> None:
-        """Run a first check now, so that startup logs any problems, then check periodically."""
-        await self.check()
-        self._task = keep_running(self._run, "capacity monitor")
-
-    async def stop(self) -> None:
-        """Stop the periodic checks. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
+    async def _lifespan(self) -> AsyncIterator[None]:
+        await self.check()  # The start then logs any problems.
+        async with run_tasks(self._run):
+            yield
 
     async def check(self) -> None:
         """Sample the counters, update `warnings`, and log those that were raised or cleared."""

@@ -11,16 +11,18 @@ import contextlib
 import logging
 from collections import deque
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 import neuro
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.lifecycle.membership_admin import Control
@@ -44,12 +46,18 @@ _MS_PER_S: Final = 1_000
 _log = logging.getLogger("neuro.server")
 
 
-class MemberMonitor:
+@runtime_checkable
+class DnsStates(Protocol):
+    """The feature that knows the state of each node in the DNS zone, by node ID."""
+
+    def get_dns_states(self) -> Mapping[int, str]: ...
+
+
+class MemberMonitor(Service):
     """Background service that tracks the health of this node and of the other members.
 
     Args:
         find_reasons: Returns the codes of why this node is not ready or is behind the cluster.
-        find_dns_states: Returns the state in the DNS zone, by node ID.
     """
 
     def __init__(
@@ -60,7 +68,7 @@ class MemberMonitor:
         clock: Clock,
         *,
         find_reasons: Callable[[], Sequence[str]],
-        find_dns_states: Callable[[], Mapping[int, str]],
+        dns: DnsStates | None,
     ) -> None:
         self._node, self._region = config.node.id, config.node.region or ""
         self._leaves_on_shutdown = config.cluster.leave_on_shutdown
@@ -71,27 +79,21 @@ class MemberMonitor:
         self._origins = origins
         self._clock = clock
         self._find_reasons = find_reasons
-        self._find_dns_states = find_dns_states
+        self._dns = dns
         self._leases: Mapping[int, NodeRecord] = {}  # At the previous poll.
         self._seen_ms: dict[int, int] = {}  # Unix time of each member's last sign of life.
         self._purge_sequences: deque[int] = deque([0], maxlen=PURGE_LAG_POLLS + 1)
-        self._tasks: list[asyncio.Task[None]] = []
 
-    def start(self) -> None:
-        """Start observing and reporting. Does nothing on a node without a control plane."""
-        if (plane := self._plane) is not None:
-            self._tasks = [
-                keep_running(lambda: self._observe_forever(plane), "observe members"),
-                keep_running(lambda: self._report_forever(plane), "report member health"),
-            ]
-
-    async def stop(self) -> None:
-        """Stop the background tasks, and report that this node leaves if it is configured to."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        if self._plane is not None and self._can_leave():
-            await self._report_leaving(self._plane)
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Observe and report. At the end, report that this node leaves, if it is configured to."""
+        if (plane := self._plane) is None:
+            yield
+            return
+        loops = partial(self._observe_forever, plane), partial(self._report_forever, plane)
+        async with run_tasks(*loops):
+            yield
+        if self._can_leave():
+            await self._report_leaving(plane)
 
     @property
     def is_report_pending(self) -> bool:
@@ -122,7 +124,7 @@ class MemberMonitor:
                 node: max(0, now_ms - seen_ms) / _MS_PER_S
                 for node, seen_ms in self._merge_last_seen().items()
             },
-            dns=self._find_dns_states(),
+            dns={} if self._dns is None else self._dns.get_dns_states(),
         )
         return evaluate_members(view)
 
@@ -207,13 +209,13 @@ class MemberMonitor:
                 self._purge_sequences.clear()
                 self._purge_sequences.append(0)
             self._purge_sequences.append(plane.purges.last_sequence)
-            self._origins.probes_new_origins = len(leases) > 1
-            self._origins.watched = {
+            down_elsewhere = {
                 url
                 for node, report in plane.read_reports().items()
                 if node in leases and node != self._node
                 for url in report.origins_down
             }
+            self._origins.watch(down_elsewhere, probes_new_origins=len(leases) > 1)
             await sleep_until_tick(POLL_S)
 
     async def _report_forever(self, plane: ClusterControlPlane) -> None:

@@ -3,24 +3,43 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import neuro
 from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
 from neuro.server.reports.alerts import evaluate_alerts
+from neuro.telemetry.loop_lag import LoopLagStats
 from neuro.telemetry.schemas import SCHEMA_VERSION
-from neuro.telemetry.schemas.counters import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES
+from neuro.telemetry.schemas.counters import (
+    HIT_OUTCOMES,
+    LOOKUP_OUTCOMES,
+    OUTCOMES,
+    EdgeStats,
+    EngineStats,
+    OriginStats,
+    PeerStats,
+    ProcessStats,
+    SamplingStats,
+    SlabStats,
+    UpstreamStats,
+)
+from neuro.telemetry.schemas.kv_stats import StoreStats
+from neuro.telemetry.schemas.member_health import MemberStats
 from neuro.telemetry.schemas.node_stats import EdgeCounters, SizeClass, SlabCounters
+from neuro.telemetry.schemas.status import CertificateFiles, ControlPlane, SupervisorState
+from neuro.telemetry.site_metrics import SiteStats
 from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
     from neuro.engine.storage import ObjectStore
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.server.reports.schemas import LiveEvent, Status
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.schemas.cache import SlabPages
-    from neuro.telemetry.schemas.counters import EngineStats, OriginStats, SlabStats
     from neuro.telemetry.schemas.node_stats import Cache, Origin
+    from neuro.telemetry.stat_declarations import Stats
 
 ALERT_WINDOW_MINUTES = 3
 """Minutes of history that alert rules evaluate."""
@@ -31,7 +50,7 @@ def describe_status(services: NodeServices) -> Status:
     """Return the `/api/v1/status` document."""
     identity, cluster, monitors = services.identity, services.cluster, services.monitors
     engine, slab = services.edge.stats(), services.store.stats()
-    health, prediction = monitors.sampler.health, services.edge.prediction
+    health = monitors.sampler.health
     origins = health.mark_unreachable(services.edge.upstream_stats())
     reasons = services.readiness.get_unready_reasons()
     started = datetime.fromtimestamp(identity.started_wall_ms / 1_000, UTC)
@@ -48,19 +67,15 @@ def describe_status(services: NodeServices) -> Status:
         "failures": monitors.failures.describe(),
         "access_log_error": services.access_log.error,
         "history_error": services.request_history.error,
-        "parser_error": prediction.parser.error if prediction else None,
         "supervisor": services.describe_supervisor(),
-        "edge": {"address": identity.edge_address, **copy_stats(EdgeCounters, engine)},
-        "https": services.https.describe(),
-        "dns": services.dns.describe(),
+        "edge": {"address": str(identity.edge_address), **copy_stats(EdgeCounters, engine)},
         "site_count": len(services.reloader.loaded.config.sites),
         "certificates": [] if cluster.control is None else cluster.control.describe_certificates(),
-        "admin": {"address": identity.admin_address},
+        "admin": {"address": str(identity.admin_address)},
         "cache": describe_cache(engine, slab),
         "slab": {
             **copy_stats(SlabCounters, slab),
             **monitors.capacity.describe(),
-            "eviction": services.policy.eviction.describe(),
             "size_classes": [
                 copy_stats(SizeClass, row) for row in slab["size_classes"] if row["page_count"]
             ],
@@ -68,30 +83,60 @@ def describe_status(services: NodeServices) -> Status:
         "origins": [_describe_origin(health, url, stats) for url, stats in origins.items()],
         "store": None if cluster.store is None else cluster.store.describe(),
         "shared": None if cluster.shared is None else cluster.shared.describe(),
-        "revision": None if cluster.revisions is None else cluster.revisions.reconciler.describe(),
         "alerts": [],
     }
     minutes = monitors.sampler.history.minutes(ALERT_WINDOW_MINUTES)
-    overloads = services.edge.overload.describe()["origins"]
-    caching = services.edge.advice.list_alerts()
-    status["alerts"] = evaluate_alerts(status, minutes, overloads, caching)
+    _add_fields(status, (feature.describe_status() for feature in services.features))
+    alerts = (alert for feature in services.features for alert in feature.list_alerts(status))
+    status["alerts"] = evaluate_alerts(status, minutes, alerts)
     return status
 
 
 def describe_live(services: NodeServices) -> LiveEvent:
     """Return the once-per-second dashboard update: rates, alerts and status."""
     status, peers = describe_status(services), services.edge.peers
-    return {
+    event: LiveEvent = {
         "now": services.clock.wall_ms() / 1_000,
         "points": services.monitors.sampler.history.newest(),
         "alerts": status["alerts"],
-        "overload": services.edge.overload.describe(),
         "status": status,
         "objects_from_peers": 0 if peers is None else peers.stats()["sent"]["entry"],
         "is_demo": services.reloader.loaded.config.cluster.name.startswith(DEMO_CLUSTER_PREFIX),
-        "prediction": services.edge.describe_prediction() or {"enabled": False},
-        "policy": services.policy.describe(),
     }
+    _add_fields(event, (feature.describe_live() for feature in services.features))
+    return event
+
+
+def _add_fields(document: Any, additions: Iterable[Mapping[str, object]]) -> None:
+    for fields in additions:
+        for name, value in fields.items():
+            document[name] = document[name] | value if name in document else value
+
+
+def read_metrics(services: NodeServices) -> Iterator[Stats]:
+    """Yield the declarations and current values of all metrics of a node."""
+    edge, monitors, control = services.edge, services.monitors, services.cluster.control
+    process = ProcessStats(
+        version=neuro.__version__,
+        log_records_dropped=monitors.log_records_dropped(),
+        unhandled_exceptions=monitors.failures.count,
+    )
+    origins = monitors.sampler.health.mark_unreachable(edge.upstream_stats())
+    yield ProcessStats, process
+    yield LoopLagStats, monitors.loop_lag.stats()
+    yield SupervisorState, services.describe_supervisor()
+    yield EdgeStats, edge.stats()
+    yield SiteStats, edge.read_site_counts().stats()
+    yield SamplingStats, edge.access.stats()
+    yield SlabStats, services.store.slab.stats()
+    yield UpstreamStats, {"origins": origins}
+    yield MemberStats, {"members": monitors.members.list_members()}
+    yield StoreStats, control.status.stats() if control and control.status else None
+    yield ControlPlane, control.describe() if control else None
+    yield CertificateFiles, {"certificates": control.describe_certificates() if control else []}
+    yield PeerStats, edge.peers.stats() if edge.peers else None
+    for feature in services.features:
+        yield from feature.read_metrics()
 
 
 def describe_slab_pages(store: ObjectStore, first: int, count: int) -> SlabPages:

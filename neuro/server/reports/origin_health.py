@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.errors import (
@@ -89,6 +90,24 @@ class _Origin:
         is_silent = not recent.responses and recent.origin_faults >= FAILURES_MIN
         return self.accepts_connections is False or is_silent
 
+    def add_sample(self, stats: OriginStats, *, is_watched: bool) -> None:
+        counts = _Counts.read(stats)
+        added = counts.since(self.samples[-1])
+        self.samples.append(counts)
+        self.is_in_rotation = stats["state"] == "up"
+        if added.responses:
+            self.is_suspect, self.accepts_connections = False, True
+        elif added.origin_faults or self.had_mixed_results:
+            self.is_suspect = True
+        self.had_mixed_results = bool(added.responses and added.origin_faults)
+        if not self.is_suspect and not is_watched:
+            self.accepts_connections = None
+
+    async def probe(self, connect: Callable[[], Awaitable[bool]], probe_round: int) -> None:
+        self.probe_round = probe_round
+        self.accepts_connections = await connect()
+        self.is_suspect = not self.accepts_connections
+
 
 class OriginHealth:
     """Health of each origin, from its recent requests and from test connections."""
@@ -113,6 +132,10 @@ class OriginHealth:
         known = (url for url in self.watched if url in self._origins and url not in self.down)
         return [url for url in known if self._origins[url].accepts_connections]
 
+    def watch(self, urls: Collection[str], *, probes_new_origins: bool) -> None:
+        """Select the origins that are tested even though no request to them has failed."""
+        self.watched, self.probes_new_origins = urls, probes_new_origins
+
     def sample(self, origins: Mapping[str, OriginStats]) -> None:
         """Record the counters of all origins, by URL. Call once per second."""
         self._origins = {
@@ -120,17 +143,7 @@ class OriginHealth:
             for url in origins
         }
         for url, origin in self._origins.items():
-            counts = _Counts.read(origins[url])
-            added = counts.since(origin.samples[-1])
-            origin.samples.append(counts)
-            origin.is_in_rotation = origins[url]["state"] == "up"
-            if added.responses:
-                origin.is_suspect, origin.accepts_connections = False, True
-            elif added.origin_faults or origin.had_mixed_results:
-                origin.is_suspect = True
-            origin.had_mixed_results = bool(added.responses and added.origin_faults)
-            if not origin.is_suspect and url not in self.watched:
-                origin.accepts_connections = None
+            origin.add_sample(origins[url], is_watched=url in self.watched)
         self.down = {
             url
             for url, origin in self._origins.items()
@@ -139,11 +152,6 @@ class OriginHealth:
 
     async def probe_forever(self, connect: Callable[[str], Awaitable[bool]]) -> None:
         """Test the suspect and watched origins. `connect` returns whether a URL is reachable."""
-
-        async def probe(url: str, origin: _Origin) -> None:
-            origin.accepts_connections = await connect(url)
-            origin.is_suspect = not origin.accepts_connections
-
         number = 0
         while True:
             await sleep_until_tick(PROBE_INTERVAL_S)
@@ -156,9 +164,7 @@ class OriginHealth:
                 or (self.probes_new_origins and origin.is_new)
             ]
             due = sorted(due, key=lambda item: item[1].probe_round)[:PROBES_MAX]
-            for _, origin in due:
-                origin.probe_round = number
-            await asyncio.gather(*(probe(url, origin) for url, origin in due))
+            await asyncio.gather(*(each.probe(partial(connect, url), number) for url, each in due))
 
     def mark_unreachable(self, origins: dict[str, OriginStats]) -> dict[str, OriginStats]:
         """Change the `state` of origins that are in rotation but unreachable; return `origins`."""

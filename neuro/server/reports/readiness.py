@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -10,12 +11,14 @@ if TYPE_CHECKING:
 
     from neuro.cluster.lifecycle.membership_admin import Control, MembershipAdmin
     from neuro.cluster.lifecycle.status import StoreStatus
-    from neuro.purge.purger import Purger
-    from neuro.rollout.revision_admin_commands import RevisionCommands
+    from neuro.config import Config
+    from neuro.edge.feature import Features
+    from neuro.edge.service import EdgeService
     from neuro.server.cache_sharing_service import SharedCache
     from neuro.server.reports.capacity_monitor import CapacityMonitor
     from neuro.telemetry.schemas.member_health import MemberHealth
 
+_log = logging.getLogger("neuro.server")
 _MEMBER_WARNINGS = {
     "down": "member_down",
     "lagging": "member_lagging",
@@ -25,12 +28,11 @@ _MEMBER_WARNINGS = {
 
 @dataclass(frozen=True, slots=True)
 class ClusterServices:
-    """A node's connection to its cluster. A member is None if its feature is disabled."""
+    """A node's connection to its cluster. `control` and `shared` are None without one."""
 
     membership: MembershipAdmin
     control: Control | None
     shared: SharedCache | None
-    revisions: RevisionCommands | None
 
     @property
     def store(self) -> StoreStatus | None:
@@ -39,28 +41,38 @@ class ClusterServices:
 
 
 class NodeReadiness:
-    """The readiness of one node. `purger` is None on a node that has nothing to purge."""
+    """The readiness of one node."""
 
     def __init__(
         self,
-        node_id: int,
+        get_config: Callable[[], Config],
+        edge: EdgeService,
         cluster: ClusterServices,
         capacity: CapacityMonitor,
-        purger: Purger | None,
+        features: Features,
         is_unregistered: Callable[[], bool],
-        lacks_revision: Callable[[], bool],
-        find_public_url_problem: Callable[[], str],
     ) -> None:
-        self._node_id = node_id
+        self._get_config = get_config
+        self._node_id = get_config().node.id
+        self._edge = edge
         self._cluster = cluster
         self._capacity = capacity
-        self._purger = purger
+        self._features = features
         self._is_unregistered = is_unregistered
-        self._lacks_revision = lacks_revision
-        self._find_public_url_problem = find_public_url_problem
-        self.is_edge_listening = False
         self.is_draining = False
         self.is_engine_stalled = False
+
+    def begin_shutdown(self) -> None:
+        """Report the node as not ready from now on."""
+        self.is_draining = True
+
+    def probe_engine(self, missed_max: int) -> int:
+        """Probe the engine's threads. Return the ID of one that has missed so many probes, or 0."""
+        thread = self._edge.engine.probe_threads(missed_max)
+        if thread and not self.is_engine_stalled:
+            _log.error("engine thread stalled", extra={"thread_id": thread})
+        self.is_engine_stalled = bool(thread)
+        return thread
 
     def get_unready_reasons(self) -> list[str]:
         """Return the codes of the reasons why the node is not ready; empty if it is ready.
@@ -68,7 +80,7 @@ class NodeReadiness:
         The codes are stable, and documented in docs/reference/admin-api.md.
         """
         reasons = []
-        if not self.is_edge_listening:
+        if not self._edge.is_serving.is_set():
             reasons.append("edge_not_listening")
         if self.is_engine_stalled:
             reasons.append("engine_stalled")
@@ -80,10 +92,9 @@ class NodeReadiness:
             reasons.append("store_cannot_vote")
         if self._is_unregistered():
             reasons.append("unregistered")
-        if self._lacks_revision():
+        if self._get_config().lacks_revision:
             reasons.append("config_missing")
-        if self._purger is not None and self._purger.is_disk_failing:
-            reasons.append("purges_failing")
+        reasons += [code for each in self._features for code in each.find_unready_reasons()]
         if self._cluster.membership.is_drained:
             reasons.append("drained")
         if self.is_draining:
@@ -103,10 +114,7 @@ class NodeReadiness:
     def get_warnings(self, members: Sequence[MemberHealth]) -> list[str]:
         """Return the codes of problems that do not make the node unready."""
         warnings = self._find_lag_warnings()
-        if (revisions := self._cluster.revisions) and revisions.reconciler.importer.error:
-            warnings.append("config_file_not_applied")
-        if self._find_public_url_problem():
-            warnings.append("public_url_unusable")
+        warnings += [code for each in self._features for code in each.find_warnings()]
         control = self._cluster.control
         if control and control.plane and control.plane.system.list_full():
             warnings.append("system_table_full")
@@ -127,6 +135,4 @@ class NodeReadiness:
     def _find_lag_warnings(self) -> list[str]:
         shared = self._cluster.shared
         warnings = [] if shared is None else list(shared.find_warnings())
-        if self._cluster.revisions is not None and self._cluster.revisions.reconciler.apply_error:
-            warnings.append("config_behind")
-        return warnings
+        return warnings + [code for each in self._features for code in each.find_lag_warnings()]

@@ -100,6 +100,9 @@ class _Tier:
         quantiles = [estimate_quantile(grown, share) or 0.0 for share in _QUANTILES]
         self.points.append((round(wall_s, 1), *rates, *(round(s, 7) for s in quantiles)))
 
+    def prepend(self, points: Sequence[Point]) -> None:
+        self.points = deque([*points, *self.points], maxlen=self.points.maxlen)
+
 
 class RateHistory:
     """A node's time series of request rates and latencies. Call `add` once per second."""
@@ -151,4 +154,4 @@ class RateHistory:
             earlier = [
                 row[1:] for row in rows if row[0] == interval_s and oldest_s <= row[1] <= wall_s
             ]
-            tier.points = deque([*earlier, *tier.points], maxlen=count)
+            tier.prepend(earlier)

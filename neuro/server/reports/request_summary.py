@@ -7,12 +7,9 @@ import json
 from bisect import bisect_left
 from collections import Counter
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
-from neuro.explain.config_suggestions import suggest_for_miss
-from neuro.explain.reason_codes import REASONS
 from neuro.peers.node_requests import REQUEST_HISTORY_PATH
-from neuro.server.reports.member_queries import MemberQuery, query_members
 from neuro.telemetry import site_metrics
 from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_period_starts
 from neuro.telemetry.schemas import SCHEMA_VERSION
@@ -20,10 +17,11 @@ from neuro.telemetry.schemas.stats import SavingsTotal
 from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
-    from neuro.server.reports.member_queries import Replies
+    from neuro.peers.member_queries import Replies
     from neuro.server.reports.services import NodeServices
+    from neuro.telemetry.miss_causes import Suggestion
     from neuro.telemetry.request_history_store import Tables
     from neuro.telemetry.schemas.request_history import (
         HistoryCount,
@@ -60,7 +58,7 @@ async def summarize_requests(
         "agents": rank("agents"),
         "urls": rank("urls"),
         "statuses": rank("statuses"),
-        "misses": list(_describe_misses(tables)),
+        "misses": list(_describe_misses(tables, services.features[MissExplainer])),
         "gaps": gaps,
     }
 
@@ -161,18 +159,27 @@ def _add_up(tables: Tables, name: str) -> Counter[str]:
     return counts
 
 
-def _describe_misses(tables: Tables) -> Iterator[MissGroup]:
+@runtime_checkable
+class MissExplainer(Protocol):
+    """The feature that explains the reason code of a miss, and suggests a setting."""
+
+    def explain_miss(
+        self, path: str, reason: str, causes: Sequence[str], status: int
+    ) -> tuple[str, Suggestion]: ...
+
+
+def _describe_misses(tables: Tables, explainer: MissExplainer) -> Iterator[MissGroup]:
     for why, count in _add_up(tables, "misses").most_common(_REASONS_SHOWN):
         _, url, status = max(row[2:] for row in tables["misses"] if row[0] == why)
         reason, *causes = why.split()
         path = "/" + url.removesuffix("?").partition("://")[2].partition("/")[2]
-        suggestion = suggest_for_miss(path, reason, causes, status)
+        explanation, suggestion = explainer.explain_miss(path, reason, causes, status)
         yield {
             "reason": reason,
             "causes": causes,
             "requests": count,
             "url": url,
-            "explanation": REASONS[reason].text if reason in REASONS else "",
+            "explanation": explanation,
             "fix": suggestion.text,
             "setting": suggestion.lines,
         }
@@ -181,10 +188,7 @@ def _describe_misses(tables: Tables) -> Iterator[MissGroup]:
 async def _query_history(services: NodeServices, selection: Selection, node: int) -> Replies:
     timeout_s = TOTALS_TIMEOUT_S if selection.kind == "totals" else QUERY_TIMEOUT_S
     parameters = {"selection": json.dumps(selection)}
-    request = MemberQuery(
-        REQUEST_HISTORY_PATH, services.request_history.query, parameters, timeout_s
-    )
-    return await query_members(services, request, node)
+    return await services.members.query(REQUEST_HISTORY_PATH, parameters, timeout_s, node)
 
 
 def _merge(replies: Replies) -> tuple[Tables, list[HistoryGap]]:

@@ -1,4 +1,4 @@
-"""Schemas of the documents that combine the status of all features."""
+"""Schemas of the documents of a node. Features add to them through `Feature.schema_fields`."""
 
 from __future__ import annotations
 
@@ -6,11 +6,6 @@ from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
-from neuro.dns.status import Dns
-from neuro.learning.status.prediction import Prediction
-from neuro.learning.status.tuning import EvictionPolicy, Policy
-from neuro.overload.status import Overload
-from neuro.rollout.status import RevisionStatus
 from neuro.server.cache_sharing_status import Shared
 from neuro.telemetry.schemas.kv_stats import Store
 from neuro.telemetry.schemas.member_health import MemberHealth
@@ -24,13 +19,11 @@ from neuro.telemetry.schemas.node_stats import (
 )
 from neuro.telemetry.schemas.stats import Point
 from neuro.telemetry.schemas.status import Admin, Alert, CertificateFile, Failures, SupervisorState
-from neuro.tls.status import Https
 
 
 class Slab(SlabCounters, Capacity):
     """The cache storage: a file that is partly or completely held in memory."""
 
-    eviction: EvictionPolicy
     size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
 
 
@@ -52,11 +45,8 @@ class Status(TypedDict):
     failures: NotRequired[Failures | None]
     access_log_error: NotRequired[Annotated[str | None, "Why the access log is not being written"]]
     history_error: NotRequired[Annotated[str | None, "Why the request history is paused"]]
-    parser_error: NotRequired[Annotated[str | None, "Why pages cannot be parsed for prediction"]]
     supervisor: NotRequired[SupervisorState | None]
     edge: Edge
-    https: NotRequired[Https | None]
-    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]
     site_count: NotRequired[int]
     certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
     admin: Admin
@@ -65,7 +55,6 @@ class Status(TypedDict):
     origins: list[Origin]
     store: Annotated[Store | None, "Null if the node runs without the KV store"]
     shared: Annotated[Shared | None, "Null on a node without a cluster"]
-    revision: NotRequired[Annotated[RevisionStatus | None, "Null without a control plane"]]
 
 
 class LiveEvent(TypedDict):
@@ -77,6 +66,3 @@ class LiveEvent(TypedDict):
     status: Status
     objects_from_peers: Annotated[int, "Objects received from other nodes since the node started"]
     is_demo: Annotated[bool, "Whether the node belongs to `neurocache test start --demo`"]
-    prediction: Prediction
-    overload: NotRequired[Overload]
-    policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]

@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from neuro.dns.service import DnsService
+    from neuro.edge.feature import Features
+    from neuro.edge.service import EdgeService
     from neuro.engine.storage import ObjectStore
-    from neuro.learning.train.model_sync import ModelSync
-    from neuro.learning.tuning.service import TuningService
+    from neuro.peers.member_queries import MemberQueries
     from neuro.server.access_log_controller import AccessLogController
-    from neuro.server.edge_service import EdgeService
     from neuro.server.handover_changes import HandoverChanges
     from neuro.server.reload import Reloader
     from neuro.server.reports.capacity_monitor import CapacityMonitor
@@ -24,11 +23,12 @@ if TYPE_CHECKING:
     from neuro.server.reports.readiness import ClusterServices, NodeReadiness
     from neuro.server.reports.stats_sampler import StatsSampler
     from neuro.server.request_history import RequestHistory
+    from neuro.telemetry.loop_lag import LoopLag
     from neuro.telemetry.metrics import NodeMetrics
     from neuro.telemetry.schemas.status import SupervisorState
     from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
-    from neuro.tls.service import HttpsService
     from neuro.util.clock import Clock
+    from neuro.util.units import Address
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,8 +36,8 @@ class Identity:
     """The attributes of a node that stay the same until it restarts."""
 
     id: int
-    edge_address: str
-    admin_address: str
+    edge_address: Address
+    admin_address: Address
     started_wall_ms: int
     started_monotonic_ms: int
 
@@ -50,6 +50,8 @@ class Monitors:
     capacity: CapacityMonitor
     members: MemberMonitor
     failures: UnhandledErrorCounter
+    loop_lag: LoopLag
+    log_records_dropped: Callable[[], int]
     metrics: NodeMetrics
 
 
@@ -61,11 +63,8 @@ class NodeServices:
     clock: Clock
     edge: EdgeService
     store: ObjectStore
-    https: HttpsService
-    dns: DnsService
-    policy: TuningService
-    models: ModelSync | None
-    """None if prediction is disabled."""
+    features: Features
+    members: MemberQueries
     cluster: ClusterServices
     monitors: Monitors
     readiness: NodeReadiness

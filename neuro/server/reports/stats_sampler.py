@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import primary_of, url_of
@@ -17,15 +18,15 @@ from neuro.server.reports.origin_health import OriginHealth
 from neuro.server.reports.recent_rates import RateHistory, read_counters
 from neuro.telemetry.schemas.counters import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
-from neuro.util.tasks import keep_running, sleep_until_tick
+from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
 
-    from neuro.server.edge_service import EdgeService
+    from neuro.edge.service import EdgeService
     from neuro.server.request_history import RequestHistory
     from neuro.telemetry.schemas.stats import Ranked, SampledTraffic
-    from neuro.util.clock import Clock
 
 TICK_S: Final = 1.0
 SAVE_INTERVAL_S: Final = 60
@@ -42,40 +43,27 @@ _RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access in zig/include/neuro
 _HITS: Final = frozenset(OUTCOMES.index(name) for name in HIT_OUTCOMES)
 
 
-class StatsSampler:
+class StatsSampler(Service):
     """Background sampler of rate history, origin health and top URLs for one node."""
 
-    def __init__(
-        self, storage: RequestHistory, find_key: Callable[[int], bytes | None], clock: Clock
-    ) -> None:
+    def __init__(self, storage: RequestHistory, edge: EdgeService) -> None:
         self._storage = storage
         self._is_restored = False
-        self._clock = clock
-        self._tasks: list[asyncio.Task[None]] = []
+        self._edge, self._clock = edge, edge.clock
         self.health = OriginHealth()
         self.history = RateHistory()
-        self.traffic = TopTraffic(find_key)
+        self.traffic = TopTraffic(edge.store.find_key)
 
-    def start(self, edge: EdgeService) -> None:
-        """Restore the history saved by the previous process, and start sampling `edge`."""
-        self._tasks = [
-            keep_running(lambda: self._run(edge), "watch"),
-            keep_running(self._save_forever, "save request rates"),
-            keep_running(lambda: self.health.probe_forever(edge.can_connect), "probe origins"),
-        ]
+    async def _lifespan(self) -> AsyncIterator[None]:
+        """Restore the previous process's history, sample, and save it for the next process."""
+        probe = partial(self.health.probe_forever, self._edge.can_connect)
+        async with run_tasks(self._run, self._save_forever, probe):
+            yield
+        if self._is_restored:
+            await self._storage.save_rates(self.history.list_rows())
 
-    async def stop(self) -> None:
-        """Stop sampling, and save the history for the next process. Idempotent."""
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-            if self._is_restored:
-                await self._storage.save_rates(self.history.list_rows())
-
-    async def _run(self, edge: EdgeService) -> None:
-        loop = asyncio.get_running_loop()
+    async def _run(self) -> None:
+        edge, loop = self._edge, asyncio.get_running_loop()
         subscription = edge.access.subscribe(pick=self.traffic.pick)
         edge.access.add_budget(self.traffic.budget)
         try:
@@ -115,12 +103,23 @@ class _Window:
         """Requests, hits and body bytes, in the same layout as the per-name counts."""
         self.unnamed = 0
 
-    def close(self) -> None:
-        """Discard all but the most requested URLs and hosts."""
-        self.urls, self.hosts = (
-            select_top(self.urls, NAMES_KEPT),
-            select_top(self.hosts, NAMES_KEPT),
-        )
+    def trim(self, count: int) -> None:
+        """Discard all but the `count` most requested URLs and hosts."""
+        self.urls, self.hosts = select_top(self.urls, count), select_top(self.hosts, count)
+
+    def begin(self, now_s: float) -> None:
+        """Set the start of the first window, which may already have counts."""
+        self.begun_s = now_s
+
+    def count(self, name: tuple[str, str] | None, is_hit: bool, size: int, weight: int) -> None:
+        """Count `weight` responses. `name` is their URL and host, if they are known."""
+        _add(self.total, is_hit, size, weight)
+        if name is None:
+            self.unnamed += weight
+            return
+        url, host = name
+        _add(self.urls.setdefault(url, [0, 0, 0]), is_hit, size, weight)
+        _add(self.hosts.setdefault(host, [0, 0, 0]), is_hit, size, weight)
 
 
 class TopTraffic:
@@ -139,9 +138,9 @@ class TopTraffic:
         self._now_s = now_s
         window = self._windows[-1]
         if not window.begun_s:
-            window.begun_s = now_s
+            window.begin(now_s)
         elif now_s - window.begun_s >= WINDOW_S:
-            window.close()
+            window.trim(NAMES_KEPT)
             self._windows.append(_Window(now_s))
             self._names.clear()
 
@@ -155,10 +154,10 @@ class TopTraffic:
         window = self._windows[-1]
         for index in sample:
             row = _RECORD.unpack_from(block, index * _RECORD.size)
-            self._count(window, row, sample.step)
+            _, high, low, _, size, handle, _, _, outcome, _, _ = row
+            window.count(self._find_name((high, low), handle), outcome in _HITS, size, sample.step)
         if len(window.urls) > NAMES_MAX:
-            window.urls = select_top(window.urls, NAMES_MAX // 2)
-            window.hosts = select_top(window.hosts, NAMES_MAX // 2)
+            window.trim(NAMES_MAX // 2)
         return b""
 
     def describe(
@@ -180,18 +179,6 @@ class TopTraffic:
             "urls": _rank([window.urls for window in self._windows], count, is_wanted),
             "hosts": _rank([window.hosts for window in self._windows], count, is_host_wanted),
         }
-
-    def _count(self, window: _Window, row: tuple[int, ...], weight: int) -> None:
-        _, high, low, _, size, handle, _, _, outcome, _, _ = row
-        is_hit = outcome in _HITS
-        _add(window.total, is_hit, size, weight)
-        name = self._find_name((high, low), handle)
-        if name is None:
-            window.unnamed += weight
-            return
-        url, host = name
-        _add(window.urls.setdefault(url, [0, 0, 0]), is_hit, size, weight)
-        _add(window.hosts.setdefault(host, [0, 0, 0]), is_hit, size, weight)
 
     def _find_name(self, key_hash: tuple[int, int], handle: int) -> tuple[str, str] | None:
         """Return the URL and host of the served object, or None if there was none or it is gone."""

@@ -67,6 +67,44 @@ class Child:
         if not self.has_ended:
             os.kill(self.pid, number)
 
+    def set_deadline(self, deadline_s: float) -> None:
+        """Count the process as frozen at `deadline_s`, unless it reports progress before."""
+        self.deadline_s = deadline_s
+
+    def record_heartbeat(self, stalled_thread: int, deadline_s: float) -> None:
+        """Extend the deadline, unless the heartbeat names a stalled engine thread."""
+        self.stalled_thread = stalled_thread
+        if not stalled_thread:
+            self.deadline_s = deadline_s
+
+    def record_failure(self, reason: str) -> None:
+        """Keep the reason that the process has given for its failure."""
+        self.reason = reason or self.reason
+
+    def request_backtrace(self, now_s: float) -> None:
+        """Send SIGABRT to the thread that has stopped responding."""
+        subject = "an engine thread" if self.stalled_thread else "the process"
+        self.reason = self.reason or f"{subject} stopped responding"
+        # The kernel checks that the thread belongs to this child.
+        with contextlib.suppress(OSError):
+            call_libc("tgkill", self.pid, self.stalled_thread or self.pid, signal.SIGABRT)
+        self.signal_sent, self.deadline_s = signal.SIGABRT, now_s + _BACKTRACE_S
+
+    def kill(self, now_s: float, *, is_discarded: bool = False) -> None:
+        """Send SIGKILL. `is_discarded` means that the process has not failed."""
+        self.is_discarded |= is_discarded
+        self.send_signal(signal.SIGKILL)
+        self.signal_sent, self.deadline_s = signal.SIGKILL, now_s + _KILL_S
+
+    def record_exit(self, returncode: int) -> None:
+        """Keep the exit status and the backtrace. A message still unread may replace the reason."""
+        self.returncode = returncode
+        report = os.pread(self.report_fd, _REPORT_BYTES_MAX, 0).decode("ascii", "replace")
+        # faulthandler ends with a long list that is the same for every crash.
+        lines = report.partition("\nExtension modules:")[0].splitlines()
+        self.backtrace = [line for line in lines if line]
+        self.reason = self.reason or _describe_exit(returncode)
+
 
 class Events(Protocol):
     """The receiver of the loop's events. Descriptors that it leaves in a message are closed."""
@@ -107,12 +145,7 @@ class Children:
 
     def discard(self, child: Child) -> None:
         """Kill a child that is no longer needed. It ends in a later `poll`."""
-        child.is_discarded = True
-        self._kill(child)
-
-    def _kill(self, child: Child) -> None:
-        child.send_signal(signal.SIGKILL)
-        child.signal_sent, child.deadline_s = signal.SIGKILL, self.now_s + _KILL_S
+        child.kill(self.now_s, is_discarded=True)
 
     def poll(self, timeout_s: float) -> None:
         """Wait for events for up to `timeout_s`, and deliver them."""
@@ -159,25 +192,15 @@ class Children:
         if child.signal_sent == signal.SIGKILL:
             self._end(child, -signal.SIGKILL)
         elif child.signal_sent == signal.SIGABRT:
-            self._kill(child)
+            child.kill(self.now_s)
         else:
-            subject = "an engine thread" if child.stalled_thread else "the process"
-            child.reason = child.reason or f"{subject} stopped responding"
-            # The kernel checks that the thread belongs to this child.
-            with contextlib.suppress(OSError):
-                call_libc("tgkill", child.pid, child.stalled_thread or child.pid, signal.SIGABRT)
-            child.signal_sent, child.deadline_s = signal.SIGABRT, self.now_s + _BACKTRACE_S
+            child.request_backtrace(self.now_s)
 
     def _end(self, child: Child, returncode: int) -> None:
-        child.returncode = returncode
+        child.record_exit(returncode)
         self._read(child)
         self._unwatch(child)
         child.channel.socket.close()
-        report = os.pread(child.report_fd, _REPORT_BYTES_MAX, 0).decode("ascii", "replace")
-        # faulthandler ends with a long list that is the same for every crash.
-        lines = report.partition("\nExtension modules:")[0].splitlines()
-        child.backtrace = [line for line in lines if line]
-        child.reason = child.reason or _describe_exit(returncode)
         for fds in ([child.report_fd], *child.fds.values()):
             close_all(fds)
         del self.running[child.pid]

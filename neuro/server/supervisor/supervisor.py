@@ -329,7 +329,7 @@ class Supervisor:
         old = self._serving
         only_forks = child is self._template and self._worker is not None
         allowance_s = 0.0 if only_forks else self._start_allowance_s
-        child.deadline_s = self._children.now_s + timeout_s + allowance_s
+        child.set_deadline(self._children.now_s + timeout_s + allowance_s)
         self._wait(lambda: kind in child.received or child.has_ended or (old and old.has_ended))
         if kind in child.received:
             return
@@ -405,18 +405,17 @@ class Supervisor:
             child.received[message.kind] = message
         match message.kind:
             case Kind.FAILED:
-                child.reason = message.get("reason", "")[:REASON_CHARS_MAX]
+                child.record_failure(message.get("reason", "")[:REASON_CHARS_MAX])
             case Kind.FORKED | Kind.PREPARED:
-                child.deadline_s = math.inf
+                child.set_deadline(math.inf)
             case Kind.RESIZING:
-                child.deadline_s = self._children.now_s + RESIZE_S
+                child.set_deadline(self._children.now_s + RESIZE_S)
                 self._notifier.extend_timeout(RESIZE_S)
             case Kind.CLOSING:
-                child.deadline_s = self._children.now_s + CLOSE_S
+                child.set_deadline(self._children.now_s + CLOSE_S)
             case Kind.SERVING | Kind.HEARTBEAT if Kind.CLOSING not in child.received:
-                child.stalled_thread = message.get("stalled_thread", 0)
-                if not child.stalled_thread:
-                    child.deadline_s = self._children.now_s + FROZEN_S
+                stalled_thread = message.get("stalled_thread", 0)
+                child.record_heartbeat(stalled_thread, self._children.now_s + FROZEN_S)
         if child is self._worker and not self._is_stopping:
             self._on_worker_message(child, message)
 

@@ -70,7 +70,7 @@ class WorkerLink:
         self.channel.send(Kind.EDGE_SOCKETS, [*{os.fstat(fd).st_ino: fd for fd in edge}.values()])
         self.channel.send(Kind.ADMIN_SOCKETS, admin)
         self._send_config_snapshot(Kind.SERVING)
-        config_files.on_change = lambda: self._send_config_snapshot(Kind.CONFIG_SNAPSHOT)
+        config_files.watch(lambda: self._send_config_snapshot(Kind.CONFIG_SNAPSHOT))
         self._restart_rejection = ""
 
     def report_change(self, name: str, value: str) -> None:

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
+from neuro.dns.feature import LEAVE_TIMEOUT_S
 from neuro.dns.listener import STREAMS_MAX
-from neuro.dns.service import LEAVE_TIMEOUT_S
 from neuro.dns.zone import messages
 from neuro.util.units import parse_address
 from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query

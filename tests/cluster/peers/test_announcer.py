@@ -89,10 +89,9 @@ def group() -> FakeMetadata:
 @pytest.fixture
 async def running(store: ObjectStore, group: FakeMetadata) -> AsyncIterator[Announcer]:
     announcer = Announcer(store, group, group, Changes())
-    announcer.start()
-    await wait_for(lambda: announcer.scans)
-    yield announcer
-    await announcer.stop()
+    async with announcer:
+        await wait_for(lambda: announcer.scans)
+        yield announcer
 
 
 @pytest.fixture
@@ -129,16 +128,13 @@ async def test_node_without_peers_hashes_no_body_until_it_registers(
 ) -> None:
     group.epoch = 0
     announcer = Announcer(store, group, group, Changes())
-    announcer.start()
-    try:
+    async with announcer:
         await wait_for(lambda: group._listeners)
         put(store, b"http://a/large", bytes(MIB))
         assert not native.poll_changes(store.slab)[0]
         assert not any(announcer.stats().values())
         group.register_again()
         await wait_for(lambda: hash_key(b"http://a/large") in group.held)
-    finally:
-        await announcer.stop()
 
 
 @pytest.mark.slow
@@ -226,12 +222,11 @@ async def test_new_epoch_announces_everything(store: ObjectStore, group: FakeMet
     for number in range(1_200):  # Stored before the start.
         put(store, b"http://a/%d" % number, b"%d" % number)
     announcer = Announcer(store, group, group, Changes())
-    announcer.start()
-    await wait_for(lambda: len(group.held) == 1_200)
-    group.register_again()
-    await wait_for(lambda: len(group.held) == 1_200)
-    assert announcer.scans == 2
-    await announcer.stop()
+    async with announcer:
+        await wait_for(lambda: len(group.held) == 1_200)
+        group.register_again()
+        await wait_for(lambda: len(group.held) == 1_200)
+        assert announcer.scans == 2
 
 
 @pytest.mark.usefixtures("lists_small_objects")
@@ -240,14 +235,13 @@ async def test_missed_changes_cause_a_full_announcement(
 ) -> None:
     monkeypatch.setattr(announcer_module, "RING_COUNT", 8)
     announcer = Announcer(store, group, group, Changes())
-    announcer.start()
-    await wait_for(lambda: announcer.scans)
-    for number in range(100):
-        put(store, b"http://a/%d" % number, b"x")
-    for number in range(50):
-        store.delete(b"http://a/%d" % number)
-    expected = {hash_key(b"http://a/%d" % number) for number in range(50, 100)}
-    await wait_for(lambda: set(group.held) == expected)
-    assert announcer.overflows
-    assert group.epoch > 1
-    await announcer.stop()
+    async with announcer:
+        await wait_for(lambda: announcer.scans)
+        for number in range(100):
+            put(store, b"http://a/%d" % number, b"x")
+        for number in range(50):
+            store.delete(b"http://a/%d" % number)
+        expected = {hash_key(b"http://a/%d" % number) for number in range(50, 100)}
+        await wait_for(lambda: set(group.held) == expected)
+        assert announcer.overflows
+        assert group.epoch > 1

@@ -182,7 +182,7 @@ async def test_object_stored_under_a_removed_rule_is_not_shared(
     async with run_cluster(start_edge, pages.url) as cluster:
         requester, holder, _ = cluster.ranked(b"/page")
         service = holder.edge.service
-        settings = service._settings
+        settings = service.settings
         site = dataclasses.replace(settings.sites[0], rules=make_site(rewrite=(REWRITE,)))
         await service.reload(dataclasses.replace(settings, sites=(site,)))
         assert (await holder.edge.get(b"/page")).body == b"draft"

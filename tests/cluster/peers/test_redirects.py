@@ -89,7 +89,7 @@ async def is_redirected(
 
 
 async def change_site(member: Member, **changes: Any) -> None:
-    settings = member.edge.service._settings
+    settings = member.edge.service.settings
     site = replace(settings.sites[0], rules=replace(settings.sites[0].rules, **changes))
     await member.edge.service.reload(replace(settings, sites=(site,)))
 
@@ -297,15 +297,19 @@ async def test_node_that_is_drained_or_down_is_not_named(
     async with run_pair(start_edge, origin) as cluster:
         assert (await cluster[1].edge.get(b"/file")).status == 307
         service = cluster[2].edge.service
-        service.serve_readiness(lambda: ["drained"])
+        service.peers._parts = replace(
+            service.peers._parts, get_unready_reasons=lambda: ["drained"]
+        )
         await until(lambda: not service.peers._accepts_redirects)
         assert (await cluster[1].edge.get(b"/file")).body == BODY
-        service.serve_readiness(tuple)
+        service.peers._parts = replace(service.peers._parts, get_unready_reasons=tuple)
         await until(lambda: service.peers._accepts_redirects)
-        service.peers.find_public_url_problem = lambda: "no certificate"
+        service.peers._parts = replace(
+            service.peers._parts, find_public_url_problem=lambda: "no certificate"
+        )
         await until(lambda: not service.peers._accepts_redirects)
         assert (await cluster[1].edge.get(b"/file")).body == BODY
-        service.peers.find_public_url_problem = str
+        service.peers._parts = replace(service.peers._parts, find_public_url_problem=str)
         await until(lambda: service.peers._accepts_redirects)
         assert (await cluster[1].edge.get(b"/file")).status == 307
         cluster.addresses[2] = "127.0.0.1:1"
@@ -384,7 +388,7 @@ async def test_site_is_not_served_under_the_name_of_another_site(
 ) -> None:
     async with run_pair(start_edge, origin) as cluster:
         location = (await cluster[1].edge.get(b"/file")).get(b"location") or b""
-        settings = cluster[2].edge.service._settings
+        settings = cluster[2].edge.service.settings
         site = settings.sites[0]
         other = replace(site, rules=replace(site.rules, hosts=("node2.test",)))
         await cluster[2].edge.service.reload(replace(settings, sites=(site, other)))

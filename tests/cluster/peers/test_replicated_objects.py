@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.endpoints.object_api import KEY_BYTES_MAX
+from neuro.objects.object_api import KEY_BYTES_MAX
 from neuro.util.units import parse_address
 from tests.support.cluster import Cluster
 from tests.support.node_process import ServedNode, request, served, wait_until

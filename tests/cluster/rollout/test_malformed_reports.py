@@ -9,7 +9,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from neuro.dns.service import parse_report
+from neuro.dns.feature import parse_report
 from neuro.dns.zone import node_health
 from neuro.rollout.revision_store import RevisionStore
 from neuro.rollout.state_machine import Counts, Report, SiteCanaryCounts, SiteResponseCounts

@@ -51,7 +51,7 @@ async def test_only_requested_or_changed_sites_are_compiled(
     first = make(many + site_table(origin, rules, HOST), maker)
     async with run_edge(None) as edge:
         await edge.service.reload(first)
-        sites = edge.service._handler.sites
+        sites = edge.service.sites
         assert len(sites.open()) == EAGER_SITES_MAX
         assert [(await edge.get(b"/a?%d" % n)).body for n in (1, 2)] == [b"/a", b"/a"]
         await poll_until(lambda: edge.service.stats()["hits_native"] == 1)
@@ -61,7 +61,7 @@ async def test_only_requested_or_changed_sites_are_compiled(
         assert sum(a is not b for a, b in zip(first.sites, second.sites, strict=True)) == 1
         await edge.service.reload(second)
         assert (await edge.get(b"/a?3")).body == b"/a?3"
-        assert other is not None and edge.service._handler.sites.find(b"s4000.test") is other
+        assert other is not None and edge.service.sites.find(b"s4000.test") is other
 
 
 async def test_file_that_changes_back_during_a_reload_is_compiled_again(
@@ -92,12 +92,12 @@ async def test_request_that_waits_for_its_site_survives_a_reload(origin: Recordi
     many = "".join(site_table(origin, host=f"s{number}.test") for number in range(EAGER_SITES_MAX))
     async with run_edge(None) as edge:
         await edge.service.reload(make(many + site_table(origin, host=HOST)))
-        queries, held = edge.service._engine_fetches.queries, asyncio.Queue[Query]()
+        queries, held = edge.service.queries, asyncio.Queue[Query]()
         queries.register("open-site", held.put_nowait)
         reply = asyncio.ensure_future(edge.get(b"/a"))
         query = await held.get()
         await edge.service.reload(make(many + site_table(origin, "x_cache = true\n", HOST)))
-        edge.service._handler.register(queries)
+        queries.register("open-site", edge.service.router._open_site)
         query.reply()
         assert ((await reply).body, (await reply).get(b"x-cache")) == (b"/a", b"MISS")
 
@@ -115,7 +115,7 @@ async def test_fetch_under_rolled_back_rules_is_not_stored(
             )(new)
         )
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
-        edge.service.purge_history.block_rules(b"t")
+        edge.service.purger._history.block_rules(b"t")
         assert [(await edge.get(b"/after")).body for _ in "12"] == [b"/after"] * 2
     assert origin.request_counts == {"/before": 1, "/after": 2}
 
@@ -125,8 +125,8 @@ async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: Recording
     new = make(site_table(origin, '[[site.redirect]]\npath = "/a"\nto = "/b"\n', HOST))
     async with run_edge(None) as edge:
         await edge.service.reload(old)
-        recent = RecentRequests(edge.service._store.find_key)
-        edge.service.watch_responses(recent.record)
+        recent = RecentRequests(edge.service.store.find_key)
+        edge.service.fetches.watch_responses(recent.record)
         edge.service.access.subscribe(pick=recent.pick)
         for path in (b"/a", b"/a", b"/a", b"/c", b"/c"):
             await edge.get(path)
@@ -180,8 +180,8 @@ async def test_rejected_requests_do_not_displace_the_replayed_ones(
         await edge.service.reload(
             make(site_table(origin, '[[site.client]]\npath = ["/no"]\n', HOST))
         )
-        recent = RecentRequests(edge.service._store.find_key)
-        edge.service.watch_responses(recent.record)
+        recent = RecentRequests(edge.service.store.find_key)
+        edge.service.fetches.watch_responses(recent.record)
         edge.service.access.subscribe(pick=recent.pick)
         for path in (b"/a", b"/a", b"/a", *[b"/no"] * 5, b"/a"):
             await edge.get(path)

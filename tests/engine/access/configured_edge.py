@@ -10,10 +10,9 @@ from pathlib import Path
 from neuro.config.load import load_config
 from neuro.engine.storage import ObjectStore
 from neuro.native import Slab
-from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import make_edge_settings
-from neuro.util.clock import SystemClock
 from tests.engine.engine_driver import listen_settings
+from tests.support.assembled_edge import AssembledEdge
 from tests.support.edge import MIB, Edge
 
 
@@ -33,10 +32,6 @@ async def open_edge(
     write_config(directory, origin_url, rules, node)
     settings = make_edge_settings(load_config({}, {}, directory=directory).config, "node")
     store = ObjectStore(Slab(64 * MIB, object_bytes_max=16 * MIB))
-    service = EdgeService(replace(settings, listen=listen_settings()), store, clock=SystemClock())
-    try:
-        await service.start()
-        yield Edge(service, store.slab)
-    finally:
-        await service.stop()
-        store.close()
+    with contextlib.closing(store):
+        async with AssembledEdge(replace(settings, listen=listen_settings()), store) as service:
+            yield Edge(service, store.slab)

@@ -177,7 +177,7 @@ async def test_preflight_and_redirect_lose_only_their_body_over_http3(
                 assert (reply.status, reply.get(b"location"), reply.body) == (301, b"/a", b"")
 
     async with open_edge(tmp_path, origin.url, RULES) as edge:
-        edge.service._engine.set_certificates([make_certificate(HOST)])
+        edge.service.engine.set_certificates([make_certificate(HOST)])
         await asyncio.to_thread(visit, edge.service.port)
 
 

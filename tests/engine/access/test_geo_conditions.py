@@ -84,7 +84,7 @@ async def test_changed_file_is_loaded_unless_it_is_damaged(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr("neuro.server.geo_databases.CHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr("neuro.edge.geo_databases.CHECK_INTERVAL_S", 0.02)
     async with open_edge(database.parent, origin.url, ONLY_GERMANY, FILES) as edge:
         database.write_bytes(DATABASE[:1_000])
         await poll_until(lambda: "cannot reload geoip database" in caplog.text)

@@ -169,13 +169,13 @@ async def test_a_long_scan_says_how_much_it_has_found_so_far(
         document["slab"] |= watch.describe()
         lines = _describe_node(Address("127.0.0.1", 9001), document)
         assert lines["restore"] == "7 objects, 3 MiB found so far"
-        RestoreLogger(store).start()
-        store.found = dataclasses.replace(store.found, objects=8, duration_us=9_000_000)
-        await until(lambda: len(caplog.records) == 2)
-        store.found = dataclasses.replace(store.found, objects=9, is_scanning=False)
-        await until(lambda: "cache restored" in caplog.messages)
-        assert [vars(record)["objects"] for record in caplog.records] == [7, 8, 9]
-        assert watch.describe()["restoring"] is None
+        async with RestoreLogger(store):
+            store.found = dataclasses.replace(store.found, objects=8, duration_us=9_000_000)
+            await until(lambda: len(caplog.records) == 2)
+            store.found = dataclasses.replace(store.found, objects=9, is_scanning=False)
+            await until(lambda: "cache restored" in caplog.messages)
+            assert [vars(record)["objects"] for record in caplog.records] == [7, 8, 9]
+            assert watch.describe()["restoring"] is None
 
 
 async def test_a_cache_that_outgrows_its_memory_names_the_size_that_it_needs(
@@ -185,8 +185,8 @@ async def test_a_cache_that_outgrows_its_memory_names_the_size_that_it_needs(
         for number in range(9_000):
             put(store.slab, b"%d" % number, bytes(1_700)).release()
     with contextlib.closing(ObjectStore.open(64 * MIB, path=path, memory_bytes=16 * MIB)) as store:
-        RestoreLogger(store).start()
-        await until(lambda: "outgrown its memory" in caplog.text)
+        async with RestoreLogger(store):
+            await until(lambda: "outgrown its memory" in caplog.text)
     assert vars(caplog.records[-1])["fix"] == "set `--memory` to at least 30MiB"
 
 

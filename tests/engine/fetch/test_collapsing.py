@@ -35,7 +35,7 @@ def hold_response(origin: ScriptedOrigin, status: bytes = b"200 OK") -> asyncio.
 
 
 def count_waiters(edge: Edge) -> int:
-    return edge.service._engine.control(Control.COUNT_WAITERS, b"http://site.test/a")
+    return edge.service.engine.control(Control.COUNT_WAITERS, b"http://site.test/a")
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
-from neuro.purge.log import LocalPurgeLog
 from tests.support.edge import Client, Edge, Reply, poll_until, run_edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.site_toml import read_site
@@ -100,8 +99,7 @@ async def test_fill_is_discarded_only_by_a_matching_invalidation(
         "url": Selector(SelectorKind.URL, b"http://site.test/a"),
         "prefix": Selector(SelectorKind.PREFIX, b"http://site.test/"),
     }.get(cause, Selector(SelectorKind.TAG, cause.encode()))
-    log = LocalPurgeLog(tmp_path / "purges")
-    async with run_edge(origin.url, purge_log=log) as edge:
+    async with run_edge(origin.url, data_dir=tmp_path) as edge:
         assert edge.service.purger is not None
         first = await start_reading(edge)
         if cause == "method":
@@ -114,7 +112,6 @@ async def test_fill_is_discarded_only_by_a_matching_invalidation(
         assert await finish_reading(*first) == BODY
         expected = BODY if cause == "other-tag" else b"new"
         assert await finish_reading(*second) == (await edge.get(b"/a")).body == expected
-    log.close()
 
 
 @pytest.mark.slow

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import fields
 
+from neuro.edge.engine_fetches import build_fetch_settings
 from neuro.engine.cache.site_cache_settings import NATIVE_MEMBERS
 from neuro.engine.http.caching import HeuristicRule
 from neuro.peers.settings import SharingRules
-from neuro.server.engine_fetches import build_fetch_settings
 from tests.support.edge import Edge
 from tests.support.repository import ROOT
 
@@ -20,9 +20,9 @@ def list_members(file: str, struct: str) -> list[str]:
 
 
 async def test_fetch_settings_have_the_order_of_the_engine(edge: Edge) -> None:
-    site = edge.service._handler.sites.find(b"site.test")
+    site = edge.service.sites.find(b"site.test")
     assert site is not None
-    names = list(build_fetch_settings(site, edge.service._settings))
+    names = list(build_fetch_settings(site, edge.service.settings))
     assert names == list_members("rules/fetch_settings.zig", "FetchSettings")
 
 

@@ -23,6 +23,7 @@ from neuro.util.linux_process import list_children
 from neuro.util.served_directory import ServedDirectory
 from tests.engine.files.trees import point, write
 from tests.support.cluster import Cluster
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
 
 CONFIG = """
@@ -178,7 +179,7 @@ async def test_hung_server_is_replaced_for_the_waiting_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     www = str(write(tmp_path / "index.html", "page").parent)
-    pool, others = servers.FileServers(), set(list_children(os.getpid()))
+    pool, others = await enter_service(servers.FileServers()), set(list_children(os.getpid()))
     server = pool.acquire(ServedDirectory(www, "", (www,), ()), lambda: None)
     try:
         address = (await server.get_address())[2:]
@@ -195,7 +196,7 @@ async def test_hung_server_is_replaced_for_the_waiting_request(
             assert (await reader.read()).endswith(b"page")
             writer.close()
     finally:
-        await pool.stop()
+        await exit_service(pool)
 
 
 @pytest.mark.slow

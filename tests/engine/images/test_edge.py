@@ -16,8 +16,8 @@ from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.abi_constants import Control
+from neuro.engine.explain_query import ExplainQuery
 from neuro.engine.http.headers import Headers
-from neuro.explain.query_parser import ExplainQuery
 from neuro.images.converter import IMAGE_BYTES_MAX
 from neuro.images.image_queries import RECENT_BYTES_MAX, RECENT_COUNT_MAX, RecentResults
 from tests.engine.images.samples import CACHEABLE, PHOTO, decode
@@ -57,7 +57,7 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
             headers=Headers([(b"Accept", b"image/webp")]),
         )
         key = edge.service.explainer.explain(query)["stored"]["key"]
-        refresh = edge.service.make_background_fetcher(()).revalidate(key.encode())
+        refresh = edge.service.learning.make_fetcher(()).revalidate(key.encode())
         assert refresh is not None
         await refresh
         assert edge.service.images.stats()["image_results"]["converted"] == 2
@@ -82,7 +82,7 @@ async def test_original_is_served_if_python_does_not_reply(start_edge: Any, orig
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
     site = replace(make_site(origin.url), images=replace(IMAGES, wait_ms=1))
     async with start_edge(origin.url, rules=site) as edge:
-        edge.service._engine_fetches.queries.register("image", lambda _: None)
+        edge.service.queries.register("image", lambda _: None)
         reply = await edge.get(b"/a.jpg", WEBP)
         assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO)
 
@@ -93,7 +93,7 @@ async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
     origin.gives(b"/a.jpg", PHOTO * 100, JPEG, CACHEABLE)
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
         taken = QUEUE_BYTES_MAX - 10 * len(PHOTO)
-        edge.service._engine.control(Control.RELEASE_IMAGE_BYTES, number=-taken % (1 << 64))
+        edge.service.engine.control(Control.RELEASE_IMAGE_BYTES, number=-taken % (1 << 64))
         reply = await edge.get(b"/a.jpg", WEBP)
         assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO * 100)
         assert edge.service.images.stats()["image_queue_bytes"] == taken

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from neuro.endpoints.object_api import MEMORY_BYTES_MAX, ObjectApi
 from neuro.engine.settings import ObjectApiSettings
+from neuro.objects.object_api import MEMORY_BYTES_MAX, ObjectApi
 
 MIB = 1 << 20
 

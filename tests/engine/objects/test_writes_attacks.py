@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.endpoints.object_api import KEY_BYTES_MAX
+from neuro.objects.object_api import KEY_BYTES_MAX
 from tests.engine.engine_driver import Response
 from tests.support.attack_target import LOCAL, Target, is_hit
 from tests.support.ports import own_address

@@ -28,7 +28,7 @@ def members(*urls: str, connect_ms: int = 20_000) -> tuple[OriginMember, ...]:
 
 
 async def reload(edge: Edge, *sites: SiteSettings) -> None:
-    await edge.service.reload(replace(edge.service._settings, sites=sites))
+    await edge.service.reload(replace(edge.service.settings, sites=sites))
 
 
 def state_of(edge: Edge, host: bytes = b"site.test") -> str:

@@ -336,7 +336,7 @@ async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
     start: Any, origin: Any
 ) -> None:
     site = await start(origin.url, retry=RetryConfig(statuses=(StatusRange(500, 599),)))
-    settings = site.edge.service._settings
+    settings = site.edge.service.settings
     limits = replace(settings.limits, collapse_wait_ms=HOUR_MS)
     await site.edge.service.reload(replace(settings, limits=limits))
 

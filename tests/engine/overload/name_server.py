@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 from tests.engine.overload.overloaded_edge import open_overloaded_site
 from tests.support.edge import poll_until
 from tests.support.scripted_origin import ScriptedOrigin

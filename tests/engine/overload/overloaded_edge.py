@@ -164,11 +164,11 @@ async def open_overloaded_site(
     async with run_edge(
         origin.url,
         clock=clock,
+        data_dir=directory,
         trusted_proxies=("127.0.0.1",),
         connections_max=connections_max,
         rules=read_site(directory, **tables),
     ) as edge:
-        edge.service.overload.start(edge.service.access, directory)
         crowded = OverloadedSite(edge, origin, clock)
         try:
             yield crowded

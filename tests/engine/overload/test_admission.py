@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 from neuro.overload.client_history import JS_CHECK_COOKIE, compute_js_check
 from neuro.overload.concurrency_limit import RECOVERY_S
 from neuro.rollout.state_machine import Counts

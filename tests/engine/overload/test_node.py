@@ -164,13 +164,13 @@ async def test_nodes_sharing_secrets_accept_each_others_queue_cookies(
         LocalTable(tmp_path),
         [QueueCookies(ManualClock()), QueueCookies(ManualClock())],
     )
-    rotators = [TicketKeys(table, edge.service.tls, node.set_keys) for node in nodes]
+    rotators = [TicketKeys(table, edge.service.engine, node.set_keys) for node in nodes]
     assert nodes[1].find_age_s(nodes[0].make()) is None
+    stack = contextlib.AsyncExitStack()
     for rotator in rotators:
-        rotator.start()
+        await stack.enter_async_context(rotator.rotate())
     await poll_until(lambda: nodes[1].find_age_s(nodes[0].make()) == 0)
-    for rotator in rotators:
-        await rotator.close()
+    await stack.aclose()
 
 
 @pytest.mark.root

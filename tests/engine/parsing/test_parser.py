@@ -33,9 +33,8 @@ HOSTILE = b"".join(b"<p><b id=%d></p>" % n for n in range(DOCUMENT_BYTES_MAX // 
 @pytest.fixture
 async def parser(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Parser]:
     monkeypatch.setattr(parser_module, "QUEUE_TIMEOUT_S", 600)
-    running = Parser(CpuBudget())
-    yield running
-    await running.stop()
+    async with Parser(CpuBudget()) as running:
+        yield running
 
 
 def page(body: bytes, path: str = "/d/a", coding: bytes | None = None) -> Document:

@@ -25,26 +25,26 @@ def test_record_size_is_the_engines() -> None:
 async def test_every_subscriber_sees_every_record_in_order() -> None:
     blocks = [records(0, 5), records(5, 3), b""]
     feed = AccessFeed(lambda _count: blocks.pop(0))
-    one, two = feed.subscribe(), feed.subscribe()
-    feed.drain()
-    assert one.poll(2) == records(0, 2)
-    feed.drain()
-    assert one.poll(100) == records(2, 6)
-    assert two.poll(100) == records(0, 8)
-    assert (one.poll(1), one.dropped) == (b"", 0)
-    feed.stop()
+    async with feed:
+        one, two = feed.subscribe(), feed.subscribe()
+        feed.drain()
+        assert one.poll(2) == records(0, 2)
+        feed.drain()
+        assert one.poll(100) == records(2, 6)
+        assert two.poll(100) == records(0, 8)
+        assert (one.poll(1), one.dropped) == (b"", 0)
 
 
 async def test_slow_subscriber_loses_the_oldest_records_and_is_notified() -> None:
     blocks = [records(0, 4), records(4, 4), records(8, 4)]
     feed = AccessFeed(lambda _count: blocks.pop(0))
-    slow, fast = feed.subscribe(8), feed.subscribe(100)
-    for _ in range(3):
-        feed.drain()
-    assert slow.poll(100) == records(4, 8)
-    assert (slow.dropped, fast.dropped) == (4, 0)
-    assert fast.poll(100) == records(0, 12)
-    feed.stop()
+    async with feed:
+        slow, fast = feed.subscribe(8), feed.subscribe(100)
+        for _ in range(3):
+            feed.drain()
+        assert slow.poll(100) == records(4, 8)
+        assert (slow.dropped, fast.dropped) == (4, 0)
+        assert fast.poll(100) == records(0, 12)
 
 
 async def test_ring_is_drained_by_itself_while_somebody_listens() -> None:
@@ -55,12 +55,12 @@ async def test_ring_is_drained_by_itself_while_somebody_listens() -> None:
         return records(0, 1)
 
     feed = AccessFeed(poll)
-    subscription = feed.subscribe()
-    async with asyncio.timeout(30):
-        await polled.wait()
-    assert subscription.poll(1) == records(0, 1)
-    feed.unsubscribe(subscription)
-    feed.stop()
+    async with feed:
+        subscription = feed.subscribe()
+        async with asyncio.timeout(30):
+            await polled.wait()
+        assert subscription.poll(1) == records(0, 1)
+        feed.unsubscribe(subscription)
 
 
 async def test_hit_wakes_a_sleeping_feed(monkeypatch: pytest.MonkeyPatch) -> None:

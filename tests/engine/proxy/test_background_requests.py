@@ -201,12 +201,12 @@ async def test_device_variant_is_refreshed_without_a_client_but_a_cookie_variant
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
     async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
         await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
-        keys = [stored.key for stored in edge.service._store.scan()]
+        keys = [stored.key for stored in edge.service.store.scan()]
         (variant,) = set(keys) - {KEY}
         started = edge.service.prediction.fetcher.revalidate(variant)
         is_skipped = started is None or (await started).outcome == FetchOutcome.SKIPPED
         assert is_skipped != is_refreshed
-        assert {stored.key for stored in edge.service._store.scan()} == set(keys)
+        assert {stored.key for stored in edge.service.store.scan()} == set(keys)
     assert origin.counts[b"/a"] == 1 + is_refreshed
 
 

@@ -430,12 +430,12 @@ def handle_of(edge: Any) -> int:
 async def test_section_4_3_4_dates_move_and_the_body_stays(
     origin: Any, edge: Any, has_expires: bool
 ) -> None:
-    now_s = edge.service._clock.wall_s()
+    now_s = edge.service.clock.wall_s()
     dated = Dated(origin, now_s - 600)
     dated.expires = has_expires
     assert (await edge.get(b"/a")).body == BODY
     handle = handle_of(edge)
-    dated.now_s = edge.service._clock.wall_s()
+    dated.now_s = edge.service.clock.wall_s()
     reply = await edge.get(b"/a")
     assert (reply.body, reply.get(b"date")) == (BODY, format_date(dated.now_s))
     assert b"fwd-status=304" in reply.cache_status
@@ -447,12 +447,12 @@ async def test_section_4_3_4_dates_move_and_the_body_stays(
 
 
 async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any) -> None:
-    now_s = edge.service._clock.wall_s()
+    now_s = edge.service.clock.wall_s()
     dated = Dated(origin, now_s - 600, lifetime_s=300)
     dated.expires = True
     await edge.get(b"/a")
     handle = handle_of(edge)
-    dated.now_s = edge.service._clock.wall_s()
+    dated.now_s = edge.service.clock.wall_s()
     await edge.get(b"/a")
     assert handle_of(edge) == handle
     lines = ((), (b"Range: bytes=5-9",), (b'If-None-Match: "a"',), (b"Range: bytes=0-1,900-901",))

@@ -12,7 +12,6 @@ import pytest
 
 from neuro.engine.cache.purge_rule import Selector, SelectorKind, parse_selector
 from neuro.engine.http.dates import format_date
-from neuro.purge.log import LocalPurgeLog
 
 FRESH = b"Cache-Control: max-age=600"
 
@@ -90,10 +89,10 @@ async def test_object_revalidated_during_a_pending_purge_is_purged(
             b"" if is_known else text[0], *lines, status=b"304" if is_known else b"200"
         )
 
-    log, has_written = LocalPurgeLog(tmp_path / "purges"), threading.Event()
-    append = log.append
-    monkeypatch.setattr(log, "append", lambda *words: has_written.wait(60) and append(*words))
-    async with start_edge(origin.url, purge_log=log) as edge:
+    async with start_edge(origin.url, data_dir=tmp_path) as edge:
+        log, has_written = edge.service.purger._log, threading.Event()
+        append = log.append
+        monkeypatch.setattr(log, "append", lambda *words: has_written.wait(60) and append(*words))
         for _ in range(2):
             assert (await edge.get(b"/page")).body == b"old"
         text[0] = b"new"
@@ -104,7 +103,6 @@ async def test_object_revalidated_during_a_pending_purge_is_purged(
         has_written.set()
         await purging
         assert (await edge.get(b"/page")).body == b"new"
-    log.close()
 
 
 LONG_PATH = "/a/" + "x" * 300
@@ -140,8 +138,7 @@ async def test_only_a_matching_purge_during_a_fetch_prevents_storing(
         body, status = (b"", b"304") if request.get(b"if-none-match") else (b"body", b"200")
         await request.respond(body, FRESH, *lines, status=status)
 
-    log = LocalPurgeLog(tmp_path / "purges")
-    async with start_edge(origin.url, purge_log=log) as edge:
+    async with start_edge(origin.url, data_dir=tmp_path) as edge:
         for kind, text, matches in cases:
             await edge.service.purger.purge([parse_selector("all", "")], is_soft=False, actor="")
             if is_revalidation:
@@ -150,7 +147,6 @@ async def test_only_a_matching_purge_during_a_fetch_prevents_storing(
             reply = await edge.get(path)
             assert (reply.body, b"=304" in reply.cache_status) == (b"body", is_revalidation)
             assert (b"; hit" in (await edge.get(path)).cache_status) != matches, (kind, text)
-    log.close()
 
 
 @pytest.mark.parametrize(("group", "fetch_count"), [(b'"cart"', 2), (b'"other"', 1)])

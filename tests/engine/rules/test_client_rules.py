@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from neuro.config.sites.site_loader import read_sites
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 from neuro.sites.compiler import PASSWORD_GUESSES as GUESSES
 from neuro.sites.compiler import THROTTLE_BURST as BURST
 from tests.engine.overload.overloaded_edge import OverloadedSite, open_overloaded_site

@@ -45,7 +45,7 @@ async def test_a_denied_client_cannot_flood_python(origin: ScriptedOrigin) -> No
     async with run_edge(origin.url, rules=read_site('access.deny = ["127.0.0.0/8"]')) as edge:
         assert (await edge.get(b"/\xc3\xa4")).status == 403
         assert edge.service.stats()["slow_path"] == 0
-        edge.service.serve_acme_challenges({b"a": b"proof"})
+        edge.service.router.serve_acme_challenges({b"a": b"proof"})
         client, sent = await edge.connect(), 0
         # Python gets a burst of 2,000, and then 100 a second.
         while edge.service.stats()["slow_path"] == sent and sent < 20_000:
@@ -89,9 +89,9 @@ async def test_only_pending_acme_challenges_skip_the_site(
     path = b"/.well-known/acme-challenge/"
     origin.gives(path + b"a", b"origin", b"Cache-Control: no-store")
     async with run_edge(origin.url, rules=read_site(site)) as edge:
-        edge.service.serve_acme_challenges({b"a": b"a.key"})
+        edge.service.router.serve_acme_challenges({b"a": b"a.key"})
         assert (await edge.get(path + b"a")).body == b"a.key\n"
-        edge.service.serve_acme_challenges({b"b": b"b.key"})
+        edge.service.router.serve_acme_challenges({b"b": b"b.key"})
         assert (await edge.get(path + b"b")).body == b"b.key\n"
         assert (await edge.get(path + b"a")).status == status
         assert edge.count("slow_path") == 2

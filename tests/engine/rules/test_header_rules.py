@@ -93,7 +93,7 @@ async def test_the_largest_added_headers_fit_beside_large_heads(origin: Scripted
             reply = await client.read()
             assert (reply.status, reply.get(b"x-added-31")) == (status, b"a" * 1_009)
         client.close()
-        edge.service._engine.set_certificates([make_certificate(HOST)])
+        edge.service.engine.set_certificates([make_certificate(HOST)])
         await asyncio.to_thread(fetch_in_streams, edge.service.port)
 
 

@@ -9,7 +9,7 @@ import pytest
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache import variant_key
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import GENEROUS, refresh
 

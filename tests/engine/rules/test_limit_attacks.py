@@ -137,7 +137,7 @@ async def test_body_limits_are_exact_in_every_protocol(origin: ScriptedOrigin) -
             assert declared.status == (await client.read()).status == (200 if is_allowed else 413)
             client.close()
         assert (await edge.request(b"POST", b"/big/..%2fsmall", body=b"a" * 11)).status == 413
-        edge.service._engine.set_certificates([make_certificate(HOST)])
+        edge.service.engine.set_certificates([make_certificate(HOST)])
         await asyncio.to_thread(upload_in_streams, edge.service.port)
     assert sorted(map(len, bodies)) == [10] * 4 + [100] * 4
 

@@ -146,7 +146,7 @@ async def test_what_was_stored_before_a_key_got_a_header_is_not_used(
 async def reload_site(edge: Any, rules: SiteConfig) -> None:
     """Activate other rules, as a reload does."""
 
-    settings = edge.service._settings
+    settings = edge.service.settings
     sites = (replace(settings.sites[0], rules=rules),)
     await edge.service.reload(replace(settings, sites=sites))
 

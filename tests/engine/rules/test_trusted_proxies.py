@@ -14,7 +14,7 @@ from neuro.config.sites.rules import RedirectRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, Rate
 from neuro.engine.cache.purge_rule import Selector, parse_selector
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 from neuro.origins.client_networks import networks_of
 from neuro.origins.fair_queue import FairQueue, SlotHolder
 from tests.engine.overload.overloaded_edge import open_overloaded_site

@@ -10,7 +10,7 @@ import pytest
 from neuro.config.sites.rules import RequestHeaderRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.explain.query_parser import parse_explain_query
+from neuro.engine.explain_query import parse_explain_query
 
 FRESH = b"Cache-Control: max-age=600"
 EVIL = b"X-Evil: <script>"

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from neuro.config.load import load_config
+from neuro.edge.engine_fetches import build_fetch_settings
 from neuro.engine.abi_constants import encode
 from neuro.server.edge_settings import make_edge_settings
-from neuro.server.engine_fetches import build_fetch_settings
 from neuro.sites.host_routing import encode_sites
 from neuro.sites.site_policy_builder import make_policy, make_rules
 

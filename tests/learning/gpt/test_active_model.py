@@ -36,8 +36,8 @@ async def predict(model: ActiveModel) -> bool:
     """Let the model follow its directory, and return whether it scores a page view."""
     pages = teach(["/a", "/b"], 3).predict("/a")
     model.is_pending([pages])
-    model.refresh()
-    await model.stop()
+    async with model:
+        model.refresh()
     model.predict([pages])
     return pages.is_from_model
 
@@ -60,8 +60,8 @@ def test_active_file_survives_the_deletion_of_old_ones(tmp_path: Path) -> None:
 async def test_runtime_is_not_loaded_before_the_first_candidate() -> None:
     model = ActiveModel(None)
     model.predict([teach(["/a"]).predict("/a")])
-    model.refresh()
-    await model.stop()
+    async with model:
+        model.refresh()
     assert (model._model, model.describe()) == (None, {"name": "pretrained", "error": ""})
     assert await predict(model)
 

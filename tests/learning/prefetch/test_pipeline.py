@@ -20,7 +20,6 @@ from neuro.engine.cpu_budget import Allowance, CpuBudget
 from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
-from neuro.purge.log import LocalPurgeLog
 from tests.support.edge import poll_until
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
@@ -247,7 +246,7 @@ async def test_page_that_a_reload_makes_private_is_no_longer_named(
             await view(edge, address, "/b", "/a", "/b")
         edge.service.prediction.speculation.forget_pages()
         assert await view(edge, 9, "/a") == ["/b"]
-        public = edge.service._settings
+        public = edge.service.settings
         rules = read_site(f'{SITE}forward_auth = [{{ path = ["/b"], url = "{origin.url}/auth" }}]')
         site = replace(public.sites[0], rules=rules, routes=public.sites[0].origin_sets)
         await edge.service.reload(replace(public, sites=(site,)))
@@ -314,8 +313,8 @@ async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
     for path in ("/", "/list", "/a", "/b"):
         html = menu + b"<a href=/b>" * (path == linking)
         origin.gives(path.encode(), html, *PAGE, b"Surrogate-Key: " + path.encode())
-    rules, log = read_site(SITE), LocalPurgeLog(tmp_path / "purges")
-    async with start_edge(origin.url, prediction=GENEROUS, rules=rules, purge_log=log) as edge:
+    rules = read_site(SITE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=rules, data_dir=tmp_path) as edge:
         await view(edge, 50, "/")
         for address in range(1, 9):
             await view(edge, address, "/list", "/a", "/b")
@@ -330,7 +329,6 @@ async def test_page_is_named_only_while_a_page_of_the_visitor_links_to_it(
             await edge.request(b"POST", linking.encode())
             await edge.get(linking.encode(), b"User-Agent: Googlebot")
         assert "/b" not in await view(edge, 12, "/list", "/a")
-    log.close()
 
 
 async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(

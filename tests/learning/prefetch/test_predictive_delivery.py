@@ -45,7 +45,7 @@ access = [{ path = ["/internal"], allow = ["127.0.0.0/8"] }]
 async def edge(origin: Any, start_edge: Any) -> Any:
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as running:
         yield running
-        assert running.service._engine_fetches.queries.failures == 0
+        assert running.service.queries.failures == 0
 
 
 async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
@@ -293,7 +293,7 @@ async def test_forward_authentication_hides_learned_hints_and_rules(origin: Any,
         await get(edge, visitor, page)
     assert "/page" in await wait_for_prediction(edge, b"/a")
     assert "/b" in await wait_for_prediction(edge, b"/page")
-    public = edge.service._settings
+    public = edge.service.settings
     rule = f'forward_auth = [{{ path = ["/page"], url = "{origin.url}/verify", cache = true }}]'
     site = replace(
         public.sites[0], rules=read_site(SITE + rule), routes=public.sites[0].origin_sets

@@ -78,7 +78,7 @@ async def test_batched_reports_arrive_after_the_last_client_has_left(
     targets = [b"/%d" % number for number in range(512)]
     reported = []
     async with start_edge(origin.url, rules=site, prediction=GENEROUS) as edge:
-        queries = edge.service._engine_fetches.queries
+        queries = edge.service.queries
         queries.register("staleness", lambda query: reported.append(query.request.target))
         for target in targets:
             origin.gives(target, b"page", *headers)

@@ -15,7 +15,7 @@ UNCOUNTED_MAX = 20
 
 
 def count(edge: Edge, account: Literal["active", "projected"] = "active") -> StaleTally:
-    return edge.service.stale_budget.describe()[account]
+    return edge.service.learning.stale_budget.describe()[account]
 
 
 async def fill_budget(

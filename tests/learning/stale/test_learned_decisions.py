@@ -42,7 +42,7 @@ async def count_stale(edge: Edge, paths: list[bytes]) -> int:
 
 
 def set_mode(edge: Edge, decision: Decision, mode: Mode) -> Learner:
-    learner = edge.service.agent.learner(decision)
+    learner = edge.service.learning.agent.learner(decision)
     learner.mode = mode
     return learner
 

@@ -72,8 +72,8 @@ class Page:
 
 async def settle(edge: Edge) -> None:
     await wait_for(lambda: not edge.service.stats()["background_tasks"])
-    assert edge.service._bridge is not None
-    edge.service._bridge.poll_events()  # The reports of the finished fetches may still be queued.
+    assert edge.service._dispatcher is not None
+    edge.service._dispatcher.poll_events()  # The reports of the finished fetches may still be queued.
 
 
 async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
@@ -128,7 +128,9 @@ async def test_charges_are_settled_although_a_flood_of_misses_is_only_sampled(
     async with trusting(origin) as edge:
         await edge.get(b"/a")
         reports, started_s = list[int](), time.monotonic()
-        edge.service.stale_budget.on_latency = lambda _, latency_us: reports.append(latency_us)
+        edge.service.learning.stale_budget.latency_listeners.append(
+            lambda _, latency_us: reports.append(latency_us)
+        )
         await request_many(edge, "127.0.6.6", targets, 1)
         await settle(edge)
         assert len(reports) <= 513 + 10 * (time.monotonic() - started_s)
@@ -187,7 +189,7 @@ async def test_decisions_are_the_last_work_that_the_cpu_budget_stops(
 
 async def test_client_goes_to_the_origin_if_python_does_not_reply(origin: ScriptedOrigin) -> None:
     async with trusting(origin) as edge:
-        edge.service._engine_fetches.queries.register("serve-stale", lambda _: None)
+        edge.service.queries.register("serve-stale", lambda _: None)
         assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
 
 
@@ -247,7 +249,7 @@ async def test_object_known_to_be_gone_is_not_served_stale(origin: ScriptedOrigi
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, b"/a")
         page.status = b"410 Gone"
-        prefetch = edge.service.make_background_fetcher(()).fetch(b"http://site.test/a")
+        prefetch = edge.service.learning.make_fetcher(()).fetch(b"http://site.test/a")
         assert prefetch is not None
         await prefetch
         for _ in range(REVALIDATIONS):
@@ -272,7 +274,7 @@ async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
             await edge.request(b"POST", b"/comment", body=b"hello")
         else:
             selector = Selector(SelectorKind.URL, b"http://site.test/edited")
-            edge.service.stale_budget.record_purge(Purge(0, 0, False, "", (selector,)))
+            edge.service.learning.stale_budget.record_purge(Purge(0, 0, False, "", (selector,)))
         assert await is_served_stale(edge, b"/image")
         assert [await is_served_stale(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
 
@@ -295,7 +297,7 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
                     assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
         state = TuningController(PolicySettings(), 0).describe() | {
-            "stale": edge.service.stale_budget.describe()
+            "stale": edge.service.learning.stale_budget.describe()
         }
     text = "\n".join(describe(state))
     assert "site default: with a budget of 1/1000, " in text
@@ -399,7 +401,7 @@ async def test_origin_latency_is_reported_by_kind_of_response(origin: ScriptedOr
     Page(origin, b"/script", media_type=b"text/javascript")
     async with run_edge(origin.url, outdated_one_in=ONE_IN) as edge:
         latencies = LatencyHistograms()
-        edge.service.stale_budget.on_latency = latencies.record
+        edge.service.learning.stale_budget.latency_listeners.append(latencies.record)
         for path in (b"/page?1", b"/page?2", b"/script", b"/page?1"):
             await is_served_stale(edge, path)
         assert [sum(each) for each in latencies.by_kind.values()] == [2, 1, 1]

@@ -15,7 +15,7 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from neuro.admin.routing import EVENT_STREAM_TYPE
+from neuro.api.routing import EVENT_STREAM_TYPE
 from tests.support.node_process import running_origin, served
 
 if TYPE_CHECKING:

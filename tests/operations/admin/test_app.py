@@ -46,7 +46,7 @@ async def test_health_only_checks_the_event_loop(admin: Admin) -> None:
 async def test_readiness_gives_503_with_reasons(admin: Admin) -> None:
     response = await admin.get("/readyz")
     assert (response.status_code, response.json()["ready"]) == (200, True)
-    admin.services.readiness.is_edge_listening = False
+    admin.services.edge.is_serving.clear()
     admin.services.readiness.is_draining = True
     response = await admin.get("/readyz")
     assert (response.status_code, response.json()["reasons"]) == (
@@ -191,13 +191,10 @@ async def test_unknown_paths_and_methods_are_rejected(admin: Admin) -> None:
         assert (await client.post(admin.url + "/readyz")).status_code == 405
 
 
-async def test_stopping_twice_is_fine_and_frees_the_port(admin: Admin) -> None:
-    await admin.server.stop()
-    await admin.server.stop()
+async def test_stopping_frees_the_port(admin: Admin) -> None:
+    await admin.stop_server()
     port = int(admin.url.rpartition(":")[2])
-    again = AdminServer()
-    again.bind(Address("127.0.0.1", port))
-    await again.stop()
+    AdminServer().bind(Address("127.0.0.1", port)).close()
 
 
 async def test_slab_pages_are_selected_by_offset_and_count(admin: Admin) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 from itertools import count
+from pathlib import Path
 from unittest.mock import Mock
 
 import httpx
 import pytest
 
 from neuro.admin.dashboard_event_stream import LiveFeed
-from tests.support.admin_node import Admin
+from tests.support.admin_node import Admin, run_admin
 from tests.support.node_process import DEADLINE_S
 
 
@@ -40,14 +41,16 @@ async def test_the_stream_begins_at_once(admin: Admin) -> None:
 
 
 async def test_stopping_with_an_open_stream_logs_no_error(
-    admin: Admin, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    admin.server._server.config.timeout_graceful_shutdown = DEADLINE_S  # type: ignore[union-attr]
+    monkeypatch.setattr("neuro.admin.server.STOP_TIMEOUT_S", DEADLINE_S)
     async with (
+        run_admin(tmp_path) as admin,
         httpx.AsyncClient(trust_env=False) as client,
         client.stream("GET", f"{admin.url}/api/v1/live"),
     ):
-        await admin.server.stop()
+        monkeypatch.undo()  # Only uvicorn keeps the long timeout.
+        await admin.stop_server()
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import pytest
 
-from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
+from neuro.api.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
 from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import ClusterChangeRejected

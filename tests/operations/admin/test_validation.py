@@ -18,7 +18,7 @@ from starlette.routing import Route
 
 from neuro.admin.app import make_app
 from neuro.admin.openapi import make_document
-from neuro.admin.routing import Access, AdminRoute, RequestModel
+from neuro.api.routing import Access, AdminRoute, RequestModel
 from neuro.engine.http.bearer_auth import Tokens
 
 APP = make_app()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.admin.advice_report import derive_advice
+from neuro.advice.report import derive_advice
 from neuro.cli.main import main
 from tests.operations.web import browser
 from tests.support.advice import draft_site, follow, read_advice, wait_for_advice

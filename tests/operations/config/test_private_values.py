@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.admin.app import make_app
-from neuro.admin.routing import Access, AdminRoute
+from neuro.api.routing import Access, AdminRoute
 from neuro.cli.main import main
 from neuro.config.load import load_config
 from neuro.config.option_declaration import keys_of, option, subtables_of

@@ -200,7 +200,7 @@ async def test_holders_are_looked_up_by_primary_key(edge: Any, origin: Any) -> N
         requested.append(key)
         return ["2", "3"]
 
-    edge.service.explainer.find_peers = find_peers
+    edge.service.explainer._find_peers = find_peers
     assert explain(edge, b"/v")["holders"] == {
         "this_node": True,
         "peers": ["2", "3"],

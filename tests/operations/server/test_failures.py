@@ -15,6 +15,7 @@ from neuro.server.reports.alerts import FAILURE_S, evaluate_alerts
 from neuro.server.reports.node_status import describe_live
 from neuro.telemetry.logging_setup import start_logs
 from neuro.util.tasks import keep_running
+from tests.support.lifecycle import enter_service, exit_service
 
 
 async def fail() -> None:
@@ -29,10 +30,9 @@ async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
     loaded = load_config(flags, {}, directory=tmp_path)
     logs = start_logs("info", "json", node_id=1, stream=io.StringIO())
     node = Node(loaded, lambda: loaded, AdminServer(), log_records_dropped=lambda: 0)
-    await node.start()
+    await enter_service(node)
     try:
         services = node.services
-        assert services is not None
         assert describe_live(services)["alerts"] == []
         BackgroundTasks().spawn(fail())
         loop = keep_running(fail, "a loop", restart_delay_s=FAILURE_S)
@@ -43,7 +43,7 @@ async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
         loop.cancel()
         live = describe_live(services)
     finally:
-        await node.stop(1_000)
+        await exit_service(node)
         logs.stop()
     (row,) = live["alerts"]
     assert "3, most recently `KeyError`" in row["text"]

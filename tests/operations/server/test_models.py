@@ -16,6 +16,7 @@ from neuro.learning.gpt.model_file import ModelInvalid, hash_model
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.status.prediction import Forgotten
 from neuro.learning.train.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.models import make_model
 from tests.support.node_process import served, wait_until
 from tests.support.waiting import wait_for
@@ -28,15 +29,12 @@ async def test_model_arrives_without_its_uploader_and_only_if_complete(tmp_path:
     await giver.add(new, should_activate=False)
     await table.put(f"models/part/{hash_model(new)}.000", None)
     taker = ModelSync(folder, table, 2)
-    taker.start()
-    try:
+    async with taker:
         with pytest.raises(ModelInvalid, match="incomplete"):
             await taker.activate(hash_model(new))
         await wait_for(lambda: folder.find_active() == hash_model(old))
         await giver.add(new, should_activate=True)
         await wait_for(lambda: folder.find_active() == hash_model(new))
-    finally:
-        await taker.stop()
 
 
 async def test_the_cluster_remembers_its_newest_models_and_the_active_one(tmp_path: Path) -> None:
@@ -69,7 +67,7 @@ async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -
 
     nodes = [make_node(1), make_node(2)]
     for node in nodes:
-        node.start()
+        await enter_service(node)
     await asyncio.sleep(0)
     try:
         assert await nodes[0].forget_urls("http://a/") == {"forgotten": 1, "is_replicated": True}
@@ -78,7 +76,7 @@ async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -
                 await asyncio.sleep(0.01)
     finally:
         for node in nodes:
-            await node.stop()
+            await exit_service(node)
     assert forgotten == {1: ["http://a/"], 2: ["http://a/"]}
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,6 +23,7 @@ from neuro.server.reports.stats_sampler import (
 )
 from neuro.telemetry.schemas.counters import OUTCOMES
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
+from neuro.tls.feature import TlsFeature
 from tests.operations.cli.parsing import parse
 from tests.operations.telemetry.samples import engine_stats, slab_stats
 
@@ -69,6 +71,19 @@ def test_a_healthy_node_needs_nothing() -> None:
 
 
 def test_errors_stand_first_and_every_command_can_be_given() -> None:
+    https: Any = {
+        "error": "the key is of another certificate",
+        "certificates": [
+            {"names": ["a.test"], "days_left": 2.4, "expiring_soon": True},
+            {"names": ["b.test"], "days_left": 60.0, "expiring_soon": False},
+            {"names": ["day.test"], "days_left": 0.125, "expiring_soon": True},
+        ],
+        "acme": [
+            {"name": "c.test", "has_certificate": False, "failures": 2, "reason": "DNS"},
+            {"name": "d.test", "has_certificate": False, "failures": 0, "reason": None},
+            {"name": "e.test", "has_certificate": True, "failures": 1, "reason": "busy"},
+        ],
+    }
     rows = evaluate_alerts(
         status(
             reasons=["draining", "something_new"],
@@ -89,19 +104,6 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
                 members=[member(), member(node=3, version=1)],
                 disk={"sync_p99_s": 0.5},
             ),
-            https={
-                "error": "the key is of another certificate",
-                "certificates": [
-                    {"names": ["a.test"], "days_left": 2.4, "expiring_soon": True},
-                    {"names": ["b.test"], "days_left": 60.0, "expiring_soon": False},
-                    {"names": ["day.test"], "days_left": 0.125, "expiring_soon": True},
-                ],
-                "acme": [
-                    {"name": "c.test", "has_certificate": False, "failures": 2, "reason": "DNS"},
-                    {"name": "d.test", "has_certificate": False, "failures": 0, "reason": None},
-                    {"name": "e.test", "has_certificate": True, "failures": 1, "reason": "busy"},
-                ],
-            },
             shared={"control_plane": {"kind": "etcd", "error": "no answer"}},
             certificates=[
                 {"file": "node.pem", "days_left": 9.1, "expiring_soon": True, "fix": RENEW_HINT},
@@ -110,6 +112,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
             ],
         ),
         [{"requests": 10.0, "errors": 1.0}, {"requests": 20.0, "errors": 2.0}],
+        TlsFeature.list_alerts(Mock(), {"https": https}),
     )
     levels = [row["level"] for row in rows]
     assert levels == sorted(levels)

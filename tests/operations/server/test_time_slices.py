@@ -81,7 +81,7 @@ async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Mete
 async def test_queries_for_rules_are_served_in_slices(
     edge: Any, meter: Meter, name: str, run_max: int
 ) -> None:
-    queries = edge.service._engine_fetches.queries
+    queries = edge.service.queries
     if name == "serve":
         meter.watch(queries, "dispatch")
     else:

@@ -22,11 +22,10 @@ COMPONENTS = {
     "Configuration and rollouts": ("neuro/rollout/", "neuro/server/reload.py"),
     "Edge and cache": (
         "neuro/engine/",
-        "neuro/endpoints/",
+        "neuro/objects/",
         "neuro/sites/",
-        "neuro/server/engine_fetches.py",
+        "neuro/edge/",
         "neuro/images/",
-        "neuro/server/edge_service.py",
         "neuro/server/reports/capacity_monitor.py",
     ),
     "Origins and overload protection": ("neuro/origins/", "neuro/overload/"),

@@ -31,6 +31,7 @@ from neuro.util.linux_process import memfd_create
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
 from tests.support.access_log import capture_log
 from tests.support.edge import poll_until, run_edge
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.node_process import wait_until
 from tests.support.scripted_origin import ScriptedOrigin
 
@@ -198,6 +199,11 @@ def test_blocked_thread_keeps_a_bounded_number_of_replaced_files() -> None:
             driver.engine.stop()
 
 
+async def reconfigure(log: AccessLogController, config: LogConfig) -> None:
+    commit = await log.prepare(config)
+    commit()
+
+
 class FrozenDisk:
     """Blocks `open` and `close` of one file until `thawed` is set, and records who has waited."""
 
@@ -236,8 +242,8 @@ async def test_file_is_reopened_after_rotation_without_blocking_the_event_loop(
     disk = FrozenDisk(file := tmp_path / "access.log", monkeypatch)
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=600")
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 16)) as edge:
-        log = AccessLogController(edge.service)
-        await log.apply(LogConfig(access=True, access_file=file, access_format="json"))
+        log = await enter_service(AccessLogController(edge.service, LogConfig(access=False)))
+        await reconfigure(log, LogConfig(access=True, access_file=file, access_format="json"))
         await edge.get(b"/a")
         await poll_until(lambda: bool(file.read_bytes()))
         rotated = file.rename(tmp_path / "access.log.1")
@@ -247,7 +253,7 @@ async def test_file_is_reopened_after_rotation_without_blocking_the_event_loop(
         disk.thawed.set()
         await poll_until(lambda: "close" in disk.calls)
         await edge.get(b"/a")
-        log.stop()
+        await exit_service(log)
     assert [json.loads(each.read_text())["cache"] for each in (rotated, file)] == ["MISS", "HIT"]
     await poll_until(lambda: not disk.descriptors)
     assert not disk.has_blocked_loop
@@ -259,23 +265,23 @@ async def test_reload_leaves_a_frozen_disk_and_fails_to_move_to_one(
     frozen, healthy = tmp_path / "frozen.log", tmp_path / "healthy.log"
     disk = FrozenDisk(frozen, monkeypatch)
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 16)) as edge:
-        log = AccessLogController(edge.service)
-        await log.apply(LogConfig(access=True, access_file=frozen))
+        log = await enter_service(AccessLogController(edge.service, LogConfig(access=False)))
+        await reconfigure(log, LogConfig(access=True, access_file=frozen))
         disk.thawed.clear()
         log.reopen()
-        await log.apply(LogConfig(access=True, access_file=healthy))
+        await reconfigure(log, LogConfig(access=True, access_file=healthy))
         healthy.unlink()
         log.reopen()
         await poll_until(healthy.exists)
 
         monkeypatch.setattr("neuro.server.access_log_controller.OPEN_TIMEOUT_S", 0.05)
         with pytest.raises(OSError, match="does not respond"):
-            await log.apply(LogConfig(access=True, access_file=frozen))
-        recovered = AccessLogController(edge.service)
-        await recovered.apply_eventually(LogConfig(access=True, access_file=frozen))
-        assert "does not respond" in (recovered.error or "")
-        recovered.stop()
-        log.stop()
+            await reconfigure(log, LogConfig(access=True, access_file=frozen))
+        config = LogConfig(access=True, access_file=frozen)
+        recovered = AccessLogController(edge.service, config, is_required=False)
+        async with recovered:
+            assert "does not respond" in (recovered.error or "")
+        await exit_service(log)
     disk.thawed.set()
     await poll_until(lambda: disk.calls.count("close") == 4 and not disk.descriptors)
     assert not disk.has_blocked_loop
@@ -286,7 +292,7 @@ async def test_url_that_is_too_long_once_encoded_is_logged_with_its_client(
 ) -> None:
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 18)) as edge:
         edge.service.set_access_sampling(1)
-        await poll_until(edge.service._engine.are_sites_settled)
+        await poll_until(edge.service.engine.are_sites_settled)
         with capture_log(edge.service.log_writer) as log:
             assert (await edge.get(b"/" + "é".encode() * 3_000)).status == 414
             assert log.read_lines(1)[0].startswith("127.0.0.1 ")
@@ -299,18 +305,18 @@ async def test_pipe_without_a_reader_is_an_error_and_a_full_one_can_be_replaced(
     os.mkfifo(pipe)
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=600")
     async with run_edge(origin.url, listen=listen_settings(access_text_bytes=1 << 20)) as edge:
-        log = AccessLogController(edge.service)
+        log = await enter_service(AccessLogController(edge.service, LogConfig(access=False)))
         with pytest.raises(OSError, match="No such device"):
-            await log.apply(LogConfig(access=True, access_file=pipe))
+            await reconfigure(log, LogConfig(access=True, access_file=pipe))
         with pipe.open("r+b", buffering=0):
-            await log.apply(LogConfig(access=True, access_file=pipe))
+            await reconfigure(log, LogConfig(access=True, access_file=pipe))
             for _ in range(200):
                 await edge.get(b"/a", b"User-Agent: " + b"a" * 400)
-            await log.apply(LogConfig(access=True, access_file=file))
+            await reconfigure(log, LogConfig(access=True, access_file=file))
             await edge.get(b"/a")
             await poll_until(lambda: bool(file.read_bytes()))
             assert edge.service.log_writer.count_dropped() > 0
-        log.stop()
+        await exit_service(log)
 
 
 def test_addresses_can_be_shortened() -> None:

@@ -17,6 +17,7 @@ from neuro.tls.acme_challenges import AcmeFailed, ChallengeResponse, ChallengeRe
 from neuro.tls.acme_client import _read_binding
 from neuro.tls.acme_issuer import AcmeIssuer, choose_backoff, choose_renewal
 from neuro.tls.pem import ServerCertificate
+from neuro.util.service import cancel_tasks
 from tests.support.certificates import make_certificate
 from tests.support.https import NoEngine
 
@@ -56,8 +57,7 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
     table = LocalTable(tmp_path)
     proofs = ChallengeResponses(table, NoEngine())
     before = AcmeIssuer(config, ["a.test"], table, proofs, lambda _: None)
-    before.start()
-    async with asyncio.timeout(30):
+    async with before, asyncio.timeout(30):
         await server.is_requested.wait()
     delivered: list[Sequence[ServerCertificate]] = []
     is_delivered = asyncio.Event()
@@ -66,12 +66,12 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
         delivered.append(certificates)
         is_delivered.set()
 
-    after = AcmeIssuer(config, ["a.test"], table, proofs, deliver, await before.retire())
-    after.start()
-    server.gate.set()
-    async with asyncio.timeout(30):
-        await is_delivered.wait()
-    await after.close()
+    after = AcmeIssuer(config, ["a.test"], table, proofs, deliver, before.order)
+    async with after:
+        server.gate.set()
+        async with asyncio.timeout(30):
+            await is_delivered.wait()
+    await cancel_tasks(after.order)
     assert [each.title for each in delivered[0]] == ["a.test"]
     assert server.requested == ["a.test"]
 

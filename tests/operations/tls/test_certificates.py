@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 import socket
 import ssl
@@ -27,6 +28,7 @@ from neuro.tls.session_tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
 from tests.engine.engine_driver import EngineDriver
 from tests.operations.config.flags import make_flags
 from tests.support.certificate_files import issue, write
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.ports import reserve_port
 from tests.support.waiting import wait_for
 
@@ -71,10 +73,10 @@ async def test_a_udp_port_in_use_is_reported_until_it_is_free(tmp_path: Path) ->
         with socket.socket(type=socket.SOCK_DGRAM) as other:
             other.bind(("127.0.0.1", driver.engine.port))
             manager.install(await manager.prepare(config_of(tmp_path)))
-            manager.start()
+            await enter_service(manager)
             assert manager.describe()["http3_error"] == "Address already in use"
         await wait_for(lambda: manager.describe()["http3_error"] is None)
-        await manager.close()
+        await exit_service(manager)
 
 
 async def test_replaced_file_is_served_and_an_invalid_one_is_ignored(
@@ -86,28 +88,27 @@ async def test_replaced_file_is_served_and_an_invalid_one_is_ignored(
     manager = CertificateStore(engine, tmp_path, poll_s=0.005)
     manager.install(await manager.prepare(config_of(tmp_path, tls="a.pem,a.key")))
     assert engine.served[0].chain_pem == old.pem
-    manager.start()
+    async with manager:
 
-    async def until_told(text: str) -> None:
+        async def until_told(text: str) -> None:
+            async with asyncio.timeout(30):
+                while text not in str(manager.describe()["error"]):
+                    await asyncio.sleep(0.005)
+
+        new = issue("a.example", names=("a.example",), days=200)
+        write(file, new.pem)
+        await until_told("does not match")
+        over = issue("a.example", names=("a.example",), days=-1, key=old.key)
+        write(file, over.pem)
+        await until_told("expired on")
+        assert engine.served[0].chain_pem == old.pem
+        write(file, new.pem)
+        write(key, new.key_pem())
         async with asyncio.timeout(30):
-            while text not in str(manager.describe()["error"]):
+            while engine.served[0].chain_pem != new.pem:
                 await asyncio.sleep(0.005)
-
-    new = issue("a.example", names=("a.example",), days=200)
-    write(file, new.pem)
-    await until_told("does not match")
-    over = issue("a.example", names=("a.example",), days=-1, key=old.key)
-    write(file, over.pem)
-    await until_told("expired on")
-    assert engine.served[0].chain_pem == old.pem
-    write(file, new.pem)
-    write(key, new.key_pem())
-    async with asyncio.timeout(30):
-        while engine.served[0].chain_pem != new.pem:
-            await asyncio.sleep(0.005)
-    assert manager.describe()["error"] is None
-    assert manager.describe()["certificates"][0]["days_left"] == pytest.approx(200, abs=0.2)
-    await manager.close()
+        assert manager.describe()["error"] is None
+        assert manager.describe()["certificates"][0]["days_left"] == pytest.approx(200, abs=0.2)
     assert sum("keeping current certificates" in record.message for record in caplog.records) >= 2
 
 
@@ -124,12 +125,11 @@ async def test_expiring_certificate_is_logged_once_a_day(
     }
     manager = CertificateStore(RecordingEngine(tmp_path), tmp_path, poll_s=0.005)
     manager.install(await manager.prepare(config_of(tmp_path, tls="served", **words)))
-    manager.start()
-    async with asyncio.timeout(30):
-        while not caplog.records:
-            await asyncio.sleep(0.005)
-    await asyncio.sleep(0.05)  # several looks
-    await manager.close()
+    async with manager:
+        async with asyncio.timeout(30):
+            while not caplog.records:
+                await asyncio.sleep(0.005)
+        await asyncio.sleep(0.05)  # several looks
     told = [vars(each)["from"] for each in caplog.records if "expire" in each.message]
     assert told == [str(tmp_path / "served" / "1.pem:1"), str(tmp_path / "clients.pem")]
 
@@ -171,11 +171,10 @@ async def test_local_ca_is_created_once_and_reissues_its_certificate(
     old = manager.served[0]
     aged = replace(old, not_after=datetime.now(UTC) + timedelta(days=20))
     manager._current = replace(manager._current, certificates=(aged,))
-    manager.start()
-    async with asyncio.timeout(30):
-        while engine.served[0] == first:
-            await asyncio.sleep(0.005)
-    await manager.close()
+    async with manager:
+        async with asyncio.timeout(30):
+            while engine.served[0] == first:
+                await asyncio.sleep(0.005)
     assert authority.read_bytes() == before
     # A client that trusts the authority accepts it for this machine.
     _handshake(engine.served[0], authority, "localhost", tmp_path)
@@ -218,17 +217,16 @@ async def test_cas_of_clients_are_followed(tmp_path: Path) -> None:
     manager = CertificateStore(engine, tmp_path, poll_s=0.005)
     manager.install(await manager.prepare(config_of(tmp_path, **options)))
     assert engine.clients == ClientVerification(first.pem, is_required=False)
-    manager.start()
-    write(file, b"no PEM")
-    async with asyncio.timeout(30):
-        while "no PEM certificate found" not in str(manager.describe()["error"]):
-            await asyncio.sleep(0.005)
-    assert engine.clients == ClientVerification(first.pem, is_required=False)
-    write(file, second.pem)
-    async with asyncio.timeout(30):
-        while engine.clients != ClientVerification(second.pem, is_required=False):
-            await asyncio.sleep(0.005)
-    await manager.close()
+    async with manager:
+        write(file, b"no PEM")
+        async with asyncio.timeout(30):
+            while "no PEM certificate found" not in str(manager.describe()["error"]):
+                await asyncio.sleep(0.005)
+        assert engine.clients == ClientVerification(first.pem, is_required=False)
+        write(file, second.pem)
+        async with asyncio.timeout(30):
+            while engine.clients != ClientVerification(second.pem, is_required=False):
+                await asyncio.sleep(0.005)
 
 
 @pytest.mark.parametrize(
@@ -308,15 +306,15 @@ async def test_nodes_that_start_before_their_cluster_agree_once_it_is_there(
     group = StartingCluster(tmp_path)
     engines = [KeyEngine(), KeyEngine()]
     nodes = [TicketKeys(group, engine) for engine in engines]
+    stack = contextlib.AsyncExitStack()
     for node in nodes:
-        node.start()
+        await stack.enter_async_context(node.rotate())
     # Until then each can at least take up its own sessions.
     await wait_for(lambda: all(engine.keys for engine in engines))
     assert engines[0].keys != engines[1].keys
     group.has_leader = True
     await wait_for(lambda: engines[0].keys == engines[1].keys)
-    for node in nodes:
-        await node.close()
+    await stack.aclose()
 
 
 class SlowCluster(LocalTable):
@@ -349,15 +347,15 @@ async def test_late_first_key_of_another_node_does_not_replace_the_one_in_use(
 ) -> None:
     store, shared = SlowCluster(tmp_path), list[bytes]()
     nodes = [TicketKeys(store, KeyEngine(), shared.extend) for _ in range(2)]
+    stack = contextlib.AsyncExitStack()
     for node in nodes:
-        node.start()
+        await stack.enter_async_context(node.rotate())
     await wait_for(lambda: len(store.pending) == 2)
     for may_start, is_done in store.pending:
         may_start.set()
         await is_done.wait()
     assert len(set(shared)) == 1
-    for node in nodes:
-        await node.close()
+    await stack.aclose()
 
 
 async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
@@ -368,11 +366,10 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
     engine, seen = KeyEngine(), list[bytes]()
     for _ in range(KEY_COUNT + 2):
         node = TicketKeys(LocalTable(tmp_path), engine)  # a restart keeps them
-        node.start()
-        await wait_for(lambda: engine.keys and engine.keys[0] not in seen)
-        seen.insert(0, engine.keys[0])
-        assert engine.keys == seen[:KEY_COUNT]
-        await node.close()
+        async with node.rotate():
+            await wait_for(lambda: engine.keys and engine.keys[0] not in seen)
+            seen.insert(0, engine.keys[0])
+            assert engine.keys == seen[:KEY_COUNT]
         now += ROTATE_S
 
 
@@ -385,5 +382,5 @@ async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) 
         first = engine.keys
         node.start(table)
         await wait_for(partial(table.items, "tickets"))
-        await node.close()
+        await exit_service(node)
         assert first and engine.keys is first

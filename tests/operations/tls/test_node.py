@@ -47,13 +47,13 @@ hsts = "5m"
 FAILING_PROGRAM = """
 import sys
 from neuro.cli.main import main
-from neuro.tls.service import HttpsService
-install = HttpsService.install
-async def fail(self, config, prepared):
+from neuro.tls.feature import TlsFeature
+prepare = TlsFeature.prepare
+async def fail(self, config):
     if config.https.redirect:
         raise OSError("injected")
-    await install(self, config, prepared)
-HttpsService.install = fail
+    return await prepare(self, config)
+TlsFeature.prepare = fail
 sys.exit(main())
 """
 REFUSED = 56

@@ -19,6 +19,7 @@ from neuro.tls.acme_challenges import AcmeFailed, ChallengeResponses
 from neuro.tls.acme_issuer import AcmeIssuer
 from neuro.tls.certificate_cleanup import CertificateCleanup
 from neuro.tls.pem import ServerCertificate
+from neuro.util.service import cancel_tasks
 from tests.cluster.backends.cluster_fixtures import (
     KINDS,
     PlaneCluster,
@@ -27,10 +28,16 @@ from tests.cluster.backends.cluster_fixtures import (
 )
 from tests.support.certificate_files import issue
 from tests.support.https import NoEngine
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.waiting import wait_for
 
 CERTIFICATE = "certificate/acme.test/a.test"
 OTHER = "certificate/acme.test/b.test"
+
+
+async def stop_issuer(issuer: AcmeIssuer) -> None:
+    await exit_service(issuer)
+    await cancel_tasks(issuer.order)
 
 
 @pytest.mark.parametrize("host", ["example.org", "docs.new", "xn--bcher-kva.example"])
@@ -73,9 +80,9 @@ async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
         ChallengeResponses(table, NoEngine()),
         lambda _: None,
     )
-    manager.start()
+    await enter_service(manager)
     (state,) = manager.describe()
-    await manager.close()
+    await stop_issuer(manager)
     assert not state["has_certificate"]
 
 
@@ -87,10 +94,9 @@ async def test_what_is_read_ahead_is_handed_over_by_the_start(tmp_path: Path) ->
     manager = AcmeIssuer(
         config, ["a.test"], table, ChallengeResponses(table, NoEngine()), given.extend
     )
-    await manager.preload()
-    assert manager.describe()[0]["has_certificate"] and not given
-    manager.start()
-    await manager.close()
+    await enter_service(manager)
+    assert manager.describe()[0]["has_certificate"]
+    await stop_issuer(manager)
     assert [each.served.chain_pem for each in given] == [one.pem]
 
 
@@ -119,14 +125,14 @@ async def test_nodes_share_the_acme_backoff(
         for each in (other, table)
     ]
     for manager in managers:
-        manager.start()
+        await enter_service(manager)
     async with asyncio.timeout(30):
         await requested.wait()
         while not table.items("failure/"):
             await asyncio.sleep(0.01)
     ((theirs,), (ours,)) = (manager.describe() for manager in managers)
     for manager in managers:
-        await manager.close()
+        await stop_issuer(manager)
     assert (ours["failures"], ours["reason"]) == (1, "no such name")
     assert theirs == ours
 
@@ -150,11 +156,11 @@ async def test_joining_node_retries_failed_orders_immediately(
         ChallengeResponses(table, NoEngine()),
         lambda _: None,
     )
-    manager.start()
+    await enter_service(manager)
     await table.wait_current()
     # Its own failure: the port is closed.
     await wait_for(lambda: manager.describe()[0]["failures"] == 1)
-    await manager.close()
+    await stop_issuer(manager)
 
 
 @pytest.mark.parametrize(

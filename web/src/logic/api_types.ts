@@ -727,8 +727,8 @@ export interface LiveEvent {
   objects_from_peers: number;
   /** Whether the node belongs to `neurocache test start --demo` */
   is_demo: boolean;
-  prediction: Prediction;
   overload?: Overload;
+  prediction: Prediction;
   /** Null or absent if the node runs no policy */
   policy?: Policy | null;
 }
@@ -1712,9 +1712,9 @@ export interface Slab {
   /** Null once the recovery scan has finished */
   restoring: Restoring | null;
   warnings: Warning[];
-  eviction: EvictionPolicy;
   /** Size classes that own at least one page */
   size_classes: SizeClass[];
+  eviction: EvictionPolicy;
 }
 
 /** Occupancy of a range of slab pages. */
@@ -1792,13 +1792,8 @@ export interface Status {
   access_log_error?: string | null;
   /** Why the request history is paused */
   history_error?: string | null;
-  /** Why pages cannot be parsed for prediction */
-  parser_error?: string | null;
   supervisor?: SupervisorState | null;
   edge: Edge;
-  https?: Https | null;
-  /** Null if no DNS zone is configured */
-  dns?: Dns | null;
   site_count?: number;
   /** Certificates used within the cluster */
   certificates: CertificateFile[];
@@ -1810,6 +1805,11 @@ export interface Status {
   store: Store | null;
   /** Null on a node without a cluster */
   shared: Shared | null;
+  /** Why pages cannot be parsed for prediction */
+  parser_error?: string | null;
+  /** Null if no DNS zone is configured */
+  dns?: Dns | null;
+  https?: Https | null;
   /** Null without a control plane */
   revision?: RevisionStatus | null;
 }

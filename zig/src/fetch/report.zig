@@ -1,5 +1,5 @@
 //! Reports the engine's fetches to the access log, and to Python for `ctl explain`, overload
-//! protection and learning. neuro/server/engine_fetches.py reads them; no request waits for that.
+//! protection and learning. neuro/edge/engine_fetches.py reads them; no request waits for that.
 //!
 //! At low rates every fetch is reported. At high rates a sample is, each report weighted by the
 //! number of fetches that it represents.

@@ -1,5 +1,5 @@
 //! The first phase of a miss: waits until its site is open and its client is authorized, and
-//! responds to the requests that must not reach an origin. neuro/endpoints/router.py replies to the
+//! responds to the requests that must not reach an origin. neuro/edge/router.py replies to the
 //! queries.
 
 const std = @import("std");

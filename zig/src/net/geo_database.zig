@@ -2,7 +2,7 @@
 //!
 //! A file is a binary search tree over the bits of an address, followed by typed records. Every
 //! read is bounds-checked and the work of a lookup is limited, so undetected damage only makes
-//! locations unknown or wrong. neuro/server/geo_databases.py publishes the files for
+//! locations unknown or wrong. neuro/edge/geo_databases.py publishes the files for
 //! site rules, and GeoDNS reads its own copy through engine/geo_database_abi.zig.
 //!
 //! Source: https://maxmind.github.io/MaxMind-DB/

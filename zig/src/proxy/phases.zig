@@ -426,7 +426,7 @@ fn createEvent(
     return blob;
 }
 
-/// Whether the request is for the node itself or for no site. neuro/endpoints/router.py serves it,
+/// Whether the request is for the node itself or for no site. neuro/edge/router.py serves it,
 /// unless `routeToNode` finds a response.
 fn isForControlPlane(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     return request.is_object_api or

@@ -2,7 +2,7 @@
 //!
 //! Sites with equal rules share one `Site`, and Python opens most sites only at their first
 //! request. These settings are therefore added to the published site table host by host
-//! (neuro/server/engine_fetches.py).
+//! (neuro/edge/engine_fetches.py).
 
 const std = @import("std");
 const challenge = @import("access/challenge.zig");

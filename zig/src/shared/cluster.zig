@@ -171,7 +171,7 @@ pub const State = struct {
     /// The applied position at which a peer's request has last given up waiting for a purge.
     stalled_position: Atomic(u64) = .init(position_unknown),
     /// The first write of the object API that this node's copies do not reflect yet. With 0, they
-    /// have not been checked, and only Python serves them. See neuro/endpoints/object_replica.py.
+    /// have not been checked, and only Python serves them. See neuro/objects/object_replica.py.
     objects_end: Atomic(u64) = .init(std.math.maxInt(u64)),
     /// Whether the node has never had a peer, so that all uploaded objects are in its slab.
     is_standalone: Atomic(bool) = .init(false),

@@ -19,7 +19,7 @@ pub const LearnedValues = struct {
     /// The hits during an object's last freshness lifetime, by its key
     /// (fetch/learning/adaptive_ttl.zig).
     hit_counts: Table = .{},
-    /// The request targets of pending ACME HTTP-01 challenges, from neuro/server/engine_fetches.py.
+    /// The request targets of pending ACME HTTP-01 challenges, from neuro/edge/engine_fetches.py.
     acme_targets: Table = .{},
     /// The expired objects that Python may have charged to a staleness budget.
     stale_queries: HandleSet = .{},

@@ -88,8 +88,7 @@ class SimulatedCache:
         self.prefetch_budget = PrefetchBudget()
         self.staleness = StalenessState()
         self.budget = StalenessBudget(self.staleness)
-        self.refresh_ahead = RefreshAhead(self, self.prefetch_budget)
-        self.refresh_ahead.is_covered = self._is_covered
+        self.refresh_ahead = RefreshAhead(self, self.prefetch_budget, is_covered=self._is_covered)
         self.predicted = Outcomes()
         self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
         self._stored: dict[int, _Stored] = {}

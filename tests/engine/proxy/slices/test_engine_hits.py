@@ -100,7 +100,7 @@ async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
 @pytest_asyncio.fixture(params=[1, 2, 3], ids=["http1", "http2", "http3"])
 async def player(edge: Edge, request: pytest.FixtureRequest) -> AsyncIterator[Player]:
     if request.param == 3:
-        edge.service._engine.set_certificates([CERTIFICATE])
+        edge.service.engine.set_certificates([CERTIFICATE])
     made = Player(edge, request.param)
     yield made
     for client in made.clients:

@@ -106,7 +106,7 @@ def test_request_rate_is_known_at_expiry() -> None:
     site = Site(Budgets(extra_requests=0))
     site.request(b"a")
     published: list[object] = []
-    site.lifetimes.on_hit_count = lambda *count: published.append(count)
+    site.lifetimes._on_hit_count = lambda *count: published.append(count)
     site.lifetimes.pop_due(30)
     assert not published
     for _ in range(11):

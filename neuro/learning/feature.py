@@ -1,0 +1,147 @@
+"""Connects prediction, prefetching and the staleness budget to the edge.
+
+`training_feature` adds what improves them over time, and reports on both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from neuro.edge.feature import Feature
+from neuro.engine.learned_values import LearnedValues
+from neuro.learning.actions import early_hints, speculation_rules
+from neuro.learning.actions.fetcher import PrefetchFetcher
+from neuro.learning.pipeline import Pipeline
+from neuro.learning.ppo.agent import OnlineAgent
+from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
+from neuro.learning.status.node_fields import StatusFields
+from neuro.learning.status.prediction import PREFETCH_KINDS
+from neuro.telemetry.alerts import make_alerts
+
+if TYPE_CHECKING:
+    from collections.abc import (
+        AsyncIterator,
+        Sequence,
+    )
+
+    from neuro.edge.service import EdgeService
+    from neuro.engine.background_fetches import FetchResult
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.learning.status.prediction import Outcomes, Prediction
+    from neuro.sites.site import Site
+    from neuro.sites.site_table import SiteTable
+    from neuro.telemetry.schemas.status import Alert
+
+
+class PredictionFeature(Feature):
+    """The decisions that a node makes from its traffic: what to fetch early or serve stale."""
+
+    schema_fields = {"Status": StatusFields}
+
+    def __init__(self, edge: EdgeService) -> None:
+        self._edge = edge
+        self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
+        self.stale_budget = StaleRegistry(
+            edge.store.slab, self.agent, edge.access, edge.clock, edge.get_sites, edge.peers
+        )
+        self.stale_budget.register(edge.queries)
+        self._copier = self.make_fetcher(edge.settings.excluded_urls)
+        self.pipeline: Pipeline | None = None
+        """None if prediction is disabled."""
+        if (settings := edge.settings.prediction) is None:
+            edge.queries.register(speculation_rules.TOPIC, lambda query: query.reply(b"{}"))
+            return
+        fetcher = self.make_fetcher(settings.patterns.exclude or ())
+        learned = LearnedValues(edge.engine)
+        self.pipeline = Pipeline(
+            settings, edge.access, edge.store, fetcher, edge.clock, learned, self.agent, edge.peers
+        )
+        edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
+        for topic in early_hints.TOPICS:
+            edge.queries.register(topic, self.pipeline.early_hints.receive)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self.agent, self.pipeline or contextlib.nullcontext(), self.stale_budget.pool:
+            yield
+
+    def make_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
+        """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
+        edge = self._edge
+        return PrefetchFetcher(
+            edge.get_sites,
+            edge.fetches.background,
+            edge.engine,
+            self.stale_budget.covers,
+            edge.store.slab,
+            edge.clock,
+            excluded,
+        )
+
+    def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
+        """Start copying a public object from a peer, to warm a new node. None if not allowed."""
+        return self._copier.copy_from_peer(key)
+
+    def on_purge_begun(self, purge: Purge) -> None:
+        """Serve the purged sites stale less readily."""
+        self.stale_budget.record_purge(purge)
+
+    def on_purge_ended(self, purge: Purge) -> None:
+        """Fetch the popular pages among the purged ones again."""
+        if self.pipeline is not None:
+            self.pipeline.record_purge(purge)
+
+    def install_sites(self, _settings: EdgeSettings, table: SiteTable, /) -> None:
+        if table.lost_hosts and self.pipeline is not None:
+            self.pipeline.forget_links(table.lost_hosts)
+
+    def open_site(self, settings: SiteSettings, site: Site, /) -> Site:
+        policy, is_predicting = site.policy, self.pipeline is not None
+        if settings.adaptive_ttl and is_predicting:
+            policy = replace(policy, has_adaptive_ttl=True)
+        staleness = self.stale_budget.sites[site.rules] = SiteStaleness(
+            self.stale_budget,
+            site.rules.config,
+            policy,
+            settings.outdated_one_in,
+            should_project=is_predicting,
+        )
+        return replace(site, policy=policy, has_staleness_budget=staleness.is_active)
+
+    def retain_sites(self, sites: Sequence[Site]) -> None:
+        self.stale_budget.retain({site.rules.title for site in sites})
+
+    def describe_status(self) -> StatusFields:
+        return {"parser_error": self.pipeline.parser.error if self.pipeline else None}
+
+    def list_alerts(self, status: StatusFields) -> list[Alert]:
+        if not (error := status["parser_error"]):
+            return []
+        text = (
+            f"pages get no Early Hints or speculation rules, because the parser worker {error}; "
+            "it needs seccomp and permission to start a process"
+        )
+        return make_alerts("", [("warning", text, "neurocache doctor")])
+
+    def count_savings(self) -> dict[str, int]:
+        pipeline, stale = self.pipeline, self.stale_budget.describe()
+        state: Prediction = {"enabled": False} if pipeline is None else pipeline.describe()
+        refreshes = [state["refresh"]] if "refresh" in state else []
+        prefetches: list[Outcomes] = [state[kind] for kind in PREFETCH_KINDS if kind in state]
+        return {
+            "background_bytes": sum(each["fetched_bytes"] for each in prefetches + refreshes),
+            "background_used_bytes": sum(each["used_bytes"] for each in prefetches + refreshes),
+            # In steps of 100 ms, so that an idle node has nothing to store.
+            "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
+            "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
+            "prefetch_avoided": sum(each["saved"] for each in prefetches),
+            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),
+            "refresh_avoided": sum(each["saved"] for each in refreshes),
+            "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
+            "stale_avoided": stale["active"]["served_stale"],
+            "stale_outdated": stale["active"]["outdated"],
+            "stale_projected": stale["projected"]["served_stale"],
+        }

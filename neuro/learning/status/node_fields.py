@@ -1,0 +1,35 @@
+"""The fields that prediction and training add to the documents of a node."""
+
+from __future__ import annotations
+
+from typing import Annotated, NotRequired
+
+from typing_extensions import TypedDict
+
+from neuro.learning.status.prediction import PatternStats, Prediction
+from neuro.learning.status.tuning import EvictionPolicy, Policy
+
+
+class StatusFields(TypedDict):
+    """Fields of the status."""
+
+    parser_error: NotRequired[Annotated[str | None, "Why pages cannot be parsed for prediction"]]
+
+
+class SlabFields(TypedDict):
+    """Fields of the status section `slab`."""
+
+    eviction: EvictionPolicy
+
+
+class SharedFields(TypedDict):
+    """Fields of the status section `shared`."""
+
+    patterns: PatternStats
+
+
+class LiveFields(TypedDict):
+    """Fields of the dashboard's event."""
+
+    prediction: Prediction
+    policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]

@@ -1,0 +1,59 @@
+"""Admin endpoint for purging cached objects. It requires a token or a dashboard session."""
+
+from typing import Annotated, Final
+
+from pydantic import Field
+
+from neuro.api.routing import Access, Actor, ApiError, Json, RequestModel, Router, Services
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
+from neuro.engine.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
+from neuro.purge.feature import PurgeFeature
+from neuro.purge.request_parser import BODY_BYTES_MAX, parse_selectors
+from neuro.purge.status import PurgeReport
+
+_ERRORS: Final = {
+    500: "Disk error; repeat the purge",
+    503: "No quorum, or too many purges in progress",
+}
+
+Selectors = Annotated[list[str], Field(max_length=SELECTORS_MAX)]
+
+router = Router(PurgeInvalid.code)
+
+
+class PurgeRequest(RequestModel):
+    """What to purge. A request needs at least 1 and at most 1,000 selectors."""
+
+    urls: Selectors = Field([], description="Exact URLs, each with all its variants")
+    prefixes: Selectors = Field([], description="URL prefixes, compared byte for byte")
+    hosts: Selectors = Field([], description="Hosts; a host without a port matches every port")
+    tags: Selectors = Field(
+        [], description="Tags from `Surrogate-Key` or `Cache-Tag`, compared byte for byte"
+    )
+    all: bool = Field(False, description="Purge everything that came from an origin")
+    soft: bool = Field(False, description="Mark objects as stale instead of removing them")
+    dry_run: bool = Field(False, description="Report what would be purged, without purging")
+
+
+@router.route("POST", "/api/v1/purge", Access.PURGE, body_bytes_max=BODY_BYTES_MAX, errors=_ERRORS)
+async def purge(body: PurgeRequest, services: Services, by: Actor) -> Json[PurgeReport]:
+    """Purge cached objects on all nodes by URL, prefix, host or tag."""
+    await services.edge.is_serving.wait()  # URLs are normalized by the rules of their sites.
+    purger = services.features[PurgeFeature].purger
+    try:
+        selectors = parse_selectors(
+            body.urls, body.prefixes, body.hosts, body.tags, is_all=body.all
+        )
+        if body.dry_run:
+            report = await purger.dry_run(selectors, is_soft=body.soft)
+        else:
+            report = await purger.purge(selectors, is_soft=body.soft, actor=by)
+    except (PurgeRejected, PurgeUncertain) as error:
+        raise ApiError(503, error.message, error.code) from error
+    except PurgeInvalid as error:
+        status = 503 if error.code == "purge_busy" else 400
+        raise ApiError(status, error.message, error.code) from error
+    except OSError as error:
+        text = f"cannot write the purge to disk: {error.strerror}; check the disk"
+        raise ApiError(500, f"{text}, then repeat the purge", "disk") from error
+    return Json(report.to_document())

@@ -1,0 +1,88 @@
+"""Admin endpoints behind the dashboard's site forms: their schema, and the test of an origin."""
+
+import asyncio
+from dataclasses import replace
+from typing import Final
+
+from pydantic import Field
+
+from neuro.api.routing import Access, ApiError, Json, RequestModel, Router, Services
+from neuro.config.directories import collect_directories, restrict_socket
+from neuro.config.sites.json_schema import describe_table
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN
+from neuro.engine.settings import OriginSettings
+from neuro.errors import UnitError, UpstreamError
+from neuro.origins.client import serialize_request
+from neuro.origins.pool import OriginPool
+from neuro.rollout.status import OriginTest, SiteSchema
+
+TEST_TIMEOUT_S: Final = 15
+"""Half the time for which the dashboard waits."""
+_HEADER_LENGTH_MAX: Final = 300
+
+router = Router()
+
+
+class OriginTestRequest(RequestModel):
+    """The origin and the host name of a site that is about to be added."""
+
+    origin: str
+    host: str = Field("*", description="Sent as `Host` if the site would forward it")
+
+
+@router.route("GET", "/api/v1/config/schema", Access.READ)
+async def get_site_schema(services: Services) -> Json[SiteSchema]:
+    """Get the JSON Schema of a site, and the directories that it may serve."""
+    directories = services.reloader.loaded.config.node.directories
+    return Json({"site": describe_table(SiteConfig), "directories": [*map(str, directories)]})
+
+
+@router.route("POST", "/api/v1/config/origin-test", Access.OPERATE)
+async def check_origin(body: OriginTestRequest, services: Services) -> Json[OriginTest]:
+    """Connect to an origin from this node as a rollout does, and then request `/` once."""
+    try:
+        host, entry = HOST_PATTERN.parse(body.host), ORIGIN.parse_toml(body.origin)
+    except UnitError as error:
+        raise ApiError(400, error.message) from error
+    config = services.reloader.loaded.config
+    sites = (*config.sites, SiteConfig(hosts=(host,), origins=(entry,)))
+    directories = await asyncio.to_thread(collect_directories, replace(config, sites=sites))
+    directory, socket = directories.get((entry.url, "")), restrict_socket(config, entry.url)
+    if (local := directory or socket) and (reason := await asyncio.to_thread(local.find_error)):
+        raise ApiError(400, reason)
+    settings = OriginSettings(entry.url, directory=directory, socket=socket)
+    with services.edge.open_pool(settings) as pool:
+        try:
+            async with asyncio.timeout(TEST_TIMEOUT_S):
+                if not (failure := await pool.probe()):
+                    return Json(await _request_front_page(pool, host))
+        except UpstreamError as error:
+            failure = error.message
+        except TimeoutError:
+            failure = f"origin {entry.url} did not respond within {TEST_TIMEOUT_S} s"
+    return Json({"error": failure, "response": None})
+
+
+async def _request_front_page(pool: OriginPool, host: str) -> OriginTest:
+    is_forwarded = host != "*" and pool.settings.keeps_host(pass_host=None)
+    authority = host.replace("*", "www").encode() if is_forwarded else pool.settings.authority
+    headers = [(b"Host", authority), (b"User-Agent", b"NeuroCache"), (b"Accept", b"*/*")]
+    loop = asyncio.get_running_loop()
+    started_s = loop.time()
+    with pool.send(serialize_request(b"GET", b"/", headers)) as response:
+        await response.wait_for_headers()
+
+    def read(name: bytes) -> str:
+        return (response.headers.get(name) or b"")[:_HEADER_LENGTH_MAX].decode("latin-1")
+
+    return {
+        "error": "",
+        "response": {
+            "status": response.status,
+            "first_byte_s": loop.time() - started_s,
+            "cache_control": read(b"cache-control"),
+            "location": read(b"location"),
+            "sets_cookie": bool(read(b"set-cookie")),
+        },
+    }

@@ -1,0 +1,114 @@
+"""The list of a node's features. It is the only module of the server that imports them.
+
+Features start in this order, and stop in reverse. One that needs another comes after it, and
+receives it as a small protocol. `features.find` makes such a dependency optional.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.advice.feature import AdviceFeature
+from neuro.dns.feature import DnsFeature
+from neuro.explain.feature import ExplainFeature
+from neuro.images.feature import ImageFeature
+from neuro.learning.feature import PredictionFeature
+from neuro.learning.training_feature import TrainingFeature
+from neuro.objects.feature import ObjectFeature
+from neuro.overload.feature import OverloadFeature
+from neuro.purge.feature import PurgeFeature
+from neuro.rollout.feature import RolloutFeature
+from neuro.tls.acme_challenges import DnsChallenges
+from neuro.tls.feature import TlsFeature
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from contextlib import AsyncExitStack
+
+    from neuro.cluster.lifecycle.membership_admin import Control
+    from neuro.config import Config
+    from neuro.edge.feature import Feature, Features
+    from neuro.edge.service import EdgeService
+    from neuro.peers.member_queries import MemberQueries
+    from neuro.server.edge_settings import EdgeSettingsBuilder
+    from neuro.server.reload import Reloader
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeParts:
+    """What a node offers to the constructors of its features."""
+
+    config: Config
+    edge: EdgeService
+    control: Control | None
+    """None without a cluster."""
+    members: MemberQueries
+    features: Features
+    """The features that have started so far."""
+    preloaded: Mapping[type[Feature], Any]
+    """The results of `Feature.preload`."""
+    reloader: Reloader
+    settings_builder: EdgeSettingsBuilder
+    is_ready: Callable[[], bool]
+    is_first_worker: bool
+    is_read_only: bool
+    """Whether the data directory is read-only, so that the node runs without a cache."""
+
+
+FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
+    OverloadFeature: lambda node: OverloadFeature(node.edge),
+    ImageFeature: lambda node: ImageFeature(node.edge),
+    ObjectFeature: lambda node: ObjectFeature(node.edge, node.control),
+    PredictionFeature: lambda node: PredictionFeature(node.edge),
+    TrainingFeature: lambda node: TrainingFeature(
+        node.config, node.edge, node.control, node.members, node.features[PredictionFeature]
+    ),
+    PurgeFeature: lambda node: PurgeFeature(
+        node.config,
+        node.edge,
+        node.control,
+        listener=node.features[PredictionFeature],
+        has_cache=not node.is_read_only,
+    ),
+    ExplainFeature: lambda node: ExplainFeature(
+        node.edge,
+        overload=node.features[OverloadFeature].registry,
+        purges=node.features[PurgeFeature].history,
+        staleness=node.features[PredictionFeature].stale_budget,
+    ),
+    DnsFeature: lambda node: DnsFeature(node.config, node.control, node.edge.port, node.is_ready),
+    TlsFeature: lambda node: TlsFeature(
+        node.config,
+        node.edge,
+        node.control,
+        node.preloaded[TlsFeature],
+        dns=node.features.find(DnsChallenges),
+    ),
+    AdviceFeature: lambda node: AdviceFeature(node.edge, node.members),
+    # This must stay last, because its start may apply a revision to all other features.
+    RolloutFeature: lambda node: RolloutFeature(
+        node.edge,
+        node.control,
+        node.reloader,
+        node.settings_builder,
+        node.features,
+        purger=node.features[PurgeFeature].purger,
+        shed=node.features[OverloadFeature].registry.clients,
+        is_first_worker=node.is_first_worker,
+    ),
+}
+
+
+async def start_features(
+    kinds: Iterable[type[Feature]],
+    node: NodeParts,
+    service_stack: AsyncExitStack,
+    request_stack: AsyncExitStack,
+) -> None:
+    """Create and enter features. `request_stack` gets their parts that requests in flight need."""
+    for kind in kinds:
+        feature = FEATURES[kind](node)
+        for service in feature.request_services:
+            await request_stack.enter_async_context(service)
+        node.features.add(await service_stack.enter_async_context(feature))

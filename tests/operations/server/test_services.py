@@ -1,0 +1,144 @@
+"""All services of a node start, reload and stop together, and a feature can be removed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+import neuro
+from neuro.admin.server import AdminServer
+from neuro.config.load import load_config
+from neuro.server.assembly import FEATURES
+from neuro.server.node import Node
+from neuro.util.service import Service, run_tasks
+from tests.support.edge import poll_until
+
+CONFIGURATION = """
+admin.bind = "127.0.0.1:0"
+edge = {{ bind = "127.0.0.1:0", threads = 1 }}
+cluster.enabled = false
+log = {{ access = true, access_file = "{directory}/{name}.log" }}
+https.names = ["{name}.test"]
+policy.goal = "{goal}"
+
+[[site]]
+hosts = ["*"]
+respond = [{{ status = 200, body = "{name}" }}]
+"""
+
+
+def write_config(directory: Path, name: str, goal: str) -> Path:
+    file = directory / "node.toml"
+    file.write_text(CONFIGURATION.format(directory=directory, name=name, goal=goal))
+    return file
+
+
+def make_node(directory: Path) -> Node:
+    flags = {"--data": str(directory / "data"), "--cache-size": "32MiB"}
+    load = partial(load_config, flags, {}, config_file=write_config(directory, "old", "hits"))
+    return Node(load(), load, AdminServer(), log_records_dropped=lambda: 0)
+
+
+async def observe(node: Node, client: httpx.AsyncClient) -> tuple[str, bool, str]:
+    """Return the site's body, whether the certificate has the new name, and the goal."""
+    identity = node.services.identity
+    api = f"http://{identity.admin_address}/api/v1"
+    (certificate,) = (await client.get(f"{api}/status")).json()["https"]["certificates"]
+    goal = (await client.get(f"{api}/policy")).json()["goal"]
+    page = await client.get(f"http://{identity.edge_address}/")
+    return page.text, "new.test" in certificate["names"], goal
+
+
+def list_open_files(directory: Path) -> set[str]:
+    targets = (Path(os.path.realpath(link)) for link in Path("/proc/self/fd").iterdir())
+    return {target.name for target in targets if target.is_relative_to(directory)}
+
+
+async def fail(*_: Any) -> None:
+    raise OSError("injected")
+
+
+async def test_reload_that_fails_in_any_service_changes_none(tmp_path: Path) -> None:
+    async with make_node(tmp_path) as node, httpx.AsyncClient(trust_env=False) as client:
+        services = node.services
+        write_config(tmp_path, "new", "bytes")
+        for service in (*services.features, services.access_log, services.edge):
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(service, "prepare", fail)
+                assert (await services.reloader.run(by="test")).errors == ("injected",)
+            assert await observe(node, client) == ("old", False, "hits"), service
+        await poll_until(lambda: "new.log" not in list_open_files(tmp_path))
+        assert not (tmp_path / "new.log").read_text()
+
+        assert (await services.reloader.run(by="test")).is_applied
+        assert await observe(node, client) == ("new", True, "bytes")
+    assert (tmp_path / "new.log").read_text()
+
+
+@pytest.mark.parametrize("failing", [None, next(iter(FEATURES)), list(FEATURES)[-1]])
+async def test_stop_or_failed_start_leaves_no_task_or_file(
+    failing: type[Service] | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tasks = asyncio.all_tasks()
+    if failing:
+        monkeypatch.setattr(failing, "__aenter__", fail)
+    with pytest.raises(OSError, match="injected") if failing else contextlib.nullcontext():
+        async with make_node(tmp_path):
+            assert asyncio.all_tasks() > tasks
+    assert asyncio.all_tasks() == tasks
+    await poll_until(lambda: not list_open_files(tmp_path))
+
+
+async def test_service_stops_completely_if_its_owner_fails() -> None:
+    events = []
+
+    class Worker(Service):
+        async def _lifespan(self) -> Any:
+            async with run_tasks(asyncio.Event().wait):  # type: ignore[arg-type]
+                yield
+            events.append("stopped")
+
+    with pytest.raises(OSError, match="injected"):
+        async with Worker():
+            await fail()
+    assert events == ["stopped"]
+
+
+async def check_reduced_node(directory: Path) -> None:
+    assert Path(neuro.__file__).is_relative_to(directory)
+    async with make_node(directory) as node, httpx.AsyncClient(trust_env=False) as client:
+        assert await observe(node, client) == ("old", False, "hits")
+        for path in ("/readyz", "/metrics", "/api/v1/openapi.json"):
+            response = await client.get(f"http://{node.services.identity.admin_address}{path}")
+            assert response.status_code == 200, path
+
+
+@pytest.mark.slow
+def test_node_runs_without_the_packages_that_are_removed_from_the_assembly(tmp_path: Path) -> None:
+    source = Path(neuro.__file__).parent
+    package = shutil.copytree(source, tmp_path / "neuro")
+    (package / "_core").symlink_to(source.parent / "_core")
+    assembly = package / "server/assembly.py"
+    lines = assembly.read_text().splitlines(keepends=True)
+    for name, kind in ("advice", "Advice"), ("images", "Image"), ("dns", "Dns"):
+        shutil.rmtree(package / name)
+        lines = [line for line in lines if f"{kind}Feature" not in line]
+    assembly.write_text("".join(lines))
+    code = (
+        "import asyncio, pathlib, neuro.cli.serve, neuro.cli.local.doctor, neuro.cli.ctl.status\n"
+        "from tests.operations.server.test_services import check_reduced_node\n"
+        "asyncio.run(check_reduced_node(pathlib.Path.cwd()))\n"
+        "import sys; assert not {'neuro.advice', 'neuro.dns', 'neuro.images'} & set(sys.modules)"
+    )
+    environment = os.environ | {"PYTHONPATH": str(source.parent)}
+    subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=environment, check=True)

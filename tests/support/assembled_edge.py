@@ -1,0 +1,74 @@
+"""An edge with the features that serve requests, assembled as in a node but without its ports."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+from neuro.edge.feature import Features
+from neuro.edge.service import EdgeService
+from neuro.engine.settings import EdgeSettings
+from neuro.engine.storage import ObjectStore
+from neuro.explain.feature import ExplainFeature
+from neuro.learning.feature import PredictionFeature
+from neuro.overload.feature import OverloadFeature
+from neuro.peers.member_queries import MemberQueries
+from neuro.peers.service import PeerServiceParts
+from neuro.purge.feature import PurgeFeature
+from neuro.server.assembly import FEATURES, NodeParts, start_features
+from neuro.util.clock import Clock, SystemClock
+
+NODE_FEATURES = ("DnsFeature", "RolloutFeature", "TlsFeature", "TrainingFeature")
+"""These need a node's whole configuration."""
+
+
+class AssembledEdge(EdgeService):
+    """An edge that serves while it is entered, with short names for the parts of its features."""
+
+    def __init__(
+        self,
+        settings: EdgeSettings,
+        store: ObjectStore,
+        *,
+        clock: Clock | None = None,
+        peers: PeerServiceParts | None = None,
+        **options: Any,
+    ) -> None:
+        self.features = Features()
+        super().__init__(settings, store, self.features, clock=clock or SystemClock(), **options)
+        if peers is not None:
+            self.enable_peer_sharing(peers)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with (
+            contextlib.asynccontextmanager(super()._lifespan)(),
+            contextlib.AsyncExitStack() as requests,
+            contextlib.AsyncExitStack() as services,
+        ):
+            directory = self.data_dir or Path(requests.enter_context(tempfile.TemporaryDirectory()))
+            parts = SimpleNamespace(
+                config=SimpleNamespace(node=SimpleNamespace(data_dir=directory)),
+                edge=self,
+                control=None,
+                members=MemberQueries(1, self.peers, list),
+                features=self.features,
+                is_read_only=False,
+            )
+            kinds = (kind for kind in FEATURES if kind.__name__ not in NODE_FEATURES)
+            await start_features(kinds, cast("NodeParts", parts), services, requests)
+            self.learning = self.features[PredictionFeature]
+            self.prediction = self.learning.pipeline
+            self.explainer = self.features[ExplainFeature]
+            self.overload = self.features[OverloadFeature].registry
+            self.purger = self.features[PurgeFeature].purger
+            await requests.enter_async_context(self.serve())
+            yield
+
+    async def reload(self, settings: EdgeSettings) -> None:
+        commit = await self.prepare(settings)
+        commit()
+        await self.settle()
