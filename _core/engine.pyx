@@ -319,6 +319,13 @@ cdef class Engine:
         parts = certificate_parts([(one, one.names) for one in certificates])
         self.put_credentials("certificates", (parts, clients))
 
+    def accepts_certificates(self, certificates, clients=None):
+        """Whether `set_certificates` would succeed. Changes nothing."""
+        cdef _Credentials wanted = _Credentials()
+        wanted.certificates = certificate_parts([(one, one.names) for one in certificates])
+        wanted.clients, wanted.ticket_keys = clients, self.credentials.ticket_keys
+        return self.control(NC_CONTROL_CHECK_CREDENTIALS, wanted.pack()) == 0
+
     def set_ticket_keys(self, keys):
         """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""
         self.put_credentials("ticket_keys", list(keys))

@@ -2,6 +2,7 @@
 # are called through a table.
 
 cdef extern from "neurocache.h" nogil:
+    int NC_CONTROL_CHECK_CREDENTIALS
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
         NC_EVENT_FETCH, NC_EVENT_REPORT

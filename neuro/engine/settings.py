@@ -391,6 +391,11 @@ class TlsEngine(Protocol):
         """
         ...
 
+    def accepts_certificates(
+        self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
+    ) -> bool:
+        """Whether `set_certificates` would succeed. Changes nothing."""
+
     def open_http3(self) -> None:
         """Open the UDP port if `set_certificates` could not, or raise `OSError`."""
         ...

@@ -170,7 +170,15 @@ class CertificateStore(Service):
         Raises:
             ConfigError: They are unusable. The error lists each problem with its fix.
         """
-        return await asyncio.to_thread(self._prepare, config)
+        prepared = await asyncio.to_thread(self._prepare, config)
+        if prepared.certificates is not self._current.certificates:
+            served = [each.served for each in _without_superseded(prepared.certificates)]
+            if not self._engine.accepts_certificates(served, prepared.clients):
+                raise _make_config_error(
+                    "cannot load a certificate or client CA into the edge engine: its key or "
+                    "encoding is not supported"
+                )
+        return prepared
 
     def install(self, prepared: PreparedCertificates) -> None:
         """Serve the prepared certificates, starting with the next handshake.

@@ -7,6 +7,7 @@ import socket
 import ssl
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from neuro.engine.settings import Certificate, ClientVerification
 from neuro.util.units import Address
@@ -88,6 +89,9 @@ def get(
 
 class NoEngine:
     """Fake engine that discards everything."""
+
+    def accepts_certificates(self, *_: Any, **__: Any) -> bool:
+        return True
 
     def set_certificates(
         self, certificates: Sequence[Certificate], clients: ClientVerification | None = None

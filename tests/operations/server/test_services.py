@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import sys
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from neuro.admin.server import AdminServer
 from neuro.config.load import load_config
 from neuro.server.assembly import FEATURES
 from neuro.server.node import Node
+from neuro.tls.internal_ca import issue_local
 from neuro.util.service import Service, run_tasks
 from tests.support.edge import poll_until
 
@@ -83,6 +85,21 @@ async def test_reload_that_fails_in_any_service_changes_none(tmp_path: Path) -> 
         assert (await services.reloader.run(by="test")).is_applied
         assert await observe(node, client) == ("new", True, "bytes")
     assert (tmp_path / "new.log").read_text()
+
+
+async def test_certificate_that_only_the_engine_rejects_changes_no_service(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def issue_corrupt(*arguments: Any) -> Any:
+        issued = issue_local(*arguments)
+        return replace(issued, served=replace(issued.served, key_pem=b"corrupt", kind=b""))
+
+    async with make_node(tmp_path) as node, httpx.AsyncClient(trust_env=False) as client:
+        monkeypatch.setattr("neuro.tls.internal_ca.issue_local", issue_corrupt)
+        write_config(tmp_path, "new", "bytes")
+        (error,) = (await node.services.reloader.run(by="test")).errors
+        assert "edge engine" in error
+        assert await observe(node, client) == ("old", False, "hits")
 
 
 @pytest.mark.parametrize("failing", [None, next(iter(FEATURES)), list(FEATURES)[-1]])

@@ -14,6 +14,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -40,6 +41,9 @@ class RecordingEngine:
         self._directory = directory
         self.served: list[Certificate] = []
         self.clients: ClientVerification | None = None
+
+    def accepts_certificates(self, *_: Any, **__: Any) -> bool:
+        return True
 
     def set_certificates(
         self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
@@ -272,6 +276,9 @@ class KeyEngine:
     def __init__(self) -> None:
         self.keys: list[bytes] = []
 
+    def accepts_certificates(self, *_: Any, **__: Any) -> bool:
+        return True
+
     def set_certificates(
         self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
     ) -> None:
@@ -380,7 +387,6 @@ async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) 
         node = TicketKeys(LocalTable(tmp_path), engine)
         node.install_initial()
         first = engine.keys
-        node.start(table)
-        await wait_for(partial(table.items, "tickets"))
-        await exit_service(node)
+        async with node.rotate(table):
+            await wait_for(partial(table.items, "tickets"))
         assert first and engine.keys is first

@@ -62,6 +62,13 @@ pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfM
     _ = release(engine, &engine.credentials, credentialsSeenBy);
 }
 
+/// Fail as `setCredentials` would, without changing anything.
+pub fn checkCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
+    const former = engine.credentials.current.load(.monotonic);
+    const table = try certificate_table.Table.create(bytes, former);
+    table.destroy();
+}
+
 /// Open one UDP socket per thread, on the port number of the primary listener. Runs on Python's
 /// thread. Returns 0 or an errno; after an error, HTTP/3 stays off and is not advertised.
 ///
