@@ -83,7 +83,7 @@ async def get_round_trips(services: Services) -> Json[RoundTrips]:
     handshake.
     """
     control = services.cluster.control
-    leases = {} if control is None or control.plane is None else control.plane.list_leases()
+    leases = {} if control is None else control.plane.list_leases()
     addresses = {
         node: lease.address
         for node, lease in sorted(leases.items())

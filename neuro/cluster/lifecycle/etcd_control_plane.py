@@ -61,7 +61,8 @@ class EtcdControlPlane(Service):
         self._maintenance: EtcdMaintenance | None = None
         self.content_tls: ContentTls | None = None
         self.status: StoreStatus | None = None
-        self.plane: ClusterControlPlane | None = None
+        self.plane: ClusterControlPlane
+        """The replicated metadata, once this service has been entered."""
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.client_address = ""
 
@@ -143,7 +144,7 @@ class EtcdControlPlane(Service):
 
     def list_members(self) -> Sequence[int]:
         """Return the IDs of the live nodes, since the etcd backend has no fixed membership."""
-        return [] if self.plane is None else [node.id for node in self.plane.nodes()]
+        return [node.id for node in self.plane.nodes()]
 
     def find_faults(self) -> Sequence[str]:
         """Return `etcd_unreachable` or `etcd_read_only` if this node gets no updates from etcd."""

@@ -70,7 +70,7 @@ class MembershipAdmin:
             ClusterChangeRejected: The node is running or is a Raft voter, or the write failed.
         """
         control = self._control
-        if control is None or control.plane is None:
+        if control is None:
             text = "this node has no cluster: send the request to another member"
             raise ClusterChangeRejected(text, reason="no_store")
         plane = control.plane

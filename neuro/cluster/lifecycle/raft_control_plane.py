@@ -103,7 +103,8 @@ class RaftControlPlane(Service):
         self._former_peers: dict[NodeId, str] = {}
         self._certificates: CertificateWatch | None = None
         self.status: StoreStatus | None = None
-        self.plane: ClusterControlPlane | None = None
+        self.plane: ClusterControlPlane
+        """The replicated metadata, once this service has been entered."""
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.raft_address = config.cluster.raft_bind
         self.client_address = str(config.cluster.client_bind)

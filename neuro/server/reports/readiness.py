@@ -116,7 +116,7 @@ class NodeReadiness:
         warnings = self._find_lag_warnings()
         warnings += [code for each in self._features for code in each.find_warnings()]
         control = self._cluster.control
-        if control and control.plane and control.plane.system.list_full():
+        if control and control.plane.system.list_full():
             warnings.append("system_table_full")
         warnings += [warning.code for warning in self._capacity.warnings]
         for member in members:
