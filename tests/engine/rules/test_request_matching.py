@@ -226,7 +226,6 @@ def test_the_object_api_responses_only_on_listed_hosts_and_hosts_without_a_site(
         assert get(node, "objects", b"/cache/a").body == b"object"
         assert get(node, "unknown", b"/cache/a").body == b"object"
     assert is_hit(get(node, "plain", b"/cache/a"))
-    assert get(node, "plain", b"/cache/.nodes/a").body == b"/cache/.nodes/a"
     assert get(node, "objects", b"/other").body == b"/other"
 
 

@@ -140,8 +140,6 @@ pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Er
 
 const common_lines = head_writer.never_stored ++ "Cache-Status: " ++ cache_name;
 const plain_text = "text/plain; charset=utf-8";
-/// `BLOB_PATH_PREFIX` in neuro/engine/cache/key.py.
-const blob_path = "/cache/.nodes/";
 
 const unknown_host = Template{
     .status = 404,
@@ -232,7 +230,6 @@ pub fn isObjectMissing(
     if (!loop.shared.cluster.is_standalone.load(.seq_cst)) return false;
     if (loop.is_draining or loop.is_dry_run or hit.isExcluded(loop, site, request)) return false;
     return (request.method == .get or request.method == .head) and
-        !std.mem.startsWith(u8, request.target, blob_path) and
         loop.slab.find(hash, key) == null;
 }
 
