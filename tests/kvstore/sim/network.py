@@ -39,6 +39,7 @@ class Network:
         self.weather = Conditions()
         self.cut: set[tuple[int, int]] = set()
         self.clogged: dict[tuple[int, int], int] = {}
+        self._drops_next_snapshot = False
         self._random = world.random("network")
 
     def send(self, message: Message, parcel: SnapshotFileData | None = None) -> None:
@@ -47,6 +48,9 @@ class Network:
         world, weather, chance = self.world, self.weather, self._random
         if link in self.cut:
             world.counters["message_cut"] += 1
+            return
+        if parcel is not None and self._drops_next_snapshot:
+            self._drops_next_snapshot = False
             return
         if weather.drop and chance.randrange(100) < weather.drop:
             world.counters["message_drop"] += 1
@@ -88,6 +92,10 @@ class Network:
             self.deliver(message, parcel)
         else:
             self.world.counters["message_reset"] += 1
+
+    def drop_next_snapshot(self) -> None:
+        """Lose one snapshot without a report, so that only the sender's timeout repeats it."""
+        self._drops_next_snapshot = True
 
     def heal(self) -> None:
         """End all network faults."""

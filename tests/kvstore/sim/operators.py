@@ -258,6 +258,12 @@ class Operators:
             for node in leader.node.configuration.learners:
                 self._transfer(leader, node)
 
+    def _do_member_rejoin(self) -> bool:
+        """Add a learner under an ID that was removed, which must be rejected, or remove one."""
+        if not (removed := self.simulation.monitor.ledger.removed):
+            return self._do_member_remove()
+        return self._change(lambda: [Change(ChangeKind.ADD_LEARNER, min(removed))])
+
     def _do_member_remove(self) -> bool:
         return self._change(lambda: [Change(ChangeKind.REMOVE, self._some_member())])
 

@@ -149,6 +149,7 @@ class Simulation:
         self.healed_at = world.now
         world.note("heal")
         self.nemesis.heal()
+        self.network.drop_next_snapshot()
         world.after(LOAD_AFTER_HEAL_MS, self._stop_load)
         world.after(LOAD_AFTER_HEAL_MS + 100, self._look_for_end)
         while not self.is_done and world.run_one():

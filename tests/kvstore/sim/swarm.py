@@ -38,6 +38,7 @@ FAULTS = (
     "member_replace",
     "member_learner",
     "member_demote",
+    "member_rejoin",
     "snapshot",
     "unreachable",
     "campaign",
@@ -110,8 +111,11 @@ class Swarm:
 
 def draw_swarm(chance: Rng) -> Swarm:
     """Draw the parameters of a run from its random stream."""
+    has_steady_clocks = chance.randrange(4) == 0  # Only then is the duration of key leases checked.
     early = [name for name in FAULTS if name not in LATE_FAULTS]
     faults = tuple(name for name in early if chance.randrange(100) < 55)
+    if has_steady_clocks:
+        faults = tuple(name for name in faults if name not in ("clock_jump", "clock_freeze"))
     options = Options(
         heartbeat_ms=100,
         election_timeout_ms_min=500,

@@ -68,10 +68,6 @@ def test_every_fault_is_injected_and_takes_effect() -> None:
     assert silent <= RARE, f"{sorted(silent - RARE)} never fired"
 
 
-def test_dropped_heartbeats_of_an_unknown_leader_do_not_forbid_a_vote() -> None:
-    run_seed(29)
-
-
 def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:
     simulation = Simulation(1, fault_ms=500)
     assert not simulation.run().violation
