@@ -180,7 +180,7 @@ class Engine:
     def accepts_certificates(
         self, certificates: Iterable[_Certificate], clients: _ClientCheck | None = None
     ) -> bool:
-        """Replace the TLS certificates. The first is the default; an empty list disables TLS."""
+        """Whether `set_certificates` would succeed. Changes nothing."""
     def set_ticket_keys(self, keys: Iterable[bytes]) -> None:
         """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""
     def set_challenges(self, challenges: Mapping[str, _Certificate]) -> None:

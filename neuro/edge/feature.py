@@ -67,7 +67,8 @@ class Feature(Service):
     async def prepare(self, config: Config) -> Commit:
         """Do everything that can fail in a reload, without changing the node's behavior.
 
-        The result is dropped without a call if another service rejects the configuration.
+        The result is dropped without a call if another service rejects the configuration, and when
+        a rollout only validates a revision.
 
         Raises:
             ConfigError, OSError: The configuration is rejected.
@@ -119,7 +120,7 @@ class Feature(Service):
         return ()
 
     def find_lag_warnings(self) -> Iterable[str]:
-        """Return the codes of why it is behind the cluster. Other members see them too."""
+        """Return the reason codes if it lags behind the cluster. Other members see them too."""
         return ()
 
     def find_warnings(self) -> Iterable[str]:

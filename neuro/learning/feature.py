@@ -58,7 +58,15 @@ class PredictionFeature(Feature):
         fetcher = self.make_fetcher(settings.patterns.exclude or ())
         learned = LearnedValues(edge.engine)
         self.pipeline = Pipeline(
-            settings, edge.access, edge.store, fetcher, edge.clock, learned, self.agent, edge.peers
+            settings,
+            edge.access,
+            edge.store,
+            fetcher,
+            edge.clock,
+            learned,
+            self.agent,
+            edge.peers,
+            edge.is_serving,
         )
         edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
         for topic in early_hints.TOPICS:
@@ -86,7 +94,7 @@ class PredictionFeature(Feature):
         return self._copier.copy_from_peer(key)
 
     def on_purge_begun(self, purge: Purge) -> None:
-        """Serve the purged sites stale less readily."""
+        """Reduce stale serving for the purged sites."""
         self.stale_budget.record_purge(purge)
 
     def on_purge_ended(self, purge: Purge) -> None:

@@ -68,8 +68,10 @@ class Pipeline(Service):
         clock: Clock,
         learned: LearnedValues,
         agent: OnlineAgent,
-        peers: PeerService | None = None,
+        peers: PeerService | None,
+        has_sites: asyncio.Event,
     ) -> None:
+        self._has_sites = has_sites
         self.fetcher = fetcher
         self.parser = parser = Parser(feed.cpu)
         self.predictor = Predictor(
@@ -175,7 +177,7 @@ class Pipeline(Service):
         if not self.predictor.is_enabled:
             return None
         prefixes = both_schemes(prefix.encode("latin-1", "replace"))
-        await self.predictor.file.load()
+        await self._load_counts()
         self._discard_unread()
         self._forget_pages(prefixes)
         return {"forgotten": await self.predictor.file.erase(prefixes)}
@@ -215,7 +217,7 @@ class Pipeline(Service):
     # ------------------------------------------------------------- the loop
 
     async def _run(self) -> None:
-        await self.predictor.file.load()
+        await self._load_counts()
         watcher = Watcher(self._feed.activity, self._tick_s)
         is_parsing = False
         while True:
@@ -226,6 +228,10 @@ class Pipeline(Service):
             await self.scheduler.tick()
             is_parsing = not await self.parser.wait_until_idle(PARSE_WAIT_S)
             await run_in_slices(self._finish_tick(), self._cpu)
+
+    async def _load_counts(self) -> None:
+        await self._has_sites.wait()  # Each URL is assigned to its site once, when it is restored.
+        await self.predictor.file.load()
 
     async def _save(self) -> None:
         while True:

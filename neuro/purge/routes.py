@@ -10,7 +10,10 @@ from neuro.engine.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
 from neuro.purge.feature import PurgeFeature
 from neuro.purge.request_parser import BODY_BYTES_MAX, parse_selectors
 from neuro.purge.status import PurgeReport
+from neuro.util.tasks import wait_until
 
+START_WAIT_S: Final = 3.0
+"""Covers an ordinary restart, and is shorter than the timeout of `ctl`."""
 _ERRORS: Final = {
     500: "Disk error; repeat the purge",
     503: "No quorum, or too many purges in progress",
@@ -38,7 +41,9 @@ class PurgeRequest(RequestModel):
 @router.route("POST", "/api/v1/purge", Access.PURGE, body_bytes_max=BODY_BYTES_MAX, errors=_ERRORS)
 async def purge(body: PurgeRequest, services: Services, by: Actor) -> Json[PurgeReport]:
     """Purge cached objects on all nodes by URL, prefix, host or tag."""
-    await services.edge.is_serving.wait()  # URLs are normalized by the rules of their sites.
+    # URLs are normalized by the rules of their sites, which a starting node does not have yet.
+    if not await wait_until(services.edge.is_serving.is_set, START_WAIT_S):
+        raise ApiError(503, "the node is still starting: repeat the purge", "purge_busy")
     purger = services.features[PurgeFeature].purger
     try:
         selectors = parse_selectors(

@@ -23,11 +23,11 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.errors import StartError
 from neuro.telemetry.access_log_tail import AccessTap, parse_filter, stream_events
-from neuro.util.service import Commit, Service, cancel_tasks
+from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 
     from neuro.config.sections.log import LogConfig
     from neuro.edge.service import EdgeService
@@ -96,8 +96,11 @@ class AccessLogController(Service):
         _log.error("serving without the access log", extra={"reason": self.error})
         self._tasks[_REOPEN] = keep_running(partial(self._open_until_success, config), _REOPEN)
 
-    async def prepare(self, config: LogConfig) -> Commit:
+    async def prepare(self, config: LogConfig) -> Callable[[], None]:
         """Open the new file. It is closed again if the result is dropped without a call.
+
+        Unlike other commits, this one can raise `OSError`, if no descriptor is free or the engine's
+        log thread is blocked. It has then changed nothing, so the caller must run it first.
 
         Raises:
             OSError: The file cannot be opened in time.
@@ -108,12 +111,9 @@ class AccessLogController(Service):
 
         def commit() -> None:
             close_unused.detach()
+            self._use(config, descriptor)
             if reopening := self._tasks.pop(_REOPEN, None):
                 reopening.cancel()  # It may be waiting for the previous file.
-            try:
-                self._use(config, descriptor)
-            except OSError as error:  # No descriptor is free, or the log thread is blocked.
-                self._keep_trying(config, error)
 
         close_unused = weakref.finalize(commit, _close, descriptor)
         return commit

@@ -387,8 +387,8 @@ class Node(Service):
         self._commit(
             config,
             [
+                await self._access_log.prepare(config.log),  # It must commit first.
                 *[await feature.prepare(config) for feature in self._features],
-                await self._access_log.prepare(config.log),
                 await self._edge.prepare(await asyncio.to_thread(build, config)),
             ],
         )
@@ -397,9 +397,9 @@ class Node(Service):
             await feature.settle()
 
     def _commit(self, config: Config, commits: Iterable[Commit]) -> None:
-        self._config, self._admin_names = config, get_admin_names(config)
         for commit in commits:
             commit()
+        self._config, self._admin_names = config, get_admin_names(config)
 
     # ---------------------------------------------------------------- stop
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -19,6 +20,7 @@ import pytest
 import neuro
 from neuro.admin.server import AdminServer
 from neuro.config.load import load_config
+from neuro.learning.counts.table_file import TableFile
 from neuro.server.assembly import FEATURES
 from neuro.server.node import Node
 from neuro.tls.internal_ca import issue_local
@@ -79,6 +81,10 @@ async def test_reload_that_fails_in_any_service_changes_none(tmp_path: Path) -> 
                 patch.setattr(service, "prepare", fail)
                 assert (await services.reloader.run(by="test")).errors == ("injected",)
             assert await observe(node, client) == ("old", False, "hits"), service
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(services.edge.log_writer, "configure", Mock(side_effect=OSError("busy")))
+            assert (await services.reloader.run(by="test")).errors == ("busy",)
+        assert await observe(node, client) == ("old", False, "hits")
         await poll_until(lambda: "new.log" not in list_open_files(tmp_path))
         assert not (tmp_path / "new.log").read_text()
 
@@ -129,6 +135,19 @@ async def test_service_stops_completely_if_its_owner_fails() -> None:
         async with Worker():
             await fail()
     assert events == ["stopped"]
+
+
+async def test_saved_counts_are_restored_only_once_their_sites_are_known(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, titles = make_node(tmp_path), asyncio.Queue[str]()
+
+    async def load(_: TableFile) -> None:
+        await titles.put(node._edge.sites.find_title(b"a.test"))
+
+    monkeypatch.setattr(TableFile, "load", load)
+    async with node:
+        assert await titles.get() == "default"
 
 
 async def check_reduced_node(directory: Path) -> None:
