@@ -84,7 +84,7 @@ def parse_report(data: bytes) -> Report | None:
 class DnsFeature(Feature):
     """Background service that serves the cluster's DNS zone from this node.
 
-    Call `start`, and at shutdown `leave` and then `close`. It is idle while no zone is configured.
+    It is idle while no zone is configured.
     """
 
     schema_fields = {"Status": DnsFields}

@@ -69,7 +69,7 @@ def make_staged_key(key: bytes, version: bytes) -> bytes:
 
 
 class ObjectReplica(Service):
-    """The local copies of a cluster's objects. Call `start` before the first request is served.
+    """The local copies of a cluster's objects. Enter it before the first request is served.
 
     Args:
         copies: How many nodes hold an object that this node imports.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -22,6 +23,8 @@ from neuro.purge.feature import PurgeFeature
 from neuro.server.assembly import FEATURES, NodeParts, start_features
 from neuro.util.clock import Clock, SystemClock
 
+_IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+"""Where the purge log goes, so that thousands of tests do not wait for its fsync."""
 NODE_FEATURES = ("DnsFeature", "RolloutFeature", "TlsFeature", "TrainingFeature")
 """These need a node's whole configuration."""
 
@@ -49,7 +52,8 @@ class AssembledEdge(EdgeService):
             contextlib.AsyncExitStack() as requests,
             contextlib.AsyncExitStack() as services,
         ):
-            directory = self.data_dir or Path(requests.enter_context(tempfile.TemporaryDirectory()))
+            temporary = requests.enter_context(tempfile.TemporaryDirectory(dir=_IN_MEMORY))
+            directory = self.data_dir or Path(temporary)
             parts = SimpleNamespace(
                 config=SimpleNamespace(node=SimpleNamespace(data_dir=directory)),
                 edge=self,

@@ -59,6 +59,7 @@ class ModelSync(Service):
         self._registry = ModelRegistry(table)
         self._has_changed = asyncio.Event()
         self._sync_error = ""
+        self._restore_due_s = 0.0
 
     @property
     def active_name(self) -> str:
@@ -130,6 +131,7 @@ class ModelSync(Service):
             self._has_changed.clear()
             try:
                 await self._install(self.active_name)
+                await self._restore_active()
                 self._sync_error = ""
             except (OSError, NeuroCacheError) as error:
                 if not self._sync_error:
@@ -146,6 +148,17 @@ class ModelSync(Service):
         except (ModelInvalid, FileNotFoundError):
             await asyncio.to_thread(self._model_store.add, self._registry.read(name))
             await asyncio.to_thread(self._model_store.activate, name)
+
+    async def _restore_active(self) -> None:
+        """Upload the active model again if another upload dropped it during its activation."""
+        try:
+            if self.active_name:
+                self._registry.read(self.active_name)
+        except ModelInvalid:
+            if time.monotonic() >= self._restore_due_s:  # A failed attempt wakes the loop too.
+                self._restore_due_s = time.monotonic() + CHECK_INTERVAL_S
+                data = await asyncio.to_thread(self.active_file.read_bytes)
+                await self.add(data, should_activate=False)
 
 
 # The replicated registry of models.

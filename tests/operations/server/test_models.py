@@ -37,6 +37,16 @@ async def test_model_arrives_without_its_uploader_and_only_if_complete(tmp_path:
         await wait_for(lambda: folder.find_active() == hash_model(new))
 
 
+async def test_active_model_that_the_table_has_lost_is_restored_from_a_file(tmp_path: Path) -> None:
+    table, model, store = LocalTable(tmp_path), make_model("/a"), ModelStore(tmp_path / "2")
+    uploader = ModelSync(ModelStore(tmp_path / "1"), table, 1)
+    await uploader.add(model, should_activate=True)
+    for name in [*table.items("models/catalog/"), *table.items("models/part/")]:
+        await table.put(name, None)
+    async with uploader, ModelSync(store, table, 2):
+        await wait_for(lambda: store.find_active() == hash_model(model))
+
+
 async def test_the_cluster_remembers_its_newest_models_and_the_active_one(tmp_path: Path) -> None:
     record = ModelRegistry(table := LocalTable(tmp_path))
     names = [hash_model(bytes([at])) for at in range(MODELS_MAX + 2)]

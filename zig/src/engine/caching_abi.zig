@@ -238,7 +238,7 @@ const rules = struct {
     }
 };
 
-/// `Directives` in neuro/engine/http/caching/cache_control.py.
+/// `Directives` in neuro/engine/http/caching.py.
 const DirectiveList = struct {
     source: []const u8,
     is_empty: bool,
