@@ -12,12 +12,16 @@ from typing import Any, cast
 
 from neuro.edge.feature import Features
 from neuro.edge.service import EdgeService
+from neuro.engine.cache import Outcome
+from neuro.engine.client_exchange import ClientExchange
+from neuro.engine.http.headers import Headers
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.explain.feature import ExplainFeature
 from neuro.learning.feature import PredictionFeature
 from neuro.overload.feature import OverloadFeature
 from neuro.peers.member_queries import MemberQueries
+from neuro.peers.node_requests import POPULAR_KEYS_PATH
 from neuro.peers.service import PeerServiceParts
 from neuro.purge.feature import PurgeFeature
 from neuro.server.assembly import FEATURES, NodeParts, start_features
@@ -27,6 +31,10 @@ _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 """Where the purge log goes, so that thousands of tests do not wait for its fsync."""
 NODE_FEATURES = ("DnsFeature", "RolloutFeature", "TlsFeature", "TrainingFeature")
 """These need a node's whole configuration."""
+
+
+async def _send_no_keys(exchange: ClientExchange) -> None:
+    exchange.send_bytes(200, Headers(), b"", outcome=Outcome.BYPASS)
 
 
 class AssembledEdge(EdgeService):
@@ -44,14 +52,15 @@ class AssembledEdge(EdgeService):
         self.features = Features()
         super().__init__(settings, store, self.features, clock=clock or SystemClock(), **options)
         if peers is not None:
-            self.enable_peer_sharing(peers)
+            self.enable_peer_sharing(peers).handlers[POPULAR_KEYS_PATH] = _send_no_keys
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with (
-            contextlib.asynccontextmanager(super()._lifespan)(),
             contextlib.AsyncExitStack() as requests,
             contextlib.AsyncExitStack() as services,
         ):
+            await anext(edge := super()._lifespan())
+            requests.push_async_callback(lambda: anext(edge, None))
             temporary = requests.enter_context(tempfile.TemporaryDirectory(dir=_IN_MEMORY))
             directory = self.data_dir or Path(temporary)
             parts = SimpleNamespace(

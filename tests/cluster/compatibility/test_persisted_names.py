@@ -65,7 +65,7 @@ CONSTANTS = {
     "telemetry.request_history_store:FILE_NAME": "requests.sqlite",
     "server.auth_token_loader:TOKEN_NAME": "token",
     "cluster.lifecycle.raft_control_plane:DIRECTORY_NAME": "raft",
-    "tls.internal_ca:DIRECTORY_NAME": "https/ca",
+    "config.sections.https:LOCAL_CA_FILE": "https/ca/ca.pem",
     "cluster.system.local_table:DIRECTORY_NAME": "https/secrets",
     "kvstore.log.member_identity_file:NAME": "identity.json",
     "kvstore.log.member_identity_file:COPY_NAME": "identity-copy.json",
@@ -76,7 +76,7 @@ CONSTANTS = {
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
     "sites.site_identity:FILE_NAME": "site-ids.json",
     "purge.log:PURGE_LOG_NAME": "purges",
-    "learning.gpt.model_store:DIRECTORY_NAME": "models",
+    "engine.settings:MODELS_DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",
     "engine.storage.data_format:FORMAT_FILE_NAME": "format",
     # Format names

@@ -19,6 +19,7 @@ from neuro.engine.abi_constants import Control
 from neuro.engine.explain_query import ExplainQuery
 from neuro.engine.http.headers import Headers
 from neuro.images.converter import IMAGE_BYTES_MAX
+from neuro.images.feature import ImageFeature
 from neuro.images.image_queries import RECENT_BYTES_MAX, RECENT_COUNT_MAX, RecentResults
 from tests.engine.images.samples import CACHEABLE, PHOTO, decode
 from tests.support.edge import poll_until
@@ -60,7 +61,9 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
         refresh = edge.service.learning.make_fetcher(()).revalidate(key.encode())
         assert refresh is not None
         await refresh
-        assert edge.service.images.stats()["image_results"]["converted"] == 2
+        assert (
+            edge.service.features[ImageFeature].queries.stats()["image_results"]["converted"] == 2
+        )
         assert (await edge.get(b"/a.jpg?width=100", WEBP)).body == first.body
 
 
@@ -73,8 +76,8 @@ async def test_image_is_converted_only_if_its_digest_matches(
     origin.gives(b"/a.jpg", original, JPEG, CACHEABLE, b"Content-Digest: sha-256=:%b:" % digest)
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
         await edge.request(b"HEAD", b"/a.jpg", WEBP)
-        assert edge.service.images.stats()["image_queue_bytes"] == 0
-        assert edge.service.images.stats()["image_results"][result] == 1
+        assert edge.service.features[ImageFeature].queries.stats()["image_queue_bytes"] == 0
+        assert edge.service.features[ImageFeature].queries.stats()["image_results"][result] == 1
 
 
 @pytest.mark.slow
@@ -96,8 +99,8 @@ async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
         edge.service.engine.control(Control.RELEASE_IMAGE_BYTES, number=-taken % (1 << 64))
         reply = await edge.get(b"/a.jpg", WEBP)
         assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO * 100)
-        assert edge.service.images.stats()["image_queue_bytes"] == taken
-        assert edge.service.images.stats()["image_results"]["busy"] == 1
+        assert edge.service.features[ImageFeature].queries.stats()["image_queue_bytes"] == taken
+        assert edge.service.features[ImageFeature].queries.stats()["image_results"]["busy"] == 1
 
 
 @pytest.mark.slow
@@ -113,7 +116,7 @@ async def test_original_is_complete_if_it_turns_out_too_large(start_edge: Any, o
         reply = await edge.get(b"/a.jpg", WEBP)
         assert (reply.get(b"neurocache-image"), len(reply.body)) == (b"rejected", len(original))
         assert hashlib.sha256(reply.body).digest() == hashlib.sha256(original).digest()
-        assert edge.service.images.stats()["image_queue_bytes"] == 0
+        assert edge.service.features[ImageFeature].queries.stats()["image_queue_bytes"] == 0
 
 
 @pytest.mark.parametrize(

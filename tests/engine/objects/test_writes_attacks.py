@@ -13,6 +13,7 @@ import pytest
 from neuro.objects.object_api import KEY_BYTES_MAX
 from tests.engine.engine_driver import Response
 from tests.support.attack_target import LOCAL, Target, is_hit
+from tests.support.node_process import wait_until
 from tests.support.ports import own_address
 from tests.support.waiting import DEADLINE_S
 
@@ -174,6 +175,7 @@ TRAVERSALS = [
 def test_key_is_only_ever_hashed(start_target: Start, tmp_path: Path) -> None:
     """Attack 34: each spelling is a separate object, and no file is created or read."""
     with start_target("--local-writes") as target:
+        wait_until((tmp_path / "data/https/secrets/tickets").exists, "the ticket key is stored")
         before = sorted(os.walk(tmp_path))
         for number, key in enumerate(TRAVERSALS):
             assert put(target, b"/cache/" + key, b"%d" % number).status == 201, key

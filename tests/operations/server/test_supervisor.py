@@ -154,7 +154,7 @@ def overflow():
     time.sleep(600)
 threading.stack_size(1 << 17)
 """
-    program = install(tmp_path, patch + FAULT.format(step="start", fault="overflow()"))
+    program = install(tmp_path, patch + FAULT.format(step="_lifespan", fault="overflow()"))
     node = ServedNode(tmp_path, "--no-cluster", program=program)
     try:
         assert node.wait() == 128 + signal.SIGSEGV
