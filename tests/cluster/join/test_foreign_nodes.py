@@ -105,6 +105,5 @@ async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path)
             assert await is_admitted_as_peer(cluster, host) == is_accepted
         await wait_for(lambda: "store_removed" in cluster.describe(leaving.node)["reasons"])
         kept, left = (cluster.running[host.node].plane for host in (staying, leaving))
-        assert kept is not None and left is not None
         await wait_for(lambda: kept.system.find(owners.GENERATION.prefix)[1])
         assert not left.system.find(owners.GENERATION.prefix)[1]

@@ -255,7 +255,7 @@ def test_a_restart_that_hangs_after_the_takeover_is_rolled_back(
         install(tmp_path, FAULT.format(step="_make_identity", fault="time.sleep(600)"))
         assert ctl(node, "restart") == 1
         assert "stopped responding" in capsys.readouterr().err
-        assert "in _start_services" in str(node.find("worker crashed"))
+        assert "in _start_monitors" in str(node.find("worker crashed"))
         assert node.get("/cache/none")[0] == 404
 
 
