@@ -48,7 +48,7 @@ class LiveFeed:
 
     def _publish(self) -> None:
         future, self._next = self._next, None
-        if future is not None:
+        if future is not None and self.subscribers:  # Without any, the node may have stopped.
             future.set_result(self._format_event())
 
     def _format_event(self) -> str:

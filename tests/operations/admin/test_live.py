@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from neuro.admin.dashboard_event_stream import LiveFeed
+from neuro.util.service import cancel_tasks
 from tests.support.admin_node import Admin, run_admin
 from tests.support.node_process import DEADLINE_S
 
@@ -64,3 +65,17 @@ async def test_urls_and_file_names_require_authorization(admin: Admin) -> None:
     )
     assert (long.status_code, long.json()["code"]) == (400, "search_invalid")
     assert (await admin.get("/api/v1/history")).json()["columns"]
+
+
+async def test_no_event_is_built_after_the_last_subscriber_has_left() -> None:
+    describe = Mock(return_value={})
+    feed = LiveFeed(describe)
+    events = feed.subscribe()
+    await anext(events)
+    waiting = asyncio.ensure_future(anext(events))
+    await asyncio.sleep(0)
+    await cancel_tasks(waiting)
+    describe.reset_mock()
+    await events.aclose()
+    feed._publish()
+    describe.assert_not_called()
