@@ -22,19 +22,21 @@ from tests.support.repository import ROOT, name_of, sources
 NEURO = ROOT / "neuro"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
+ADMIN_API = {"admin", "api", *(str(file.relative_to(NEURO)) for file in NEURO.glob("*/*routes.py"))}
+
 ALLOWED_IMPORTERS = {
     "neuro._core": {"native.py", "framing.py"},
     "dns": {"cli/local/dns_delegation.py", "tls/dns_challenge_worker.py"},
-    "fastapi": {"admin"},
+    "fastapi": ADMIN_API,
     "lexicon": {"tls/dns_challenge_worker.py"},
     "onnx": {"learning/gpt/pretraining.py"},
     "onnxruntime": set(),
     "prometheus_client": {"telemetry/metrics.py", "telemetry/metrics_docs_generator.py"},
-    "pydantic": {"admin"},
-    "pydantic_core": {"admin"},
+    "pydantic": {*ADMIN_API, "advice/report.py"},
+    "pydantic_core": {"admin", "api"},
     "pyvips": {"images/worker.py"},
     "rich": {"cli"},
-    "starlette": {"admin", "files/responses.py"},
+    "starlette": {"admin", "api", "files/responses.py"},
     "torch": {
         "learning/eviction/training.py",
         "learning/gpt",
@@ -177,3 +179,11 @@ sys.exit(f"loaded: {{heavy}}" if heavy else 0)
         [sys.executable, "-c", code], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stderr
+
+
+def test_features_start_without_loading_their_routes() -> None:
+    code = (
+        "import sys, neuro.admin.server, neuro.server.lifecycle\n"
+        "assert not {'fastapi', 'pydantic'} & set(sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)
