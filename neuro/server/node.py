@@ -209,6 +209,10 @@ class Node(Service):
         self._edge = await enter(
             self._bind_edge(self._settings_builder.make(config, tokens), store)
         )
+        if self._edge.settings.is_tls_enabled:
+            # HTTP/3 clients then wait for the start, as TCP clients do, instead of being refused.
+            with contextlib.suppress(OSError):  # The certificate store reports this, and retries.
+                self._edge.engine.open_http3()
         self._access_log = await enter(
             AccessLogController(self._edge, config.log, is_required=self._cause != Cause.RECOVERY)
         )

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import shutil
+import socket
 import subprocess
 import sys
 from dataclasses import replace
@@ -135,6 +136,18 @@ async def test_service_stops_completely_if_its_owner_fails() -> None:
         async with Worker():
             await fail()
     assert events == ["stopped"]
+
+
+async def test_http3_port_is_open_while_the_node_joins_its_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def join(node: Node) -> None:
+        with socket.socket(type=socket.SOCK_DGRAM) as other, pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", node._edge.port))
+
+    monkeypatch.setattr(Node, "_join_cluster", join)
+    async with make_node(tmp_path):
+        pass
 
 
 async def test_saved_counts_are_restored_only_once_their_sites_are_known(
