@@ -65,7 +65,8 @@ class PurgeFeature(Feature):
             self._log,
             self.history,
             edge.clock,
-            lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108 (it changes)
+            # A bound method would keep the site table that a reload replaces.
+            lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
         )
         self._method = PurgeMethod(self.purger, edge.settings.purge_tokens, edge.clock)
         edge.router.register("purge", self._method.handle)

@@ -247,7 +247,7 @@ class Node(Service):
         """Start the control plane and enable cache sharing, if the node has a cluster."""
         if not self._config.cluster.enabled or self._directory.is_read_only:
             return None
-        from neuro.peers.listener import PeerListener  # noqa: PLC0415  (as the control plane)
+        from neuro.peers.listener import PeerListener  # noqa: PLC0415  (cluster only)
 
         listener = PeerListener(self._config)
         self._service_stack.callback(listener.close)
@@ -296,7 +296,7 @@ class Node(Service):
         members.offer(REQUEST_HISTORY_PATH, history.query)
         shared = None
         if control is not None:
-            from neuro.server.cache_sharing_service import SharedCache  # noqa: PLC0415  (as the control plane)
+            from neuro.server.cache_sharing_service import SharedCache  # noqa: PLC0415  (cluster only)
 
             shared = SharedCache(lambda: self._config, edge, control, features)
         cluster = ClusterServices(MembershipAdmin(control), control, shared)
