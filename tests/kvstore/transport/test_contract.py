@@ -252,10 +252,10 @@ async def test_a_later_incarnation_replaces_the_earlier_one(net: Net) -> None:
     old, driver_old = await net.member(1, incarnation=3)
     new, _ = await net.member(1, incarnation=4)
     two, driver_two = await net.member(2)
-    for sender in (old, new):
-        sender.set_peers({2: str(two.address)})
+    old.set_peers({2: str(two.address)})
     old.send([heartbeat(1, 2, 1)])
     await wait_for(lambda: driver_two.messages)
+    new.set_peers({2: str(two.address)})  # This connects at once, and replaces the earlier one.
     new.send([heartbeat(1, 2, 2)])
     await wait_for(lambda: len(driver_two.messages) == 2)
     await wait_for(lambda: driver_old.unreachable)
