@@ -117,7 +117,12 @@ class PredictionFeature(Feature):
             settings.outdated_one_in,
             should_project=is_predicting,
         )
-        return replace(site, policy=policy, has_staleness_budget=staleness.is_active)
+        return replace(
+            site,
+            policy=policy,
+            has_staleness_budget=staleness.is_active,
+            has_checks=is_predicting and site.rules.config.has_checks,
+        )
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         self.stale_budget.retain({site.rules.title for site in sites})

@@ -30,6 +30,7 @@ from neuro.config.sites.access import (
     RequestBufferingRule,
     SignedConfig,
 )
+from neuro.config.sites.checks import ChecksConfig
 from neuro.config.sites.conditions import GEO_SETTINGS, PATHS, Conditions, KeyProblem
 from neuro.config.sites.forward_auth import ForwardAuthRule
 from neuro.config.sites.images import ImagesConfig
@@ -422,6 +423,7 @@ class SiteConfig(OriginsConfig):
     key: KeyConfig = table(KeyConfig, CacheEffect.STORED_RESPONSE)
     cache: SiteCacheConfig = table(SiteCacheConfig, CacheEffect.STORED_RESPONSE)
     purge: PurgeConfig = table(PurgeConfig, CacheEffect.STORED_RESPONSE)
+    checks: ChecksConfig = table(ChecksConfig, CacheEffect.NONE)
     ttl: tuple[TtlRule, ...] = tables(TtlRule, CacheEffect.STORED_RESPONSE)
     stale: tuple[StaleRule, ...] = tables(StaleRule, CacheEffect.NONE)
     bypass: tuple[BypassRule, ...] = tables(BypassRule, CacheEffect.CACHEABILITY)
@@ -461,6 +463,11 @@ class SiteConfig(OriginsConfig):
     def is_default(self) -> bool:
         """Whether the site serves every host that no other site matches."""
         return DEFAULT_HOST in self.hosts
+
+    @property
+    def has_checks(self) -> bool:
+        """Whether background checks keep the site's pages cached and current."""
+        return self.prediction and self.checks.origin_percent > 0
 
     @property
     def sends_early_hints(self) -> bool:

@@ -1,0 +1,1 @@
+"""Background checks: the requests that keep cached objects usable and current."""
