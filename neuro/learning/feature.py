@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.learning.status.checks import SiteChecks
     from neuro.learning.status.prediction import Outcomes, Prediction
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
@@ -126,6 +127,10 @@ class PredictionFeature(Feature):
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         self.stale_budget.retain({site.rules.title for site in sites})
+
+    def describe_checks(self) -> list[SiteChecks]:
+        """Return the state of each site that has background checks."""
+        return []
 
     def describe_status(self) -> StatusFields:
         return {"parser_error": self.pipeline.parser.error if self.pipeline else None}
