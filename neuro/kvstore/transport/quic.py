@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import socket
 import ssl
@@ -59,6 +60,22 @@ STREAM_ERROR_ABORTED: Final = 1
 _log = logging.getLogger("neuro.kvstore.transport")
 
 
+def _measure_cpu_s(function: Callable[..., None], *arguments: Any) -> float:
+    """Call a function and return its CPU time, without that of garbage collection.
+
+    In a large process, one full collection takes longer than `HANDSHAKE_CPU_S_MAX`.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        started_s = thread_time()
+        function(*arguments)
+        return thread_time() - started_s
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 class _Server(QuicServer):
     """Drops the datagrams of unauthenticated senders beyond their share of the event loop.
 
@@ -82,9 +99,8 @@ class _Server(QuicServer):
         is_known = addr[0] in self._member_hosts.values()
         begun_s = max(self._repaid_s[is_known], now_s := monotonic())
         if begun_s < now_s + HANDSHAKE_BURST_S / HANDSHAKE_SHARE:
-            started_s = thread_time()
-            super().datagram_received(data, addr)
-            self._repaid_s[is_known] = begun_s + (thread_time() - started_s) / HANDSHAKE_SHARE
+            cpu_s = _measure_cpu_s(super().datagram_received, data, addr)
+            self._repaid_s[is_known] = begun_s + cpu_s / HANDSHAKE_SHARE
 
 
 class QuicChannelFactory:
@@ -424,9 +440,7 @@ class MemberConnection(QuicConnectionProtocol):
     def _receive_unauthenticated(self, data: bytes | str, addr: Any) -> None:
         if len(data) > RECEIVED_BYTES_MAX or self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX:
             return
-        started_s = thread_time()
-        super().datagram_received(data, addr)
-        self._handshake_cpu_s += thread_time() - started_s
+        self._handshake_cpu_s += _measure_cpu_s(super().datagram_received, data, addr)
         if self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX and not self.peer:
             self.close(QuicErrorCode.CONNECTION_REFUSED, "the handshake took too much CPU time")
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import gc
 import socket
 
 import pytest
 import uvloop
 
 from neuro.kvstore.replica.interfaces import format_member_address
-from neuro.kvstore.transport import DialState
+from neuro.kvstore.transport import DialState, quic
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
 from tests.kvstore.transport.transport_contract import MemorySource, keep_sending
@@ -252,10 +253,10 @@ async def test_a_later_incarnation_replaces_the_earlier_one(net: Net) -> None:
     old, driver_old = await net.member(1, incarnation=3)
     new, _ = await net.member(1, incarnation=4)
     two, driver_two = await net.member(2)
-    old.set_peers({2: str(two.address)})
+    for sender in (old, new):
+        sender.set_peers({2: str(two.address)})
     old.send([heartbeat(1, 2, 1)])
     await wait_for(lambda: driver_two.messages)
-    new.set_peers({2: str(two.address)})  # This connects at once, and replaces the earlier one.
     new.send([heartbeat(1, 2, 2)])
     await wait_for(lambda: len(driver_two.messages) == 2)
     await wait_for(lambda: driver_old.unreachable)
@@ -472,3 +473,20 @@ async def test_a_newer_snapshot_takes_the_place_of_an_older(net: Net) -> None:
     assert driver_one.reports == [(2, True)]
     assert driver_two.finished == [b"newer"]
     assert first.is_closed
+
+
+@pytest.mark.parametrize("net", ["quic"], indirect=True)
+async def test_garbage_collection_is_not_charged_to_a_handshake(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, driver_one, _, driver_two = await net.pair()
+    # Only collections take time, and they are frequent.
+    monkeypatch.setattr(quic, "thread_time", lambda: gc.get_stats()[0]["collections"])
+    thresholds = gc.get_threshold()
+    gc.set_threshold(10, 1 << 30)
+    try:
+        one.send([heartbeat(1, 2, 1)])
+        await wait_for(lambda: driver_two.messages or driver_one.unreachable)
+    finally:
+        gc.set_threshold(*thresholds)
+    assert driver_two.messages
