@@ -36,8 +36,8 @@ TTLS_S: Final = {"short": (300, 300), "long": (600, 86_400)}
 """The TTLs of pages and of other objects."""
 COUNTS: Final = {"cran": 60_000, "worldcup98": 60_000, "youtube": 60_000}
 """Requests used from the start of the logs that are not in `traces.SITES`."""
-_REFRESH, _PREFETCH = "refresh_threshold", "prefetch_threshold"
-KNOBS_OFF: Final = {
+_REFRESH, _PREFETCH = "refresh", "prefetch"
+DISABLED: Final = {
     "Neither": (_REFRESH, _PREFETCH),
     "Refresh-ahead": (_PREFETCH,),
     "Prefetch": (_REFRESH,),
@@ -59,12 +59,12 @@ class Result(NamedTuple):
         return f"{self.hits:.1f} ({self.fetches:.0f})"
 
 
-def simulate(traffic: Traffic, ttls: str, knobs_off: tuple[str, ...]) -> Result:
+def simulate(traffic: Traffic, ttls: str, disabled: tuple[str, ...]) -> Result:
     """Replay a whole trace, starting with an empty cache."""
     page_ttl_s, other_ttl_s = TTLS_S[ttls]
     ttls_s = [page_ttl_s if each.kind == PAGE else other_ttl_s for each in traffic.objects]
     scenario = Scenario("", traffic, ttls_s, [()] * len(ttls_s), {0: Conditions()})
-    simulation = Simulation(scenario, knobs_off=knobs_off)
+    simulation = Simulation(scenario, disabled=disabled)
     for _ in range(scenario.window_count):
         simulation.step()
     counters = simulation.cache.counters
@@ -88,7 +88,7 @@ def measure(name: str, accesses: list[Access]) -> Iterator[tuple[str, float]]:
         annotate_with(model, accesses, HORIZON_S) for model in (OnnxModel(read_pretrained()), None)
     )
     for ttls in TTLS_S if any(each.is_page for each in accesses) else ["short"]:
-        results = [simulate(by_model, ttls, knobs_off) for knobs_off in KNOBS_OFF.values()]
+        results = [simulate(by_model, ttls, disabled) for disabled in DISABLED.values()]
         _, *alone, both = results
         lead = both.hits - max(each.hits for each in alone)
         page_lead = both.page_hits - max(each.page_hits for each in alone)
@@ -126,7 +126,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if not options.traces and not options.log:
         parser.error("expected `--traces` or `--log`")
-    headings = [*KNOBS_OFF, "Both, hand rule", "Lead", "Lead for pages"]
+    headings = [*DISABLED, "Both, hand rule", "Lead", "Lead for pages"]
     lines = [f"| Log | TTLs | {' | '.join(headings)} |", "|---|---|" + "---:|" * len(headings)]
     print(*lines, sep="\n")
     worst = 0.0

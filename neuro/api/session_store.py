@@ -31,7 +31,7 @@ class Session:
     """The permissions of a dashboard login session, and its expiry time on the monotonic clock.
 
     `may_purge` allows purges. `may_operate` allows what otherwise needs the admin token: changes to
-    tuning parameters, prediction models and the cluster.
+    prediction models and the cluster.
     """
 
     expires_s: float

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from neuro.advice.status import AdviceList
     from neuro.cli.node_status import Status
     from neuro.explain.status import ExplainResponse
+    from neuro.learning.status.policy import Policy
     from neuro.learning.status.prediction import (
         ActiveModel,
         Forgotten,
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
         Successors,
         WarmResult,
     )
-    from neuro.learning.status.tuning import Policy
     from neuro.overload.status import Overload
     from neuro.purge.status import PurgeReport
     from neuro.rollout.status import Difference, Pushed, Revisions, RevisionText

@@ -22,8 +22,8 @@ from neuro.config.sections.dns import DnsConfig, ZoneConfig
 from neuro.config.sections.https import EXACT_HOST_NAMES, HttpsConfig
 from neuro.config.sections.log import LogConfig, TracesConfig
 from neuro.config.sections.node import NodeConfig
+from neuro.config.sections.policy import PolicyConfig
 from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
-from neuro.config.sections.tuning_policy import PolicyConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import HOST_PATTERNS, NETWORKS, Network
 from neuro.config.value_types import (

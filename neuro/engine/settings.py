@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import urlsplit
 
 from neuro.config.schema import EdgeConfig, ObjectsConfig, OriginConfig
+from neuro.config.sections.policy import ORIGIN_COST_PRESETS, PolicyConfig
 from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
 from neuro.config.sites.bucket import NO_BUCKET, BucketConfig
 from neuro.config.sites.origins import (
@@ -44,6 +45,7 @@ BETWEEN_BYTES_MS = 30_000
 _ORIGIN_DEFAULTS = OriginConfig()
 
 
+_BUDGET_PERCENT_MAX: Final = 50
 MODELS_DIRECTORY_NAME: Final = "models"
 """The directory of `PredictionSettings.models` within the data directory."""
 
@@ -300,15 +302,29 @@ class EdgeLimits:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchParameters:
-    """Thresholds and budgets for prefetch and refresh-ahead, which tuning adjusts at run time."""
+    """Limits on prefetch and refresh-ahead. A reload can change them."""
 
     origin_cost: float = 0.25  # Cost of one origin request, relative to one client wait.
-    refresh_threshold: float = 1.0  # Required benefit as a multiple of the cost; inf disables it.
-    prefetch_threshold: float = 1.0  # Required benefit of a prefetch, as a multiple of the cost.
     extra_requests: float = 0.10  # This and `wasted_bytes` are fractions of client traffic.
     wasted_bytes: float = 0.15
-    requests_per_s_max: float = 100.0
+    requests_per_s_max: float | None = None  # With None, the limit follows the client requests.
     bytes_per_min_max: float = 1 << 30
+    disabled: tuple[str, ...] = ()  # `refresh` or `prefetch`, to measure the other one alone.
+
+    @classmethod
+    def from_policy(cls, policy: PolicyConfig) -> PrefetchParameters:
+        """Derive the limits from `[policy]`. The budgets are inversely proportional to the cost."""
+        cost, normal = (
+            ORIGIN_COST_PRESETS.get(policy.origin_cost) or float(policy.origin_cost),
+            cls(),
+        )
+        extra, wasted = (
+            min(_BUDGET_PERCENT_MAX, int(100 * share * normal.origin_cost / cost + 0.5)) / 100
+            for share in (normal.extra_requests, normal.wasted_bytes)
+        )
+        if (bytes_max := policy.prefetch_bytes_max) is None:
+            bytes_max = int(normal.bytes_per_min_max)
+        return cls(cost, extra, wasted, policy.prefetch_requests_max, bytes_max)
 
 
 @dataclass(frozen=True, slots=True)

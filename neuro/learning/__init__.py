@@ -20,8 +20,7 @@ Pages are parsed in a separate process (`neuro.parsing`). All learning shares on
 (`neuro.engine.cpu_budget`). Beyond it, the hand rule replaces GPT-2.
 
 `ppo` has the reinforcement learning of per-object decisions. `eviction` trains the actor that
-decides admission and eviction in the engine. `stale` enforces the staleness budget, and `tuning`
-adjusts the budgets at run time.
+decides admission and eviction in the engine. `stale` enforces the staleness budget.
 
 `train` runs the jobs that adapt the shipped models to a site, and simulates a cache for `estimate`
 and the benchmarks. Jobs are separate processes, so a node never imports torch.

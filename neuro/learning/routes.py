@@ -1,4 +1,4 @@
-"""Admin endpoints for predictions, access patterns, tuning, warming and deleting learned data."""
+"""Admin endpoints for predictions, access patterns, policies, warming and deleting learned data."""
 
 import asyncio
 import string
@@ -19,6 +19,7 @@ from neuro.engine.explain_query import ExplainInvalid, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.learning.actions.warming import Explainer, warm_url
 from neuro.learning.feature import PredictionFeature
+from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import (
     Forgotten,
     Pattern,
@@ -28,7 +29,6 @@ from neuro.learning.status.prediction import (
     WarmResult,
 )
 from neuro.learning.status.report import LearningReport, NodeLearning
-from neuro.learning.status.tuning import Policy
 from neuro.learning.training_feature import LEARNING_PATH, TrainingFeature
 
 PATTERNS_DEFAULT: Final = 20
@@ -139,8 +139,8 @@ async def forget(body: Forget, services: Services) -> Json[Forgotten]:
 
 @router.route("GET", "/api/v1/policy", Access.PUBLIC, code="invalid")
 async def get_policy(services: Services) -> Json[Policy]:
-    """Get the tuning goal, the rewards and the value of each knob."""
-    return Json(services.features[TrainingFeature].tuning.describe())
+    """Get the goal, the staleness budgets and the learned policies."""
+    return Json(services.features[TrainingFeature].describe_policy())
 
 
 class WarmRequest(RequestModel):

@@ -1,4 +1,4 @@
-"""Runs what improves a node's predictions: access patterns, training, models and tuning."""
+"""Runs what improves a node's predictions: access patterns, training, models and eviction."""
 
 from __future__ import annotations
 
@@ -8,21 +8,23 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.system.local_table import LocalTable
 from neuro.edge.feature import Feature
-from neuro.engine.settings import MODELS_DIRECTORY_NAME
+from neuro.engine.settings import MODELS_DIRECTORY_NAME, PrefetchParameters
 from neuro.learning.counts.erasure import ErasureSync
 from neuro.learning.counts.table_file import FILE_NAME as TABLE_FILE_NAME
+from neuro.learning.eviction.service import EvictionService
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.navigation_report import list_links, list_predictions, list_starts
 from neuro.learning.sessions.access_patterns import PatternPublisher
 from neuro.learning.status.node_fields import LiveFields, SharedFields, SlabFields
+from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import PatternStats, Prediction
-from neuro.learning.status.tuning import Policy
 from neuro.learning.train.eviction_task import EvictionTask
 from neuro.learning.train.gpt_task import GptTask
 from neuro.learning.train.model_sync import ModelSync
 from neuro.learning.train.service import TrainingService
-from neuro.learning.tuning.service import TuningService
 from neuro.util.ml_runtime_loader import explain_missing
+from neuro.util.service import run_tasks
+from neuro.util.tasks import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import (
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
 
 LEARNING_PATH: Final = b"/learning"
 """Where a member offers its part of the Learning page to the others."""
+_COMPARE_INTERVAL_S: Final = 1.0
 _LOCAL_TABLE: Final = "record"
 """File in which a standalone node keeps the model registry."""
 
@@ -67,8 +70,10 @@ class TrainingFeature(Feature):
         self._directory = config.node.data_dir / MODELS_DIRECTORY_NAME
         self.plane = None if control is None else control.plane
         self.pipeline = prediction.pipeline
-        self.tuning = TuningService(config, edge, prediction)
-        self._services: list[Service] = [self.tuning]
+        self._prediction = prediction
+        self._eviction = EvictionService(config, edge.store.slab)
+        self._apply_policy(config)
+        self._services: list[Service] = []
         # These three are None if their part of prediction is disabled.
         self.models: ModelSync | None = None
         self.erasure: ErasureSync | None = None
@@ -101,7 +106,7 @@ class TrainingFeature(Feature):
                     navigation, plane.patterns, cpu, clock, settings.time_scale
                 )
                 self._services.append(self._publisher)
-        self._training.register(EvictionTask(self.tuning.eviction))
+        self._training.register(EvictionTask(self._eviction))
         self._services.append(self._training)
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -111,10 +116,37 @@ class TrainingFeature(Feature):
         async with contextlib.AsyncExitStack() as stack:
             for service in self._services:
                 await stack.enter_async_context(service)
-            yield
+            async with run_tasks(self._compare_eviction):
+                yield
+
+    async def _compare_eviction(self) -> None:
+        watcher = Watcher(self._edge.access.activity, _COMPARE_INTERVAL_S)
+        while True:
+            await watcher.wait()
+            await self._eviction.compare()
 
     async def prepare(self, config: Config) -> Commit:
-        return lambda: self.tuning.configure(config)
+        return lambda: self._apply_policy(config)
+
+    def _apply_policy(self, config: Config) -> None:
+        """Apply `[policy]`, keeping all learned state."""
+        policy = self._policy = config.policy
+        self._eviction.configure(config)
+        self._prediction.agent.set_learning(is_on=policy.online_learning)
+        if self.pipeline is not None:
+            self.pipeline.scheduler.apply_settings(PrefetchParameters.from_policy(policy))
+
+    def describe_policy(self) -> Policy:
+        """Return the goal, the staleness budgets and the learned policies."""
+        learning = self._prediction.agent.describe()
+        learning["savings"].append(self._eviction.describe_savings())
+        return {
+            "schema_version": 5,
+            "goal": self._policy.goal,
+            "origin_cost": self._policy.origin_cost,
+            "stale": self._prediction.stale_budget.describe(),
+            "learning": learning,
+        }
 
     def describe_prediction(self) -> Prediction:
         """Return the state of prediction, prefetching and training."""
@@ -123,18 +155,18 @@ class TrainingFeature(Feature):
         return self.pipeline.describe() | {"training": self._training.describe()}
 
     def describe_status(self) -> dict[str, object]:
-        fields: dict[str, object] = {"slab": SlabFields(eviction=self.tuning.eviction.describe())}
+        fields: dict[str, object] = {"slab": SlabFields(eviction=self._eviction.describe())}
         if (patterns := self._describe_patterns()) is not None:
             fields["shared"] = SharedFields(patterns=patterns)
         return fields
 
     def describe_live(self) -> LiveFields:
-        return {"prediction": self.describe_prediction(), "policy": self.tuning.describe()}
+        return {"prediction": self.describe_prediction(), "policy": self.describe_policy()}
 
     def read_metrics(self) -> Iterator[Stats]:
         yield PatternStats, self._describe_patterns()
         yield Prediction, self.describe_prediction() if self.pipeline else None
-        yield Policy, self.tuning.describe()
+        yield Policy, self.describe_policy()
 
     def _describe_patterns(self) -> PatternStats | None:
         if self.plane is None:
@@ -160,7 +192,7 @@ class TrainingFeature(Feature):
             "starts": [],
             "links": [],
             "predictions": [],
-            "decisions": self.tuning.describe()["learning"]["savings"],
+            "decisions": self.describe_policy()["learning"]["savings"],
         }
         if self.pipeline is not None and (predictor := self.pipeline.predictor).is_enabled:
             urls, key = predictor.navigation.urls, parameters.get("start", "")

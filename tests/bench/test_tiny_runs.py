@@ -17,7 +17,7 @@ def test_prediction_pays_within_its_budget() -> None:
     accesses = [Access(*each) for each in log_formats.generated().requests]
     traffic = annotate(accesses, [run.HORIZON_S])[run.HORIZON_S]
     off, refresh, _, default = (
-        run.simulate(traffic, "short", each) for each in run.KNOBS_OFF.values()
+        run.simulate(traffic, "short", each) for each in run.DISABLED.values()
     )
     assert default.hits > refresh.hits > off.hits
     assert default.fetches <= off.fetches + 12

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from neuro.cli import admin_endpoints
-from neuro.cli.ctl import tuning_report
+from neuro.cli.ctl import policy_report
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
@@ -47,7 +47,7 @@ app = App()
 
 @app.command("status", examples=["ctl predict status", "ctl predict status -o json"])
 def show_status(*, node: Node, output: Output) -> None:
-    """Show prefetch statistics, the learned policies, the staleness budget and the knobs.
+    """Show prefetch statistics, the learned policies and the staleness budget.
 
     Counts are since the node started. See docs/guides/prefetch/prediction.md and
     docs/guides/prefetch/tuning.md for how to read the output.
@@ -56,8 +56,8 @@ def show_status(*, node: Node, output: Output) -> None:
     if output in ("json", "jsonl"):
         print_json(output, {"prediction": prediction, "policy": policy})
         return
-    tuning = tuning_report.describe(policy, has_cluster_config=uses_cluster_config(node))
-    print(*describe(prediction), "", *tuning, sep="\n")
+    policies = policy_report.describe(policy, has_cluster_config=uses_cluster_config(node))
+    print(*describe(prediction), "", *policies, sep="\n")
 
 
 @app.command("next", examples=["ctl predict next http://example.org/"])

@@ -18,11 +18,14 @@ have been prefetched anyway.
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from math import exp, log
-from typing import Final, Literal, Protocol, get_args
+from math import exp, inf, log
+from typing import TYPE_CHECKING, Final, Literal, get_args
 
 from neuro.learning.status.prediction import Outcomes as OutcomesDocument
 from neuro.telemetry.stat_declarations import copy_stats
+
+if TYPE_CHECKING:
+    from neuro.engine.settings import PrefetchParameters
 
 Reason = Literal["refresh", "prefetch"]
 """Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
@@ -33,8 +36,6 @@ THRESHOLD_EMPTY: Final = 40.0
 tokens would go to the first ones instead of the best.
 """
 _THRESHOLD_RANGE: Final = log(THRESHOLD_EMPTY / THRESHOLD_MIN)
-MULTIPLIER_MIN: Final = 0.5
-"""Lowest value of the threshold knobs."""
 HORIZON: Final = 2_048
 HORIZON_S: Final = 300.0
 """A bucket holds the income from `HORIZON` client requests or from this time, whichever is more.
@@ -83,8 +84,6 @@ class PrefetchRecord:
     """Misses that this prefetch avoided."""
     reason: Reason = "refresh"
     is_page: bool = False
-    origin_cost: float = 0.0
-    """Cost of the origin request in client waits, which the ledger sets at admission."""
 
     def record_hit(self, now_s: float, lifetime_s: float) -> None:
         """Record a hit on the prefetched object, whose TTL is `lifetime_s`.
@@ -95,28 +94,6 @@ class PrefetchRecord:
         if now_s >= self.would_expire_s:
             self.saved += 1
             self.would_expire_s = now_s + lifetime_s
-
-
-class Ledger(Protocol):
-    """Observer that accounts for prefetches and can veto them; see
-    `neuro.learning.tuning.core.prefetch_reward`.
-    """
-
-    def may_admit(self) -> bool:
-        """Whether one more prefetch is allowed, given the losses that pending ones may cause."""
-        ...
-
-    def record_admitted(self, record: PrefetchRecord) -> None:
-        """Record that a prefetch was admitted."""
-        ...
-
-    def record_ended(self, record: PrefetchRecord, *, was_fetched: bool) -> None:
-        """Record the final result of a prefetch. `was_fetched` is False if it was never sent."""
-        ...
-
-    def record_lost_hits(self, count: int) -> None:
-        """Record `count` misses that would have been hits without prefetching."""
-        ...
 
 
 @dataclass(slots=True)
@@ -183,9 +160,8 @@ class PrefetchBudget:
 
     def __init__(self, budgets: Budgets | None = None) -> None:
         budgets = budgets or Budgets()
-        self.ledger: Ledger | None = None
-        self.multipliers: dict[Reason, float] = {"refresh": 1.0, "prefetch": 1.0}
-        """Threshold multiplier for each reason. Infinity disables that kind of fetch."""
+        self.disabled: tuple[str, ...] = ()
+        """The reasons for which nothing is admitted."""
         self.floor = THRESHOLD_MIN
         """Minimum threshold, which represents the configured cost of an origin request."""
         self._requests = _TokenBucket(budgets.extra_requests)
@@ -246,17 +222,22 @@ class PrefetchBudget:
 
     def compute_probability_min(self, *, is_for_peers: bool) -> float:
         """Return the probability that the smallest prefetch needs, here or at any peer."""
-        odds = MULTIPLIER_MIN * self.floor
+        odds = self.floor
         if not is_for_peers:
             odds = min(self.compute_price(0, "prefetch", is_page=each) for each in (False, True))
         return 1 - 1 / (1 + odds)
 
     def meets_lowest_threshold(self, p: float, size_bytes: int) -> bool:
-        """Whether a node with full budgets and the lowest multiplier would admit a prefetch."""
-        return _to_odds(p) >= MULTIPLIER_MIN * self.floor * (1 + self._to_relative(size_bytes))
+        """Whether a node with full budgets would admit a prefetch."""
+        return _to_odds(p) >= self.floor * (1 + self._to_relative(size_bytes))
 
     def _to_relative(self, size_bytes: int) -> float:
         return size_bytes / self._mean_bytes if self._mean_bytes else 1.0
+
+    def configure(self, limits: PrefetchParameters) -> None:
+        """Apply the configured cost of an origin request, and the budgets that follow from it."""
+        self.floor, self.disabled = limits.origin_cost, limits.disabled
+        self.set_budgets(Budgets(limits.extra_requests, wasted_bytes=limits.wasted_bytes))
 
     def set_budgets(self, budgets: Budgets) -> None:
         """Change the budget sizes. This adds no tokens."""
@@ -274,19 +255,19 @@ class PrefetchBudget:
         Args:
             p: Probability, 0 to 1, that a client requests the object while it is fresh.
             size_bytes: Expected transfer size.
-            reason: Whether this is a refresh or a predicted request; each scales the threshold.
+            reason: Whether this is a refresh or a predicted request.
             is_page: Whether the URL looks like a page, whose benefit is measured separately.
         """
         return _to_odds(p) >= self.compute_price(size_bytes, reason, is_page=is_page)
 
     def compute_price(self, size_bytes: int, reason: Reason, *, is_page: bool = False) -> float:
         """Return the odds of use from which a prefetch of this size meets the threshold."""
+        if reason in self.disabled:
+            return inf
         fills = self.fills
         factor = exp(self._mean_log_factor - self._benefits[reason, is_page].log_factor)
         threshold = max(self.floor, factor * self._compute_threshold(min(fills)))
-        return self.multipliers[reason] * (
-            threshold + self._to_relative(size_bytes) * self._compute_threshold(fills[2])
-        )
+        return threshold + self._to_relative(size_bytes) * self._compute_threshold(fills[2])
 
     def record_expiry(self, *, is_page: bool, was_prefetched: bool) -> None:
         """Record whether a prefetch or a miss replaced a tracked object that was not refreshed."""
@@ -331,8 +312,6 @@ class PrefetchBudget:
         This is `try_admit` without the threshold.
         """
         size = self._to_relative(size_bytes)
-        if self.ledger is not None and not self.ledger.may_admit():
-            return None
         if not (
             self._requests.may_pay(1) and self._growth.may_pay(1) and self._bytes.may_pay(size)
         ):
@@ -340,10 +319,7 @@ class PrefetchBudget:
         self._requests.pay(1)
         self._growth.pay(1)
         self._bytes.pay(size)
-        record = PrefetchRecord(p, size, size_bytes, would_expire_s, reason=reason, is_page=is_page)
-        if self.ledger is not None:
-            self.ledger.record_admitted(record)
-        return record
+        return PrefetchRecord(p, size, size_bytes, would_expire_s, reason=reason, is_page=is_page)
 
     def record_lost_hits(self, count: int = 1) -> None:
         """Charge the prefetch budgets for `count` misses that would have been hits without
@@ -354,16 +330,12 @@ class PrefetchBudget:
         self.hits_lost += count
         self._requests.level -= count
         self._growth.level -= count * (1 + self._growth.share)  # These misses are no income.
-        if self.ledger is not None:
-            self.ledger.record_lost_hits(count)
 
     def cancel(self, record: PrefetchRecord) -> None:
         """Refund an admitted prefetch that was never sent."""
         self._requests.settle(1, 0)
         self._growth.settle(1, 0)
         self._bytes.settle(record.size, 0)
-        if self.ledger is not None:
-            self.ledger.record_ended(record, was_fetched=False)
 
     def settle(self, record: PrefetchRecord) -> None:
         """Refund what a prefetch was charged at admission, less its actual cost.
@@ -380,8 +352,6 @@ class PrefetchBudget:
         # The response may have been much larger than the estimate, which leaves a debt.
         size = record.size_bytes / self._mean_bytes if self._mean_bytes else record.size
         self._bytes.settle(record.size, 0 if record.was_used else size)
-        if self.ledger is not None:
-            self.ledger.record_ended(record, was_fetched=True)
 
 
 def _to_odds(p: float) -> float:

@@ -49,6 +49,11 @@ PAUSE_S_MAX: Final = 3_600.0
 CLIENT_FETCHES_MAX: Final = 20
 """Prefetches that one client can trigger per `CLIENT_WINDOW_S`: enough for a normal session."""
 CLIENT_WINDOW_S: Final = 60.0
+RATE_MIN: Final = 100
+RATE_MAX: Final = 6_400
+RATE_SHARE: Final = 0.25
+"""The default limit on background requests per second is this share of the client requests."""
+RATE_WINDOW_S: Final = 5.0
 _CLIENTS_MAX: Final = 8_192
 _BUSY: Final = frozenset((429, 503))
 
@@ -104,6 +109,8 @@ class PrefetchQueue:
         self._requests = _TokenBucket()
         self._bytes = _TokenBucket()
         self._refilled_s = 0.0
+        self._is_rate_fixed = True
+        self._client_requests, self._counted_since_s = 0, 0.0
         self.held = 0
         """Requests that the hard limits held back at the last poll."""
         self._waiting: dict[bytes, PrefetchRequest] = {}
@@ -127,10 +134,22 @@ class PrefetchQueue:
         state = self._origin_state(origin)
         return bool(self._waiting) and 2 * state.running <= state.window
 
-    def set_limits(self, requests_per_s: float, bytes_per_min: float) -> None:
-        """Set the hard rate limits for background requests."""
-        self._requests.change(requests_per_s, requests_per_s)
+    def set_limits(self, requests_per_s: float | None, bytes_per_min: float) -> None:
+        """Set the hard rate limits for background requests. None follows the client requests."""
+        self._is_rate_fixed = requests_per_s is not None
+        rate = RATE_MIN if requests_per_s is None else requests_per_s
+        self._requests.change(rate, rate)
         self._bytes.change(bytes_per_min / 60, bytes_per_min)
+
+    def record_client_requests(self, count: int, now_s: float) -> None:
+        """Count client requests, whose rate determines the default limit."""
+        self._client_requests += count
+        if (passed_s := abs(now_s - self._counted_since_s)) < RATE_WINDOW_S:
+            return
+        if not self._is_rate_fixed:
+            rate = min(RATE_MAX, max(RATE_MIN, RATE_SHARE * self._client_requests / passed_s))
+            self._requests.change(rate, rate)
+        self._client_requests, self._counted_since_s = 0, now_s
 
     def offer(self, request: PrefetchRequest, now_s: float) -> PrefetchRequest | None:
         """Enqueue a background request, and return the one dropped as a result, if any.

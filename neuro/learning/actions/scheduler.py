@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro import native
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.learning.actions.owner_relay import Offer, OwnerRelay
-from neuro.learning.actions.prefetch_budget import Budgets, Outcomes, PrefetchBudget
+from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
 from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.learning.actions.refresh_ahead import RefreshAhead
 from neuro.learning.actions.refresh_candidates import RefreshCandidates
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.engine.storage import ObjectStore
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.actions.owner_relay import RemoteRequest
-    from neuro.learning.actions.prefetch_budget import Ledger, PrefetchRecord
+    from neuro.learning.actions.prefetch_budget import PrefetchRecord
     from neuro.learning.actions.refresh_ahead import DueRefresh
     from neuro.learning.ppo.learner import Learner
     from neuro.learning.status.prediction import Prediction
@@ -121,16 +121,9 @@ class PrefetchScheduler(Service):
         self.apply_settings(settings.parameters)
 
     def apply_settings(self, limits: PrefetchParameters) -> None:
-        """Apply new prefetch thresholds, budgets and rate limits from the tuning policy."""
-        self._budget.floor = limits.origin_cost
-        self._budget.set_budgets(Budgets(limits.extra_requests, wasted_bytes=limits.wasted_bytes))
-        self._budget.multipliers["refresh"] = limits.refresh_threshold
-        self._budget.multipliers["prefetch"] = limits.prefetch_threshold
+        """Apply new prefetch budgets and rate limits."""
+        self._budget.configure(limits)
         self._queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
-
-    def set_ledger(self, ledger: Ledger) -> None:
-        """Set the ledger that is notified of each admitted prefetch and its result."""
-        self._budget.ledger = ledger
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self.relay:
@@ -143,6 +136,7 @@ class PrefetchScheduler(Service):
         return {
             "enabled": True,
             "threshold": round(self._budget.threshold, 3),
+            "hits_lost": self.hits_lost,
             "budgets": {
                 "extra_requests": round(extra, 3),
                 "origin_growth": round(growth, 3),
@@ -273,6 +267,7 @@ class PrefetchScheduler(Service):
         requests, size_bytes = self.relay.balance(*self._hit_counters.take_totals())
         before, self._demand_fetches = self._demand_fetches, self._learned.count_demand_fetches()
         misses = self._demand_fetches - before
+        self._queue.record_client_requests(requests, self._now_s())
         self._budget.record_requests(requests, size_bytes, misses, self._now_s())
 
     def _now_s(self) -> float:

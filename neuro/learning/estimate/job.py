@@ -22,7 +22,7 @@ from neuro.learning.train.simulation.scenario_simulation import (
     Simulation,
 )
 
-_REFRESH, _PREFETCH = "refresh_threshold", "prefetch_threshold"
+_REFRESH, _PREFETCH = "refresh", "prefetch"
 _NEITHER: Final = (_REFRESH, _PREFETCH)
 
 
@@ -31,7 +31,7 @@ class Configuration(NamedTuple):
 
     name: str
     title: str
-    knobs_off: tuple[str, ...] = ()
+    disabled: tuple[str, ...] = ()
     has_budget: bool = False
     grace_s: int = 0
 
@@ -92,7 +92,7 @@ def estimate(options: argparse.Namespace) -> dict[str, Any]:
 
 def _simulate(scenario: Scenario, configuration: Configuration) -> dict[str, Any]:
     simulation = Simulation(
-        scenario, Features(stale=configuration.has_budget), configuration.knobs_off
+        scenario, Features(stale=configuration.has_budget), configuration.disabled
     )
     simulation.cache.grace_s = configuration.grace_s
     for _ in range(scenario.window_count):

@@ -21,7 +21,7 @@ from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
     from neuro.config import Config
-    from neuro.learning.status.tuning import DecisionSavings, EvictionPolicy
+    from neuro.learning.status.policy import DecisionSavings, EvictionPolicy
 
 _log = logging.getLogger("neuro.learning")
 

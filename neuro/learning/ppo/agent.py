@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.learning.ppo.learner import Decision, LearnerStatus, Mode, Score
-    from neuro.learning.status.tuning import DecisionSavings, LearnedDecision, Learning, PolicyScore
+    from neuro.learning.status.policy import DecisionSavings, LearnedDecision, Learning, PolicyScore
 
 _log = logging.getLogger("neuro.learning")
 

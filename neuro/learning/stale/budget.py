@@ -34,7 +34,7 @@ from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
     from neuro.learning.stale.change_history import CachedCopy
-    from neuro.learning.status.tuning import StaleTally
+    from neuro.learning.status.policy import StaleTally
 
 PROJECTED_ONE_IN: Final = 1_000
 """Budget (1 in N responses) whose effect is projected when none is configured."""

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
     from neuro.learning.ppo.agent import OnlineAgent
-    from neuro.learning.status.tuning import Stale
+    from neuro.learning.status.policy import Stale
     from neuro.native import Object, Slab
     from neuro.peers.service import PeerService
     from neuro.sites.site_rules import SiteRules
@@ -140,8 +140,6 @@ class StaleRegistry:
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
         self.slab = slab
-        self.latency_listeners: list[Callable[[str, int], None]] = []
-        """Each gets the kind of an origin's response, and its time to first byte in us."""
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
         self._feed = feed
         self._work = feed.add_budget(WorkBudget("staleness"))
@@ -384,11 +382,6 @@ class SiteStaleness:
         if not report.handle or (pinned := self._registry.slab.pin(report.handle)) is None:
             return
         try:
-            if not report.is_from_peer:
-                # An unchanged object may have been a 304, which is faster.
-                kind = _classify(_read_content_type(pinned)), report.finding == Finding.UNCHANGED
-                for listener in self._registry.latency_listeners:
-                    listener(f"{self._title} {kind}", report.first_byte_us)
             # A peer's stale response may have been soft-purged, which its copy does not show.
             if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
                 self._track(pinned.key, pinned.born, budget).is_withheld = True

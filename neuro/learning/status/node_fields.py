@@ -6,8 +6,8 @@ from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
+from neuro.learning.status.policy import EvictionPolicy, Policy
 from neuro.learning.status.prediction import PatternStats, Prediction
-from neuro.learning.status.tuning import EvictionPolicy, Policy
 
 
 class StatusFields(TypedDict):

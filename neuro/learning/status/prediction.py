@@ -222,6 +222,9 @@ class Prediction(TypedDict):
             ),
         ]
     ]
+    hits_lost: NotRequired[
+        Annotated[int, "Misses because an object was fetched, and expired, early"]
+    ]
     budgets: NotRequired[
         Annotated[
             dict[str, float],

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from typing_extensions import TypedDict
 
+from neuro.learning.status.policy import DecisionSavings
 from neuro.learning.status.prediction import Accuracy
-from neuro.learning.status.tuning import DecisionSavings
 from neuro.telemetry.schemas.request_history import HistoryGap
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from typing import TYPE_CHECKING
 
@@ -96,7 +95,7 @@ async def test_heuristic_ttl_follows_the_hits_of_the_same_lifetime(
         modified = b"Last-Modified: " + format_date(now_s - 10_100)
         await request.respond(b"a", b"Date: " + format_date(now_s), modified)
 
-    prediction = PredictionSettings(PrefetchParameters(refresh_threshold=math.inf))
+    prediction = PredictionSettings(PrefetchParameters(disabled=("refresh",)))
     async with run_edge(origin.url, prediction=prediction, adaptive_ttl=True) as edge:
         await edge.get(b"/a")
         born_s, expires_s = read_times(edge)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from neuro.learning.status.tuning import StaleTally
+from neuro.learning.status.policy import StaleTally
 from tests.support.edge import Edge
 from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import wait_for

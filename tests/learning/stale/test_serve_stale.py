@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import time
 from typing import TYPE_CHECKING, Any
+from unittest import mock
 
 import pytest
 
-from neuro.cli.ctl.tuning_report import describe
+from neuro.cli.ctl.policy_report import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine import cpu_budget
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
-from neuro.learning.tuning.core.controller import PolicySettings, TuningController
-from neuro.learning.tuning.core.origin_slowdown_cost import LatencyHistograms
+from neuro.learning.stale.serve_stale import FetchReport
 from tests.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
+from tests.operations.telemetry.samples import POLICY
 from tests.support.edge import Edge, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
@@ -127,13 +127,11 @@ async def test_charges_are_settled_although_a_flood_of_misses_is_only_sampled(
         origin.gives(target, b"x", b"Cache-Control: max-age=600")
     async with trusting(origin) as edge:
         await edge.get(b"/a")
-        reports, started_s = list[int](), time.monotonic()
-        edge.service.learning.stale_budget.latency_listeners.append(
-            lambda _, latency_us: reports.append(latency_us)
-        )
-        await request_many(edge, "127.0.6.6", targets, 1)
-        await settle(edge)
-        assert len(reports) <= 513 + 10 * (time.monotonic() - started_s)
+        started_s = time.monotonic()
+        with mock.patch.object(FetchReport, "from_bytes", wraps=FetchReport.from_bytes) as reports:
+            await request_many(edge, "127.0.6.6", targets, 1)
+            await settle(edge)
+        assert reports.call_count <= 513 + 10 * (time.monotonic() - started_s)
         for _ in range(20):
             assert await is_served_stale(edge, b"/a")
         page.status = b"410 Gone"
@@ -286,7 +284,7 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
     prediction = PredictionSettings(
-        PrefetchParameters(refresh_threshold=math.inf), PredictionConfig(next_pages=False)
+        PrefetchParameters(disabled=("refresh",)), PredictionConfig(next_pages=False)
     )
     async with run_edge(origin.url, prediction=prediction) as edge:
         await fill_budget(edge, origin, 3_000, "projected")
@@ -296,12 +294,10 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
                 for number in range(100):
                     assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
-        state = TuningController(PolicySettings(), 0).describe() | {
-            "stale": edge.service.learning.stale_budget.describe()
-        }
+        state = POLICY | {"stale": edge.service.learning.stale_budget.describe()}
     text = "\n".join(describe(state))
     assert "site default: with a budget of 1/1000, " in text
-    assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
+    assert '\n    [policy]\n    outdated_max = "1/1000"' in text
 
 
 @pytest.mark.slow
@@ -393,18 +389,6 @@ async def test_browser_prefetch_is_served_stale_and_revalidates_the_normal_respo
         assert origin.requests[-1].get(b"if-none-match") == b'"first"'
         assert edge.slab.acquire(b"http://site.test/a#") is None
         assert (await edge.get(b"/a")).body == b"other"
-
-
-async def test_origin_latency_is_reported_by_kind_of_response(origin: ScriptedOrigin) -> None:
-    """Otherwise, a period with many scripts would make the next one with pages look overloaded."""
-    Page(origin, b"/page")
-    Page(origin, b"/script", media_type=b"text/javascript")
-    async with run_edge(origin.url, outdated_one_in=ONE_IN) as edge:
-        latencies = LatencyHistograms()
-        edge.service.learning.stale_budget.latency_listeners.append(latencies.record)
-        for path in (b"/page?1", b"/page?2", b"/script", b"/page?1"):
-            await is_served_stale(edge, path)
-        assert [sum(each) for each in latencies.by_kind.values()] == [2, 1, 1]
 
 
 def find_own(group: Any, edge: Edge, path: bytes) -> bytes:

@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.sections.policy import ORIGIN_COST_PRESETS
 from neuro.learning.stale.change_history import CODE, PAGE
 from neuro.learning.train.simulation.prediction_annotated_trace import HORIZONS_S, Request, Traffic
 from neuro.learning.train.simulation.scenario_simulation import OFF, WINDOW, Conditions, Scenario
-from neuro.learning.tuning.core.presets import ORIGIN_COSTS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -54,7 +54,7 @@ def sample_scenario(
     trace = traffic[name][min(lifetime_s or min(HORIZONS_S), max(HORIZONS_S))]
     windows = min(windows, len(trace.requests) // WINDOW)
     part = trace.cut(random.randrange(len(trace.requests) - windows * WINDOW + 1), windows * WINDOW)
-    conditions = Conditions(random.choice(sorted(ORIGIN_COSTS)), random.choice(ONE_INS))
+    conditions = Conditions(random.choice(sorted(ORIGIN_COST_PRESETS)), random.choice(ONE_INS))
     known = [lifetime_s] if lifetime_s else [each for each in LIFETIMES_S if each]
     lifetimes_s = random.choices(known, k=len(part.objects))
     scenario = Scenario(name, part, lifetimes_s, _sample_changes(random, part), {0: conditions})

@@ -9,7 +9,7 @@ import pytest
 
 from neuro.learning.train.confidence_interval import find_bounds
 from neuro.learning.train.simulation.prediction_annotated_trace import Access, Traffic, annotate
-from neuro.learning.train.simulation.scenario_simulation import OFF, Conditions, Simulation
+from neuro.learning.train.simulation.scenario_simulation import OFF, Conditions
 from neuro.learning.train.simulation.simulated_origin import SimulatedOrigin
 from tests.learning.train.scenario_sampler import KINDS, sample_scenario, sample_times
 
@@ -39,21 +39,6 @@ def test_prefetching_is_rewarded_for_predictable_sessions(
     assert rule < 0.95 * sum(window.cost for each in drawn for window in each.simulate(OFF))
 
 
-def test_a_slow_origin_raises_the_price(traffic: dict[str, dict[int, Traffic]]) -> None:
-    steady = sample_scenario(Random(1), traffic, "steady", 4)
-    conditions = {0: Conditions(), 2: Conditions(origin_load=0.85)}
-    lifetimes_s = [5] * len(steady.changes)
-    simulation, costs = (
-        Simulation(replace(steady, conditions=conditions, lifetimes_s=lifetimes_s)),
-        [],
-    )
-    for _ in range(4):
-        simulation.step()
-        costs.append(simulation.policy.knobs["origin_cost"])
-    assert costs[1] == 0.25
-    assert costs[3] >= 4
-
-
 def test_changing_site_stays_within_the_budget(
     traffic: dict[str, dict[int, Traffic]],
 ) -> None:
@@ -81,7 +66,7 @@ def test_doubled_latency_marks_an_origin_busy() -> None:
     busy = []
     for load in (0.3, 0.8, 0.1):
         origin = SimulatedOrigin()
-        origin.serve(100, load)
+        origin.set_load(load)
         busy.append(origin.is_busy)
     assert busy == [False, True, False]
 

@@ -187,5 +187,6 @@ def test_a_reload_changes_the_eviction_policy(node: ServedNode, file: Path) -> N
     settings = '[policy]\ngoal = "bytes"\norigin_cost = 0.5\nonline_learning = false\n'
     file.write_text(settings + file.read_text())
     assert ctl(node, "reload").stdout.endswith("reloaded\n")
-    knobs = {knob["name"]: knob["value"] for knob in node.get_json("/api/v1/policy")[1]["knobs"]}
-    assert (knobs["extra_requests"], read_policy()) == (5, ("bytes", "formula"))
+    assert node.get_json("/api/v1/policy")[1]["origin_cost"] == "0.5"
+    assert node.get_json("/api/v1/prediction")[1]["threshold"] == 0.5
+    assert read_policy() == ("bytes", "formula")

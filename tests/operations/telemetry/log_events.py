@@ -54,7 +54,6 @@ COMPUTED_FIELDS = {
         "file", "from", "names", "expires_at", "days_left", "expiring_soon", "fix",
     ),
     "cluster membership changed": ("target", "changes"),
-    "knob changed": ("knob", "from", "to", "by", "reason"),
     "stopped": _SHUTDOWN_SUMMARY,
     "stopped, in-flight requests aborted at the deadline": _SHUTDOWN_SUMMARY,
 }  # fmt: skip

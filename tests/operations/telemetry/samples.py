@@ -19,9 +19,8 @@ from neuro.learning.actions.prefetch_queue import PrefetchQueue
 from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.stale.budget import Tally
 from neuro.learning.stale.change_history import DURATION
+from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import Hints, PatternStats, Prediction
-from neuro.learning.status.tuning import Policy
-from neuro.learning.tuning.core.controller import PolicySettings, TuningController
 from neuro.overload.status import OverloadStats
 from neuro.parsing.parser import Parser
 from neuro.purge.status import PurgeStats
@@ -48,6 +47,8 @@ from neuro.telemetry.site_metrics import (
 )
 from neuro.telemetry.stat_declarations import Stats
 from neuro.tls.status import CertificateLoads, Https
+
+POLICY: Policy = {"schema_version": 5, "goal": "latency", "origin_cost": "normal"}
 
 
 def engine_stats(**changes: Any) -> EdgeStats:
@@ -236,7 +237,7 @@ def collect_all() -> list[Metric]:
         (OverloadStats, overload_state() | {"shed": 0}),
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),
         (MemberStats, {"members": evaluate_members(view)}),
-        (Policy, TuningController(PolicySettings(), 0).describe() | parts),
+        (Policy, POLICY | parts),
     ]
     return make_metrics(extra=extra).collect()
 

@@ -63,7 +63,7 @@ export function RatioBar({ ratio, text }: { ratio: number; text: string }) {
   );
 }
 
-/** The name of a setting or knob, with line breaks allowed after dots and underscores. */
+/** The name of a setting, with line breaks allowed after dots and underscores. */
 export function Name({ text }: { text: string }) {
   const segments = text.split(/(?<=[._])/);
   return <code className="setting-name">{segments.map((segment, index) => <Fragment key={index}><wbr />{segment}</Fragment>)}</code>;

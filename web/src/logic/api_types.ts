@@ -533,15 +533,6 @@ export interface FreshnessTerm {
   how: string;
 }
 
-/** The guardrail, which suspends prefetching while the reward is negative. */
-export interface Guardrail {
-  is_tripped: boolean;
-  /** Windows until prefetching resumes */
-  windows_left: number;
-  trips: number;
-  reason: string;
-}
-
 /** Counts of Early Hints (`early`) and of speculation rules sent to browsers. */
 export interface Hints {
   /** Page views whose rules named at least one predicted page */
@@ -596,30 +587,6 @@ export interface Https {
   acme: AcmeOrder[] | null;
   /** Why peers do not redirect to `sharing.public_url` */
   public_url_error: string | null;
-}
-
-/** A parameter that can change at run time. */
-export interface Knob {
-  name: string;
-  /** Description */
-  text: string;
-  unit: string;
-  /** Value in effect; null means off */
-  value: number | null;
-  set_by: "operator" | "baseline" | "guardrail";
-  /** Time of the last change, RFC 3339 */
-  since: string;
-  reason: string;
-}
-
-/** A change of a knob's value. */
-export interface KnobDecision {
-  at: string;
-  knob: string;
-  from: number | null;
-  to: number | null;
-  by: string;
-  reason: string;
 }
 
 /** A cluster member. */
@@ -982,16 +949,6 @@ export interface Origin {
   first_byte_mean_s: number | null;
 }
 
-/** Cost of one background request to an origin, relative to one client waiting for a miss. */
-export interface OriginCost {
-  /** Cost configured with `policy.origin_cost` */
-  operator: number;
-  /** Cost in effect, which rises when origins slow down */
-  now: number;
-  /** Current origin latency divided by the baseline latency */
-  slowdown: number;
-}
-
 /** Overload protection state of one origin. */
 export interface OriginOverload {
   url: string;
@@ -1131,17 +1088,12 @@ export interface Patterns {
   sessions: Pattern[];
 }
 
-/** The node's tuning state: goal, knobs and rewards. */
+/** The node's goal, staleness budgets and learned policies. */
 export interface Policy {
-  knobs: Knob[];
-  /** Up to 200 knob changes, newest first */
-  decisions: KnobDecision[];
   schema_version: number;
   goal: "hits" | "bytes" | "latency";
+  /** The value of `policy.origin_cost` */
   origin_cost: string;
-  cost: OriginCost;
-  reward?: Reward;
-  guardrail?: Guardrail;
   stale?: Stale;
   learning?: Learning;
 }
@@ -1162,6 +1114,8 @@ export interface Prediction {
   enabled: boolean;
   /** Minimum expected benefit of a prefetch; rises as the budgets run out */
   threshold?: number;
+  /** Misses because an object was fetched, and expired, early */
+  hits_lost?: number;
   /** Remaining share of each budget, 0 to 1 */
   budgets?: Record<string, number>;
   refresh?: Refresh;
@@ -1464,26 +1418,6 @@ export interface Revisions {
   down_nodes: number[];
   /** How the newest revision affects the recent requests of all nodes */
   replay: string[];
-}
-
-/** Reward of prefetching since the node started, in avoided misses. */
-export interface Reward {
-  /** Completed measurement windows */
-  windows: number;
-  requests: number;
-  /** Misses avoided */
-  saved: number;
-  /** Prefetches that were not used */
-  unused: number;
-  /** Origin requests that would not have been made without prefetching */
-  extra: number;
-  /** Avoided misses minus the cost of prefetching */
-  total: number;
-  /** The total as client waiting time */
-  total_ms: number;
-  per_request: number | null;
-  /** Reward per request in recent windows, oldest first */
-  latest: number[];
 }
 
 /** The revision to roll back to, or the rollout to abort. */

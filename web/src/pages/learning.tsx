@@ -34,17 +34,12 @@ export function Learning({ live, query, scope }: PageProps) {
   const gaps = report?.gaps.filter((gap) => !data?.gaps.some(({ node }) => node === gap.node));
   const { prediction } = live;
   const ofNode = live.status.members.length > 1 ? ` of node ${live.status.id}` : "";
-  const policy = live.policy?.knobs ? live.policy : null;
+  const policy = live.policy ?? null;
   if (!prediction.enabled && !policy?.stale?.active.requests) {
     return <p className="notice">Prediction is disabled on this node, and no site has a staleness budget. To enable prediction, start the node without <code>--set prediction.enabled=false</code>.</p>;
   }
   return (
     <>
-      {policy?.guardrail?.is_tripped && (
-        <p className="notice warning">
-          The guardrail has suspended prefetching for {count(policy.guardrail.windows_left)} more measurement windows: {policy.guardrail.reason}
-        </p>
-      )}
       {notices}
       {gaps?.map(({ node, error }) => <p key={node} className="muted" role="status"><Prose text={`The models of node ${node} are missing: ${error}`} /></p>)}
       {data && <SavingsTiles savings={data.savings} />}
@@ -71,7 +66,7 @@ export function Learning({ live, query, scope }: PageProps) {
       {policy && (
         <Folded title={`Policy details${ofNode}`}>
           {policy.learning && <LearnedPolicies learning={policy.learning} policy={policy} />}
-          <PolicyDetails policy={policy} now={live.now} />
+          <PolicyDetails policy={policy} />
         </Folded>
       )}
     </>
@@ -85,7 +80,7 @@ function subtract(all?: Outcomes, part?: Outcomes): Outcomes | undefined {
   ) as unknown as Outcomes;
 }
 
-function listSources({ prediction: { refresh, next, from_model, subresources, sequences, purged } }: LiveEvent, policy: Policy | null): Source[] {
+function listSources({ prediction: { refresh, next, from_model, subresources, sequences, purged, hits_lost: lost = 0 } }: LiveEvent, policy: Policy | null): Source[] {
   const kinds: [string, string, Outcomes | undefined][] = [
     ["Refresh-ahead", "Revalidates popular objects before they expire, and polled ones before their next request", refresh],
     ["Next page, statistical", "Fetches the URLs that clients usually request next", subtract(next, from_model)],
@@ -95,8 +90,6 @@ function listSources({ prediction: { refresh, next, from_model, subresources, se
     ["Purged pages", "Fetches popular pages again after a purge", purged],
   ];
   const sources: Source[] = kinds.flatMap(([name, text, prefetches]) => (prefetches ? [{ name, text, prefetches, avoided: prefetches.saved }] : []));
-  // The reward, which `ctl predict status` reports, is net of the hits that prefetching has cost.
-  const lost = sources.reduce((sum, { avoided }) => sum + avoided, 0) - (policy?.reward?.saved ?? Infinity);
   if (lost > 0) sources.push({ name: "Hits lost", text: "Misses caused by fetching an object early", avoided: -lost });
   const stale = policy?.stale?.active;
   if (stale?.requests) sources.push({ name: "Staleness budget", text: `Serves stale during revalidation; ${count(stale.outdated)} responses were outdated`, avoided: stale.served_stale });

@@ -1,4 +1,4 @@
-"""Window-by-window simulation of a cache, its origin and its tuning policy.
+"""Window-by-window simulation of a cache and its origin.
 
 Cost is measured in client waits for an unloaded origin. Each wait is weighted by its duration, each
 origin request by the configured origin cost, and each outdated response by the waits for which the
@@ -12,17 +12,9 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.learning.actions.prefetch_budget import Budgets
-from neuro.learning.train.simulation.simulated_cache import CacheCounters, SimulatedCache
-from neuro.learning.tuning.core.controller import (
-    WINDOW_REQUESTS,
-    WINDOW_S,
-    NodeStats,
-    PolicySettings,
-    TuningController,
-)
-from neuro.learning.tuning.core.knobs import OFF as THRESHOLD_OFF
-from neuro.learning.tuning.core.presets import parse_origin_cost
+from neuro.config.sections.policy import PolicyConfig
+from neuro.engine.settings import PrefetchParameters
+from neuro.learning.train.simulation.simulated_cache import SimulatedCache
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,7 +22,8 @@ if TYPE_CHECKING:
     from neuro.learning.train.simulation.prediction_annotated_trace import Traffic
     from neuro.learning.train.simulation.simulated_cache import Changes
 
-WINDOW: Final = WINDOW_REQUESTS
+WINDOW: Final = 250
+_WINDOW_S_MIN: Final = 6.0
 INTERVALS: Final = 5
 INTERVAL_REQUESTS: Final = WINDOW // INTERVALS
 """Requests after which a node notices that its origin is slow."""
@@ -102,54 +95,45 @@ class Simulation:
     """One run of a scenario, stepped window by window."""
 
     def __init__(
-        self, scenario: Scenario, features: Features = ALL, knobs_off: Sequence[str] = ()
+        self, scenario: Scenario, features: Features = ALL, disabled: tuple[str, ...] = ()
     ) -> None:
-        """Prepare the run. `knobs_off` names thresholds whose kind of prefetch is disabled."""
+        """Prepare the run. `disabled` may contain `refresh` and `prefetch`."""
         self.cache = SimulatedCache(
             scenario.traffic.objects, scenario.lifetimes_s, scenario.changes
         )
-        if not features.prefetch:
-            knobs_off = ("refresh_threshold", "prefetch_threshold")
-        self._settings = PolicySettings(knobs=dict.fromkeys(knobs_off, THRESHOLD_OFF))
-        self.policy = TuningController(self._settings, 0)
+        self._disabled = disabled if features.prefetch else ("refresh", "prefetch")
         self._features = features
-        self.cache.prefetch_budget.ledger = self.policy.reward
         self._scenario = scenario
         self._conditions = scenario.conditions[0]
         self._at = 0
-        self._passed_s = 0.0
         self._fetches = deque[int](maxlen=INTERVALS)
         """Origin requests in each of the most recent intervals."""
 
     def step(self) -> Window:
         """Simulate the next window, and return its result."""
-        cache, policy = self.cache, self.policy
+        cache = self.cache
         if (conditions := self._scenario.conditions.get(self._at // WINDOW)) is not None:
             self._conditions = conditions
-            policy.configure(replace(self._settings, origin_cost=conditions.origin_cost), 0)
+            limits = PrefetchParameters.from_policy(
+                PolicyConfig(origin_cost=conditions.origin_cost)
+            )
+            cache.prefetch_budget.configure(replace(limits, disabled=self._disabled))
             cache.budget.set_limit(conditions.one_in if self._features.stale else 0)
-        self._apply_knobs()
         before = replace(cache.counters)
         waited = sum(self._run_interval() for _ in range(INTERVALS))
         requests = self._scenario.traffic.requests
         passed_s = requests[self._at - 1].at_s - requests[max(0, self._at - WINDOW - 1)].at_s
-        duration_s = max(WINDOW_S + 1, passed_s)
-        self._passed_s += duration_s
-        policy.observe(self._read(cache.counters), self._passed_s, 0)
         fetches = cache.counters.fetches - before.fetches
         outdated = cache.counters.outdated - before.outdated
-        work = parse_origin_cost(self._conditions.origin_cost) * fetches
+        work = cache.prefetch_budget.floor * fetches
         cost = (waited + work + outdated / cache.budget.risk_max) / WINDOW
-        return Window(duration_s, cost, cache.counters.waits - before.waits, fetches, outdated)
-
-    def _apply_knobs(self) -> None:
-        """Apply the knobs to the simulated cache, as `neuro.learning.tuning.service` does."""
-        knobs, budget = self.policy.knobs, self.cache.prefetch_budget
-        budget.floor = knobs["origin_cost"]
-        extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100
-        budget.set_budgets(Budgets(extra, wasted_bytes=wasted))
-        budget.multipliers["refresh"] = knobs["refresh_threshold"]
-        budget.multipliers["prefetch"] = knobs["prefetch_threshold"]
+        return Window(
+            max(_WINDOW_S_MIN, passed_s),
+            cost,
+            cache.counters.waits - before.waits,
+            fetches,
+            outdated,
+        )
 
     def _run_interval(self) -> float:
         """Simulate one interval, and return the waiting time in waits for an unloaded origin."""
@@ -162,12 +146,5 @@ class Simulation:
         passed_s = requests[self._at - 1].at_s - requests[max(0, self._at - WINDOW)].at_s
         ours = sum(self._fetches) / max(1.0, passed_s) / self._conditions.origin_capacity
         others = self._conditions.origin_load
-        cache.origin.serve(self._fetches[-1], others + (1 - others) * ours)
+        cache.origin.set_load(others + (1 - others) * ours)
         return (cache.counters.waits - waits) * cache.origin.factor
-
-    def _read(self, counters: CacheCounters) -> NodeStats:
-        return NodeStats(
-            requests=counters.requests,
-            hits=counters.requests - counters.waits,
-            first_bytes={"": tuple(self.cache.origin.histogram)},
-        )

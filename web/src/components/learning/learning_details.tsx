@@ -1,14 +1,12 @@
-// Sections of the Learning page: the state of the predictors, and the knobs.
+// Sections of the Learning page: the state of the predictors, and the policy.
 
 import type { CSSProperties } from "react";
-import type { Knob, Policy, Prediction, Stale } from "../../logic/api_types.ts";
-import { age, bytes, clock, count, percent, tick } from "../../logic/format.ts";
+import type { Policy, Prediction, Stale } from "../../logic/api_types.ts";
+import { count, percent } from "../../logic/format.ts";
 import { ratio } from "../../logic/time_series.ts";
-import { Prose } from "../prose.tsx";
-import { Name, RatioBar, Table } from "../table.tsx";
+import { RatioBar, Table } from "../table.tsx";
 import { Tiles } from "../tiles.tsx";
 
-const KNOB_CHANGES_SHOWN = 20;
 const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from origins", latency: "minimize client waiting time" };
 const BUDGET_LABELS: [string, string][] = [
   ["extra_requests", "Extra origin requests"], ["origin_growth", "Growth of origin traffic"], ["wasted_bytes", "Wasted bytes"],
@@ -64,30 +62,16 @@ function ReuseProbabilities({ rows }: { rows: number[][] }) {
   );
 }
 
-export function PolicyDetails({ policy, now }: { policy: Policy; now: number }) {
-  const units = new Map(policy.knobs.map(({ name, unit }) => [name, unit]));
+export function PolicyDetails({ policy }: { policy: Policy }) {
   return (
     <>
       <Tiles
         tiles={[
           ["Goal", policy.goal, GOAL_NOTES[policy.goal]],
-          ["Origin request cost", policy.origin_cost, `${policy.cost.now.toPrecision(2)} × the cost of one client miss`],
-          ["Guardrail trips", count(policy.guardrail?.trips ?? 0), "times that prefetching was suspended"],
+          ["Origin request cost", policy.origin_cost, "a higher cost means fewer prefetches"],
         ]}
       />
       {policy.stale && <StalenessBudgets rows={policy.stale.budgets} />}
-      <Knobs knobs={policy.knobs} now={now} />
-      <Table
-        caption="Knob changes" note="Newest first" empty="No changes yet"
-        columns={["Knob", "Time", "From", "To", "Set by", "Reason"]} textColumns={[4, 5]} wideColumns={[1, 2, 4]} isProse
-        rows={policy.decisions.slice(0, KNOB_CHANGES_SHOWN).map((row, index) => ({
-          key: `${row.at}-${row.knob}-${index}`,
-          cells: [
-            <Name text={row.knob} />, clock(Date.parse(row.at) / 1_000),
-            formatKnobValue(row.from, units.get(row.knob) ?? ""), formatKnobValue(row.to, units.get(row.knob) ?? ""), row.by, row.reason,
-          ],
-        }))}
-      />
     </>
   );
 }
@@ -107,29 +91,4 @@ function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
       }))}
     />
   );
-}
-
-function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
-  return (
-    <Table
-      caption="Knobs" note="Parameters that the node adjusts" empty="None"
-      columns={["Knob", "Value", "Set by", "Unchanged for", "Reason"]} textColumns={[2, 4]} wideColumns={[2, 3]} isProse
-      rows={knobs.map((knob) => ({
-        key: knob.name,
-        cells: [
-          <><Name text={knob.name} /><span className="muted block"><Prose text={knob.text} /></span></>,
-          <b>{formatKnobValue(knob.value, knob.unit)}</b>,
-          knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.reason,
-        ],
-      }))}
-    />
-  );
-}
-
-function formatKnobValue(value: number | null, unit: string): string {
-  if (value === null) return "off";
-  if (unit.startsWith("B/")) return `${tick(bytes(value))}${unit.slice(1)}`;
-  const text = Number.isInteger(value) ? count(value) : String(Number(value.toPrecision(3)));
-  if (unit === "x") return `${text}\u00a0×`;
-  return unit === "" ? text : `${text}\u00a0${unit}`;
 }

@@ -1,7 +1,4 @@
-"""Schema of the `[policy]` section: goals and budgets for automatic cache tuning.
-
-`neuro.learning.tuning.core.presets` translates the presets to numbers.
-"""
+"""Schema of the `[policy]` section: the goal of eviction, and the budgets of prediction."""
 
 from __future__ import annotations
 
@@ -13,7 +10,8 @@ from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, SIZE, ValueType, choice
 from neuro.errors import UnitError
 
-ORIGIN_COST_PRESETS = ("low", "normal", "high")
+ORIGIN_COST_PRESETS = {"low": 0.1, "normal": 0.25, "high": 0.5}
+"""Cost of one background request in client waits. The values were measured on public logs."""
 ORIGIN_COST_MIN = 0.01
 ORIGIN_COST_MAX = 10.0
 
@@ -42,7 +40,7 @@ _ORIGIN_COST = ValueType(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyConfig:
-    """Goals and budgets for automatic cache tuning; see `neurocache ctl predict status`."""
+    """Goals and budgets of the cache; see `neurocache ctl predict status`."""
 
     goal: Literal["hits", "bytes", "latency"] = option(
         choice("latency", "hits", "bytes"),
@@ -85,7 +83,7 @@ class PolicyConfig:
         "Maximum number of background requests (prefetch and refresh-ahead) per second, "
         "regardless of their expected benefit",
         reason="the budgets are the usual limit",
-        default_text="100, or at least 1/4 of the client requests",
+        default_text="1/4 of the client requests, from 100 to 6,400",
         minimum=0,
         maximum=100_000,
         is_public=True,

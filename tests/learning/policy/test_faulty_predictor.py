@@ -1,6 +1,6 @@
 """Tests that a faulty predictor costs little, with simulated clients, origin and objects.
 
-The admission threshold, the TTLs and the policy are the production code.
+The admission threshold, the TTLs and the budgets are the production code.
 """
 
 from __future__ import annotations
@@ -9,10 +9,8 @@ import random
 from bisect import bisect
 from itertools import accumulate
 
-from neuro.learning.actions.prefetch_budget import Budgets
+from neuro.engine.settings import PrefetchParameters
 from neuro.learning.actions.refresh_ahead import RefreshTable
-from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
-from neuro.learning.tuning.core.knobs import OFF
 from tests.learning.prefetch.predictors.simulated_site import Site
 
 OBJECTS = 400
@@ -46,22 +44,12 @@ class SimulatedNode(Site):
             forgotten_after_s: Time after which clients move on to other objects.
         """
         super().__init__()
-        self.policy = TuningController(PolicySettings(), 0)
-        self.price.ledger = self.policy.reward
+        self.price.configure(PrefetchParameters())
         self.forgotten_after_s = forgotten_after_s
         self.luck = random.Random(7)
         self.shares = list(accumulate(1 / (rank + 1) ** 0.9 for rank in range(OBJECTS)))
         if fixed_probability is not None:
             self.lifetimes.table = ConstantPredictor(fixed_probability)
-        self.steer()
-
-    def steer(self) -> None:
-        knobs = self.policy.knobs
-        self.price.floor = knobs["origin_cost"] / 2
-        self.price.set_budgets(
-            Budgets(knobs["extra_requests"] / 100, wasted_bytes=knobs["wasted_bytes"] / 100)
-        )
-        self.price.multipliers["refresh"] = knobs["refresh_threshold"]
 
     def play(self, requests: int) -> float:
         """Simulate requests, and return the client and origin cost in client waits per request."""
@@ -73,23 +61,15 @@ class SimulatedNode(Site):
                 self.request(b"%d %d" % ((self.now_s + rank) // self.forgotten_after_s, rank))
             for due in self.lifetimes.pop_due(self.now_s):
                 self.renew(due)
-            if self.policy.observe(self.read(), self.now_s, self.now_s):
-                self.steer()
         misses, own = self.misses - before[0], self.own - before[1]
         return (misses + 0.25 * (misses + own)) / requests
-
-    def read(self) -> NodeStats:
-        return NodeStats(
-            requests=self.hits + self.misses,
-            hits=self.hits,
-        )
 
 
 def test_a_predictor_that_lies_costs_little() -> None:
     requests = 15_000
     without = SimulatedNode(forgotten_after_s=30)  # Objects are popular only briefly.
     lied_to = SimulatedNode(fixed_probability=0.99, forgotten_after_s=30)
-    without.policy.knobs.configure({"refresh_threshold": OFF}, 0)
-    without.steer()
-    assert lied_to.play(requests) < 1.03 * without.play(requests)
+    without.price.disabled = ("refresh",)
+    # The budget allows 20% more origin requests, each at 1/5 of the cost of a miss.
+    assert lied_to.play(requests) < 1.04 * without.play(requests)
     assert lied_to.own > 100

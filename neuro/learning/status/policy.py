@@ -1,8 +1,7 @@
-"""Schemas of the tuning endpoints: knobs, rewards, learning and staleness budgets."""
+"""Schemas of the policy endpoint: the learned policies and the staleness budgets."""
 
 from __future__ import annotations
 
-from math import inf
 from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
@@ -12,80 +11,6 @@ from neuro.telemetry.stat_declarations import (
     Gauge,
     Nested,
 )
-
-
-class OriginCost(TypedDict):
-    """Cost of one background request to an origin, relative to one client waiting for a miss."""
-
-    operator: Annotated[float, "Cost configured with `policy.origin_cost`"]
-    now: Annotated[float, "Cost in effect, which rises when origins slow down"]
-    slowdown: Annotated[
-        float,
-        "Current origin latency divided by the baseline latency",
-        Gauge(
-            "policy_slowdown_ratio", "Origin latency divided by its baseline latency; at least 1"
-        ),
-    ]
-
-
-class Knob(TypedDict):
-    """A parameter that can change at run time."""
-
-    name: str
-    text: Annotated[str, "Description"]
-    unit: str
-    value: Annotated[
-        float | None,
-        "Value in effect; null means off",
-        Gauge(
-            "policy_knob",
-            "Current value of each knob, in the unit shown by `neurocache ctl predict status`; "
-            "`+Inf` means off. `by` names who set it",
-            by="by",
-            read=lambda knob: {knob["set_by"]: inf if knob["value"] is None else knob["value"]},
-        ),
-    ]
-    set_by: Literal["operator", "baseline", "guardrail"]
-    since: Annotated[str, "Time of the last change, RFC 3339"]
-    reason: str
-
-
-KnobDecision = TypedDict(
-    "KnobDecision",
-    {
-        "at": str,
-        "knob": str,
-        "from": float | None,
-        "to": float | None,
-        "by": str,
-        "reason": str,
-    },
-)
-KnobDecision.__doc__ = "A change of a knob's value."
-
-
-class Reward(TypedDict):
-    """Reward of prefetching since the node started, in avoided misses."""
-
-    windows: Annotated[int, "Completed measurement windows"]
-    requests: int
-    saved: Annotated[int, "Misses avoided"]
-    unused: Annotated[int, "Prefetches that were not used"]
-    extra: Annotated[int, "Origin requests that would not have been made without prefetching"]
-    total: Annotated[float, "Avoided misses minus the cost of prefetching"]
-    total_ms: Annotated[float, "The total as client waiting time"]
-    per_request: float | None
-    latest: Annotated[list[float], "Reward per request in recent windows, oldest first"]
-
-
-class Guardrail(TypedDict):
-    """The guardrail, which suspends prefetching while the reward is negative."""
-
-    is_tripped: bool
-    windows_left: Annotated[int, "Windows until prefetching resumes"]
-    trips: int
-    reason: str
-
 
 _STALE_RESPONSES = Counter(
     "stale_budget_responses",
@@ -237,21 +162,11 @@ class EvictionPolicy(TypedDict):
     not_admitted: Annotated[int, "Responses that were not stored because the cache was full"]
 
 
-class KnobState(TypedDict):
-    """The fields of `Policy` that describe the knobs."""
-
-    knobs: Annotated[list[Knob], Nested(Knob, by="knob", key="name")]
-    decisions: Annotated[list[KnobDecision], "Up to 200 knob changes, newest first"]
-
-
-class Policy(KnobState):
-    """The node's tuning state: goal, knobs and rewards."""
+class Policy(TypedDict):
+    """The node's goal, staleness budgets and learned policies."""
 
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]
-    origin_cost: str
-    cost: Annotated[OriginCost, Nested(OriginCost)]
-    reward: NotRequired[Reward]
-    guardrail: NotRequired[Guardrail]
+    origin_cost: Annotated[str, "The value of `policy.origin_cost`"]
     stale: NotRequired[Annotated[Stale, Nested(Stale)]]
     learning: NotRequired[Annotated[Learning, Nested(Learning)]]

@@ -1,4 +1,4 @@
-"""Tests of the tuning settings of a running node."""
+"""Tests of the `[policy]` settings of a running node."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.learning.tuning.core.controller import WINDOW_REQUESTS
 from tests.support.node_process import ServedNode, clean_environment, running_origin, served
 from tests.support.node_process import wait_until as wait
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+REQUESTS = 250
 
 
 def ctl(node: ServedNode, *words: str) -> str:
@@ -27,9 +28,9 @@ def ctl(node: ServedNode, *words: str) -> str:
 
 
 def visit(node: ServedNode) -> None:
-    """A window of requests, on one connection."""
+    """Send the requests on one connection."""
     client = http.client.HTTPConnection(node.edge.host, node.edge.port, timeout=60)
-    for _ in range(WINDOW_REQUESTS):
+    for _ in range(REQUESTS):
         client.request("GET", "/fresh")
         assert client.getresponse().read() == b"hello from the origin"
     client.close()
@@ -50,7 +51,7 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
         file.write_text('[policy]\noutdated_max = "1/1000"\n' + rule)
         ctl(node, "config", "reload")
         visit(node)
-        wait(lambda: look(node)["stale"]["active"]["requests"] >= WINDOW_REQUESTS - 9, "counts")
+        wait(lambda: look(node)["stale"]["active"]["requests"] >= REQUESTS - 9, "counts")
         rows = {row["rule"]: row for row in look(node)["stale"]["budgets"]}
         assert (rows[1]["one_in"], rows[0]["one_in"], rows[0]["requests"]) == (100, 1_000, 0)
         assert "site default, stale[1]: 0 of 2" in ctl(node, "predict", "status")

@@ -1,14 +1,11 @@
-"""The part of `neurocache ctl predict status` about learned policies, budgets and knobs."""
+"""The part of `neurocache ctl predict status` about learned policies and staleness budgets."""
 
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
-from neuro.util.units import format_size_rounded
-
 if TYPE_CHECKING:
-    from neuro.learning.status.tuning import (
-        Knob,
+    from neuro.learning.status.policy import (
         Learning,
         LearningCurvePoint,
         Policy,
@@ -16,34 +13,18 @@ if TYPE_CHECKING:
         StaleTally,
     )
 
-_SHOWN_MAX: Final = 10
 _CURVE_COLUMNS: Final = 6
 
 
 def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[str]:
     """Format the policy status as lines of text."""
-    cost = state["cost"]
     yield f"goal: {state['goal']}"
-    values = f"configured {cost['operator']:g}, current {cost['now']:g}"
-    yield f"origin cost: {state['origin_cost']} ({values})"
+    yield f"origin cost: {state['origin_cost']}"
     if "decisions" in state.get("learning", ()):
         yield from _describe_learning(state["learning"])
     if "stale" in state:
         command = "config push FILE" if has_cluster_config else "config reload"
         yield from _describe_stale(state["stale"], command)
-    yield "knobs"
-    for knob in state["knobs"]:
-        yield f"  {_describe_knob(knob)}"
-    reward = state["reward"]
-    yield "prefetch results"
-    yield f"  misses avoided: {reward['saved']}, wasted prefetches: {reward['unused']}"
-    yield f"  net reward: {reward['total']:g} misses, {reward['total_ms'] / 1_000:.1f} s"
-    yield "recent knob changes"
-    for each in state["decisions"][:_SHOWN_MAX]:
-        change = f"{_format_number(each['from'])} -> {_format_number(each['to'])}"
-        yield f"  {each['at']} {each['knob']}: {change}, set by {each['by']}: {each['reason']}"
-    if not state["decisions"]:
-        yield "  none"
 
 
 def _describe_learning(learning: "Learning") -> Iterator[str]:
@@ -105,16 +86,3 @@ def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
 
 def _compute_stale_percent(row: "StaleTally") -> int:
     return min(100, round(100 * int(row["served_stale"]) / max(1, int(row["requests"]))))
-
-
-def _describe_knob(knob: "Knob") -> str:
-    number, unit = knob["value"], knob["unit"]
-    if number is not None and unit.startswith("B"):
-        value = format_size_rounded(number) + unit[1:]
-    else:
-        value = f"{_format_number(number)} {unit if number is not None else ''}".rstrip()
-    return f"{knob['name']}: {value}, set by {knob['set_by']}: {knob['reason']}"
-
-
-def _format_number(value: float | None) -> str:
-    return "off" if value is None else f"{value:.12g}"
