@@ -99,6 +99,7 @@ class EngineFetches:
         self.queries.register("digest-mismatch", _log_digest_mismatch)
         self.queries.register("slices-interrupted", _log_interrupted_slices)
         self.background = BackgroundFetches(upstreams.engine)
+        self.queries.register("download", self.background.receive_download)
         self._get_sites = get_sites
         self._decisions = decisions
         self._costs = costs
@@ -255,6 +256,7 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "has_adaptive_ttl": policy.has_adaptive_ttl,
         "has_early_hints": site.rules.config.sends_early_hints,
         "has_staleness_budget": site.has_staleness_budget,
+        "has_checks": site.has_checks,
         "overload_challenge": [site.overload_challenge] if site.overload_challenge else [],
         "slice_bytes": policy.slice_bytes,
         "combines_without_validator": policy.combines_without_validator,

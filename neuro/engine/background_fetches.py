@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from enum import IntEnum
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from neuro.engine.abi_constants import Control, PackedReader, encode
 
@@ -13,9 +13,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.engine.internal_request_info import RequestInfo
+    from neuro.engine.queries import Query
     from neuro.native import Engine
 
-Kind = Literal["fill", "prefetch", "refresh_ahead", "peer_copy"]
+Kind = Literal["fill", "prefetch", "refresh_ahead", "peer_copy", "check", "download"]
+DOWNLOAD_BYTES_MAX: Final = 16 << 20
+"""Limit on a downloaded body in its content coding. Mirrors drivers/downloading.zig."""
 
 
 class FetchOutcome(IntEnum):
@@ -26,6 +29,7 @@ class FetchOutcome(IntEnum):
     FAILED = 1
     STORED = 2
     REVALIDATED = 3
+    DOWNLOADED = 4
 
 
 class FetchResult(NamedTuple):
@@ -41,6 +45,15 @@ class FetchResult(NamedTuple):
     body_bytes: int = 0
     handle: int = 0
     """Slab handle of the stored or revalidated object."""
+    is_withdrawn: int = False
+    """Whether a check has found the page gone, moved or private, and has removed its copies.
+
+    A check that fails with status 200 but without this flag could not store a public page: the
+    cache is full, a purge has intervened, or the body was incomplete.
+    """
+    header_lines: bytes = b""
+    body: bytes = b""
+    """Only a download has the header lines and the body."""
 
 
 class BackgroundFetches:
@@ -50,6 +63,7 @@ class BackgroundFetches:
         self._engine = engine
         self._ids = itertools.count(1)
         self._pending: dict[int, asyncio.Future[FetchResult]] = {}
+        self._downloads: dict[int, list[bytes]] = {}
 
     def start(
         self,
@@ -76,8 +90,15 @@ class BackgroundFetches:
             self._pending[number] = result
         return result
 
+    def receive_download(self, query: Query) -> None:
+        """Keep the header lines of a download, or the next part of its body."""
+        reader = PackedReader(query.payload)
+        [number] = reader.read_integers(1)
+        self._downloads.setdefault(number, []).append(reader.remainder())
+
     def handle_result(self, number: int, payload: bytes) -> None:
         """Complete the future of the fetch with this ID."""
+        header_lines, *parts = self._downloads.pop(number, [b""])
         if not (result := self._pending.pop(number)).cancelled():
-            numbers = PackedReader(payload).read_integers(len(FetchResult._fields))
-            result.set_result(FetchResult._make(numbers))
+            numbers = PackedReader(payload).read_integers(len(FetchResult._fields) - 2)
+            result.set_result(FetchResult._make((*numbers, header_lines, b"".join(parts))))

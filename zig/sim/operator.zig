@@ -47,7 +47,9 @@ fn prefetch(resource: *const Resource) void {
     const key = writeKey(resource, &buffers[0]);
     const format = "GET {s} HTTP/1.1\r\nhost: " ++ content.host ++ "\r\n\r\n";
     const head = must(std.fmt.bufPrint(&buffers[1], format, .{resource.path}));
-    const kind = world.pickText(&.{ "fill", "prefetch", "refresh_ahead", "peer_copy" });
+    const kind = world.pickText(
+        &.{ "fill", "prefetch", "refresh_ahead", "peer_copy", "check", "download" },
+    );
     world.trace("background fetch ({s}) of {s}", .{ kind, key });
     world.count("prefetches", 1);
     const python = &node.pick().control_plane;

@@ -14,6 +14,7 @@ from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of, site_key, url_of
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.dry_run import Peek, peek
+from neuro.engine.http.caching import ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
@@ -41,6 +42,8 @@ UNFETCHABLE_S: Final = 10.0
 """Time for which a URL that must not be prefetched is assumed to stay so."""
 STALE_HIT_S: Final = 1.0
 """Time for which an object that may be served stale is assumed to stay so."""
+_SHARED_OFFERS: Final = (b"gzip", b"gzip, br", b"gzip, br, zstd")
+"""Values of Accept-Encoding for the variants that browsers share, the most widely usable first."""
 
 
 class PrefetchFetcher:
@@ -155,6 +158,31 @@ class PrefetchFetcher:
         pinned.release()
         return self._start("refresh_ahead" if is_fresh else "prefetch", key, headers)
 
+    def check(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
+        """Start fetching or revalidating a page in any state. Returns None if that is not allowed.
+
+        The origin answers if this node owns the key, and otherwise the owner does. The outcome is
+        `SKIPPED` while another fetch of the page is in progress. A page that is not cached is
+        stored only in unused space.
+
+        If `headers` accept gzip, the check keeps one content coding for all browsers: the most
+        widely usable one that is stored, or else gzip.
+        """
+        request = make_anonymous_request(key)
+        if self._find_site(request) is None:
+            return None
+        if any(b"gzip" in value for name, value in headers if name.lower() == ENCODING):
+            headers = self._keep_one_coding(request, headers)
+        return self._start("check", key, headers)
+
+    def download(self, url: bytes, headers: Headers) -> Future[FetchResult] | None:
+        """Start an anonymous request that bypasses the cache. Returns None if it is not allowed."""
+        request = make_anonymous_request(url)
+        if self._evaluate(request, needs_cache=False) is None:
+            return None
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        return self._fetches.start("download", request, headers, key=url, skipped_tags=skipped)
+
     def copy_from_peer(self, key: bytes) -> Future[FetchResult] | None:
         """Like `fetch`, but never from the origin, and also if the site has prediction disabled."""
         return self._start("peer_copy", key, BROWSER_HEADERS)
@@ -177,6 +205,21 @@ class PrefetchFetcher:
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
 
     # ------------------------------------------------------------- helpers
+
+    def _keep_one_coding(self, request: RequestInfo, headers: Headers) -> Headers:
+        """Return the headers for a check, and remove the codings that browsers would prefer."""
+        offers = [headers.replace(ENCODING, each) for each in _SHARED_OFFERS]
+        chosen, kept = offers[0], 0
+        for offer in offers:
+            found = peek(self._engine, request, offer)
+            if found is None or found.handle in (0, kept):
+                continue
+            if not kept:
+                chosen, kept = offer, found.handle
+            elif (pinned := self._slab.pin(found.handle)) is not None:
+                self._slab.delete(pinned.key)
+                pinned.release()
+        return chosen
 
     def _pin_hit(self, found: Peek) -> Object | None:
         """Pin the cached response if it would be served without waiting."""
@@ -211,7 +254,7 @@ class PrefetchFetcher:
             request.scheme = b"https"
         return site if site.rules.config.prediction or not needs_prediction else None
 
-    def _evaluate(self, request: RequestInfo) -> Site | None:
+    def _evaluate(self, request: RequestInfo, *, needs_cache: bool = True) -> Site | None:
         sites, target = self.get_sites(), request.target
         site = sites.find(request.authority)
         if site is None:
@@ -225,7 +268,7 @@ class PrefetchFetcher:
             request.scheme = b"https"
         decision = site.rules.table.evaluate(request, (), now_s=self._clock.wall_s())
         is_public = decision.response is None and not decision.needs_authorization
-        return site if is_public and not decision.bypasses_cache else None
+        return site if is_public and not (needs_cache and decision.bypasses_cache) else None
 
     def _find_selecting_headers(self, key: bytes) -> Headers | None:
         """Return the headers that select a cached variant, or None if it cannot be refreshed."""

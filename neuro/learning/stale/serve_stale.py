@@ -41,6 +41,7 @@ from neuro.learning.stale.change_history import (
     CachedCopy,
     url_pattern,
 )
+from neuro.learning.stale.variants import remove_other_variants
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList
 
@@ -85,7 +86,7 @@ class Finding(IntEnum):
 
 
 class FetchReport(NamedTuple):
-    """The result of one fetch. The last five fields describe the previous response, if any."""
+    """The result of one fetch. The fields from `is_covered` on describe the previous response."""
 
     finding: int
     ended_us: int
@@ -97,18 +98,46 @@ class FetchReport(NamedTuple):
     handle: int
     """Slab handle of the stored or revalidated object, or 0."""
     is_from_peer: int
+    is_background: int
+    is_check: int
+    is_covered: int
+    """Whether a budget could apply. Only sites with checks report other responses."""
+    is_purged: int
+    previous_handle: int
     born_s: int
     expires_s: int
     size_bytes: int
     key: bytes
     content_type: bytes
+    header_lines: bytes
+    body: bytes
+    """The header lines and the body are present only for a page whose bytes have changed."""
 
     @classmethod
     def from_bytes(cls, data: bytes) -> FetchReport:
         """Decode the payload of the engine's notification."""
         reader = PackedReader(data)
-        numbers = reader.read_integers(len(cls._fields) - 2)
-        return cls._make((*numbers, reader.read_bytes(), reader.read_bytes()))
+        numbers = reader.read_integers(len(cls._fields) - 4)
+        return cls._make((*numbers, *(reader.read_bytes() for _ in range(4))))
+
+
+class FetchedObject(NamedTuple):
+    """A fetch on a site with a staleness budget or checks, after any comparison of the content."""
+
+    key: bytes
+    """The primary cache key."""
+    handle: int
+    """Slab handle of the response that is stored now, or 0. After a failure, it is the old one."""
+    finding: Finding
+    previous_born_s: int
+    """When the previous response was generated, in Unix seconds, or 0 if there was none."""
+    ended_s: float
+    """The end of the fetch in Unix seconds."""
+    latency_s: float
+    is_from_peer: bool
+    is_background: bool
+    needs_second_rendering: bool = False
+    """Whether another check at once would show which regions differ at every rendering."""
 
 
 @dataclass(slots=True)
@@ -140,6 +169,7 @@ class StaleRegistry:
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
         self.slab = slab
+        self.fetch_listeners: list[Callable[[FetchedObject], None]] = []
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
         self._feed = feed
         self._work = feed.add_budget(WorkBudget("staleness"))
@@ -151,6 +181,10 @@ class StaleRegistry:
     def now_s(self) -> float:
         """Current Unix time in seconds."""
         return self.clock.wall_ms() / _MS_PER_S
+
+    def to_unix_s(self, monotonic_us: int) -> float:
+        """Convert a time of the engine to Unix seconds."""
+        return self.now_s - (time.monotonic() - monotonic_us / _US_PER_S)
 
     def register(self, queries: Queries) -> None:
         """Handle the engine's queries and notifications about staleness."""
@@ -263,13 +297,37 @@ class StaleRegistry:
             report = FetchReport.from_bytes(query.payload)
             is_optional = (
                 report.finding == Finding.UNCHANGED
-                and not report.is_from_peer
+                and not (report.is_from_peer or report.is_check)
                 and hash(report.key) not in self.pending_stale
             )
             if is_optional and not self._is_sampled(report.key):
                 return
             if (site := self.find_site(query.request.key)) is not None:
-                site.record_fetch(query.request.key, report)
+                self._apply_fetch(site, query.request.key, report)
+
+    def _apply_fetch(self, site: SiteStaleness, key: bytes, report: FetchReport) -> None:
+        site.record_fetch(key, report)
+        if not (site.is_active or site.has_checks):
+            return
+        handle, is_changed = report.handle, report.finding == Finding.CHANGED
+        if handle and is_changed and site.has_checks and (pinned := self.slab.pin(handle)):
+            remove_other_variants(self.slab, pinned.key)
+            pinned.release()
+        if not handle and (pinned := self.slab.acquire(report.key, touch=False)):
+            handle = pinned.handle
+            pinned.release()
+        fetched = FetchedObject(
+            key,
+            handle,
+            Finding(report.finding),
+            report.born_s,
+            self.to_unix_s(report.ended_us),
+            report.first_byte_us / _US_PER_S,
+            bool(report.is_from_peer),
+            bool(report.is_background),
+        )
+        for listener in self.fetch_listeners:
+            listener(fetched)
 
     def _is_sampled(self, key: bytes) -> bool:
         """Whether the CPU budget allows work on an object."""
@@ -319,11 +377,13 @@ class SiteStaleness:
 
         Args:
             one_in: Limit for paths without their own rule; 0 disables it.
-            should_project: Whether to project the effect of a budget if none is active.
+            should_project: Whether to project the effect of a budget if none is active. This is
+                true if the node predicts, which checks also require.
         """
         self._registry = registry
         self._title = config.title
         self._policy = policy
+        self.has_checks = should_project and config.has_checks
         self._rules = ConditionList(config.stale, PathMode.BROAD)
         rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
         # The recipes have such a rule, and matching it would double the cost of a decision.
@@ -375,7 +435,7 @@ class SiteStaleness:
         """Learn from a fetch whether the content had changed, and retain the response."""
         if (budget := self.find_budget(primary_key)) is None:
             return
-        if report.finding != Finding.UNKNOWN:
+        if report.finding != Finding.UNKNOWN and report.is_covered:
             self._learn(budget, report)
         elif (pending := self._find_pending(report.key, report.born_s)) is not None:
             pending.is_withheld = True
@@ -444,7 +504,7 @@ class SiteStaleness:
             served_stale=served_stale,
             waited=report.weight * report.has_waited,
             latency_s=report.first_byte_us / _US_PER_S,
-            checked_s=self._registry.now_s - (time.monotonic() - report.ended_us / _US_PER_S),
+            checked_s=self._registry.to_unix_s(report.ended_us),
         )
 
 

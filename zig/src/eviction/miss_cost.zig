@@ -33,13 +33,15 @@ pub const FetchTime = enum(u8) {
     }
 };
 
-/// Mirrors NC_KIND_*.
+/// The first three members mirror NC_KIND_*.
 pub const Kind = packed struct(u8) {
     is_page: bool = false,
     has_query: bool = false,
     /// Whether the node fetched the object because it expects a request.
     is_prefetched: bool = false,
-    unused: u5 = 0,
+    /// Whether a background check fetched the object, which is no sign of demand.
+    is_checked: bool = false,
+    unused: u4 = 0,
 
     pub const group_count = 4;
 

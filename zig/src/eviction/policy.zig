@@ -165,7 +165,9 @@ pub const Policy = struct {
         if (node.frequency != 0) {
             const tick = self.now();
             known.history = .{ .frequency = node.frequency, .first_tick = tick, .last_tick = tick };
-        } else if (!known.is_counted) {
+        } else if (node.traits.kind.is_checked) {
+            if (known.history.frequency == 0) known.history.last_tick = self.now();
+        } else if (!known.is_counted or known.history.frequency == 0) {
             self.countNew(&known.history, node.traits);
         }
         const usage = store.usage(ref);
@@ -244,6 +246,13 @@ pub const Policy = struct {
         const usage = store.usage(ref);
         const history, const recent = self.countHits(store, ref);
         self.review_count += 1;
+        if (history.frequency == 0) {
+            // Only checks have fetched this object, so it is the first to leave.
+            usage.lease = 0;
+            if (!options.is_new and options.lease_min == 0) return false;
+            self.ranks.push(store, ref, 0);
+            return true;
+        }
         const wall_s = self.clock.wall_s.load(.monotonic);
         const lifetime_s = store.uselessFrom(ref) -| wall_s;
         const traits = store.node(ref).traits;

@@ -6,7 +6,7 @@
 //!
 //! A response is accepted only if it is cacheable and has the status that clients got. An origin or
 //! its firewall may reject just the background request; the next client request shows whether the
-//! error is real.
+//! error is real. A check removes the stored response for that purpose.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -19,6 +19,8 @@ const purge = @import("../slab/purge/purge.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
+const implicit_vary = @import("../rules/implicit_vary.zig");
+const invalidation = @import("storing/invalidation.zig");
 const report = @import("report.zig");
 const classification = @import("../http/classification.zig");
 const state_background = @import("state/background.zig");
@@ -134,7 +136,8 @@ fn startCommand(misses: *Misses, result_event: *Blob, encoded: []const u8) !void
         },
         &loop.rule_scratch,
     );
-    if (loop.evaluation.decision.response != null or loop.evaluation.decision.bypasses_cache) {
+    const decision = &loop.evaluation.decision;
+    if (decision.response != null or (decision.bypasses_cache and command.kind != .download)) {
         return error.Invalid;
     }
 
@@ -163,6 +166,7 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     if (object.state() != .live) return false;
     const expires_s: u64 = object.expires();
     return switch (kind) {
+        .check, .download => true,
         .refresh_ahead => loop.wall_s < expires_s and
             std.mem.eql(u8, object.key(), miss.background.key) and
             SliceLayout.of(object) == null,
@@ -225,19 +229,20 @@ pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     if (status == expected_status or status == 304 or !miss.input.isAnonymous()) {
         return true;
     }
+    if (status == 200 and miss.background.kind == .check) return true;
     return status == 206 and
         response_parser.Lines.find(miss.origin.head.headers, "range") != null;
 }
 
-/// Discard a response that is not accepted, and finish. The stored response stays in the cache.
+/// Discard a response that is not accepted, and finish. Only a check removes the stored one.
 pub fn reject(miss: *Miss) void {
     const status = miss.fetch.?.reading.head.status;
     report.recordFailure(miss, if (status < 500) .background_fetch_rejected else .origin_error, 0);
     // The page may be gone or private now, so the next client must wait for the origin.
-    const ends_stale_window = miss.background.kind == .revalidation and
-        classification.isSpecificToUrl(status) and
-        miss.cache.store_rejection == null;
-    if (ends_stale_window) {
+    const may_be_gone =
+        classification.isSpecificToUrl(status) and miss.cache.store_rejection == null;
+    if (may_be_gone and miss.background.kind == .check) withdraw(miss);
+    if (may_be_gone and miss.background.kind == .revalidation) {
         if (miss.cache.stale) |stale| {
             if (stale.expires() <= miss.loop().wall_s) {
                 _ = object_registration.refreshUnless(
@@ -253,6 +258,19 @@ pub fn reject(miss: *Miss) void {
         }
     }
     miss.finish();
+}
+
+/// Remove all variants of the page, and keep the fetches in flight from storing it again.
+fn withdraw(miss: *Miss) void {
+    const loop, const key = .{ miss.loop(), miss.input.primaryKey() };
+    miss.background.result.is_withdrawn = true;
+    if (miss.cache.stale) |stale| object_registration.delete(loop.slab, stale.key()) catch {};
+    // This miss must not count as a fetch, or every private page would enter the purge history.
+    miss.cache.end(loop);
+    _ = invalidation.invalidateKey(loop.shared, loop.slab, key);
+    const memory = miss.input.arena.allocator();
+    const other = std.mem.concat(memory, u8, &.{ key, implicit_vary.key_suffix }) catch return;
+    _ = invalidation.invalidateKey(loop.shared, loop.slab, other);
 }
 
 /// Record that the response is stored in `object`, or is being stored. Call before releasing the

@@ -58,6 +58,11 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
         }
         return .handled;
     }
+    if (miss.background.kind == .download) {
+        miss.cache.reason, miss.cache.forward = .{ .rule, .bypass };
+        try background.anonymize(miss, scratch, try background.listSelectingNames(miss, scratch));
+        return if (background.tryAcquireSlot(miss)) .fetch else .skip;
+    }
     if (findBypassReason(&miss.input)) |reason| {
         miss.cache.reason = reason;
         miss.cache.forward = if (reason == .method) .method else .bypass;
@@ -128,6 +133,8 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
 fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Error!?Plan {
     const loop = miss.loop();
     try miss.cache.setCollapseKey(&miss.input, scratch);
+    // A page that was uncacheable a moment ago may have been published since.
+    if (miss.background.kind == .check) miss.cache.may_collapse = true;
     try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed)
         miss.collapsing.result.failed

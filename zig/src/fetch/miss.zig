@@ -257,6 +257,7 @@ pub const Miss = struct {
             .cache = &self.cache,
             .fetch = self.fetch,
             .is_from_peer = self.peer.source != null,
+            .is_check = self.background.kind == .check,
         });
         self.background.finish(&self.input, &self.cache, self.fetch);
         self.slices.reset();

@@ -29,6 +29,7 @@ const passthrough = @import("passthrough.zig");
 const slices = @import("slices/slices.zig");
 const slicing = @import("drivers/slicing.zig");
 const speculation_rules = @import("learning/speculation_rules.zig");
+const downloading = @import("drivers/downloading.zig");
 const filling = @import("drivers/filling.zig");
 const invalidating = @import("drivers/invalidating.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
@@ -70,6 +71,10 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     const received = try Headers.parse(scratch, head.lines);
+    if (miss.background.kind == .download) {
+        const headers = try endToEndHeaders(miss, fetch, scratch, received);
+        return downloading.advance(miss, scratch, headers);
+    }
     if (head.status == 101) {
         return long_lived.openTunnel(
             miss,

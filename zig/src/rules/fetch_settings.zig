@@ -42,6 +42,7 @@ pub const FetchSettings = struct {
     has_early_hints: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
+    has_checks: bool,
     /// Set if overload protection challenges clients.
     overload_challenge: ?challenge.Policy,
     /// 0 disables slicing.

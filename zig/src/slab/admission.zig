@@ -21,6 +21,9 @@ const assumed_bytes = 64 << 10;
 /// What is assumed about a peer's object before it is fetched.
 const peer_first_byte_us = 1000;
 const peer_lifetime_s = 86_400;
+/// Pages that no client has requested leave one part in this many unused. That is more than a full
+/// cache frees in advance.
+const reserve_divisor = 32;
 
 pub const Rating = enum(u8) {
     /// Not admitted, and not requested before.
@@ -79,6 +82,19 @@ pub fn decide(slab: *Slab, request: Request, may_reject: bool) Rating {
         return if (candidate.history.frequency == 1) .cold else .rejected;
     }
     return if (candidate.history.frequency >= popular_frequency) .popular else .ordinary;
+}
+
+/// Whether a response can be stored without evicting any object, even a released one.
+pub fn fitsUnusedSpace(slab: *Slab, body_length: ?u64) bool {
+    slab.lock();
+    defer slab.unlock();
+    const bytes = body_length orelse assumed_bytes;
+    const head_bytes = if (fill.isInline(slab, 0, bytes)) bytes else 0;
+    const class = head_classes.choose(slab, @max(head_bytes, object_layout.header_bytes));
+    if (slab.pages.isAtBound(class)) return false;
+    const unused_bytes = @as(u64, slab.pages.pool_count.load(.monotonic)) * size_class.page_bytes;
+    const reserve_bytes = slab.eviction.policy.capacity_bytes / reserve_divisor;
+    return unused_bytes > bytes +| @max(reserve_bytes, size_class.page_bytes);
 }
 
 fn fitsSpareSpace(slab: *Slab, bytes: u64) bool {

@@ -52,6 +52,23 @@ pub fn isInMemory(slab: *Slab, object: *Object) bool {
     return findAbsent(slab, object, 0, object.filled()) == null;
 }
 
+/// Return a copy of a complete body, or null if that would block or memory is exhausted.
+pub fn copyBody(slab: *Slab, object: *Object, allocator: std.mem.Allocator) ?[]u8 {
+    if (object.state() != .live or !isInMemory(slab, object)) return null;
+    const copy = allocator.alloc(u8, object.filled()) catch return null;
+    var at: usize = 0;
+    while (at < copy.len) {
+        const chunk = slab.chunkAt(object, at);
+        if (chunk.len == 0) {
+            allocator.free(copy);
+            return null;
+        }
+        @memcpy(copy[at..][0..chunk.len], chunk);
+        at += chunk.len;
+    }
+    return copy;
+}
+
 /// Whether the entire body can be read without blocking, even if it is not verified.
 pub fn isResident(slab: *Slab, object: *Object) bool {
     var runs = Runs.of(slab, object, 0, object.filled());

@@ -46,6 +46,7 @@ pub fn begin(
         .source = source,
         .head = head,
         .reason = reason,
+        .is_check = miss.background.kind == .check,
         .unwritten = miss.body.complete orelse "",
     };
     miss.enter(.{ .filling = fill });

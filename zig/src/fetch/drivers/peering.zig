@@ -30,7 +30,7 @@ const Transformed = @import("../../rules/origin/response_rules.zig").Transformed
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
-    if (miss.input.has_passed_before or !peers_request.mayUsePeers(&miss.input)) {
+    if (!peers_request.mayUsePeers(&miss.input) or needsOrigin(miss)) {
         return origin_request.send(miss, scratch);
     }
     try miss.input.keepRequest();
@@ -46,6 +46,16 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     try sendToFirst(miss, scratch, null);
 }
 
+/// Whether the copy of a peer cannot answer the request.
+fn needsOrigin(miss: *const Miss) bool {
+    const input = &miss.input;
+    return switch (miss.background.kind) {
+        .check => peers_request.countNearNodes(input) == 0 or peers_request.isOwner(input),
+        .download => true,
+        else => input.has_passed_before,
+    };
+}
+
 /// Send the request of a slice transfer to a peer or to the origin.
 pub fn beginSlices(miss: *Miss, scratch: *Scratch, uses_owner: bool) Error!void {
     const state, const input = .{ &miss.peer, &miss.input };
@@ -56,6 +66,7 @@ pub fn beginSlices(miss: *Miss, scratch: *Scratch, uses_owner: bool) Error!void 
 /// Try the peers that may reach an origin that this node does not. Without any, respond with the
 /// error.
 pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
+    if (miss.background.kind == .download) return failure.respond(miss, scratch, cause);
     if (!mayResend(miss.fetch) or !peers_request.mayFallBack(&miss.peer, &miss.input, cause)) {
         return failure.respond(miss, scratch, cause);
     }

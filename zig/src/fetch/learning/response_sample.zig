@@ -84,20 +84,11 @@ pub const ResponseSample = struct {
     /// Hash a stored body, unless that would wait for the disk.
     pub fn hashObject(self: *const ResponseSample, input: *const Input, object: *Object) u64 {
         const slab, const allocator = .{ input.loop().slab, input.loop().memory.allocator() };
-        if (object.state() != .live or object.filled() == 0 or object.filled() > body_bytes_max or
-            isMemoryScarce(input) or !body_disk_reads.isInMemory(slab, object))
-        {
+        if (object.filled() == 0 or object.filled() > body_bytes_max or isMemoryScarce(input)) {
             return no_hash;
         }
-        const copy = allocator.alloc(u8, object.filled()) catch return no_hash;
+        const copy = body_disk_reads.copyBody(slab, object, allocator) orelse return no_hash;
         defer allocator.free(copy);
-        var at: usize = 0;
-        while (at < copy.len) {
-            const chunk = slab.chunkAt(object, at);
-            if (chunk.len == 0) return no_hash;
-            @memcpy(copy[at..][0..chunk.len], chunk);
-            at += chunk.len;
-        }
         return self.hashBody(input, object.headers(), copy);
     }
 

@@ -4,7 +4,7 @@
 //! A request for an eligible expired response queries Python. If the budget pays for it, the
 //! response is served and revalidated in the background. Otherwise, or without a reply, the client
 //! waits for the origin as usual. When a fetch ends, Python is notified whether the content had
-//! changed.
+//! changed. If the bytes of a page differ, Python gets the old body and compares the content.
 //!
 //! Queries and routine notifications are rate limited. No response is served without a charge, and
 //! only a notification refunds it, so these limits cannot cause the budget to be exceeded.
@@ -17,6 +17,7 @@ const caching_types = @import("../../http/caching/types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
+const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const classification = @import("../../http/classification.zig");
@@ -29,6 +30,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Python normally replies within 1 ms.
 pub const reply_timeout_ms = 250;
+/// A larger page is compared only by its bytes. Mirrored in neuro/parsing/page_regions.py.
+const compared_bytes_max = 1 << 20;
 
 pub const State = struct {
     /// The expired response that Python has been queried about.
@@ -44,8 +47,12 @@ pub const State = struct {
     stored_key: ?[]const u8 = null,
 };
 
-/// The eligible response that a fetch revalidates, as it was before.
+/// The response that a fetch revalidates, as it was before.
 const Previous = struct {
+    /// Only sites with checks report a response that no budget covers.
+    is_covered: bool = false,
+    is_purged: bool = false,
+    status: u16 = 0,
     key: []const u8 = "",
     content_type: []const u8 = "",
     handle: u64 = 0,
@@ -194,7 +201,8 @@ pub fn beginFetch(
 ) Scratch.Error!void {
     if (!cache.is_used) return;
     const loop = input.loop();
-    state.weight = if (input.snapshot.settings.has_staleness_budget)
+    const settings = input.snapshot.settings;
+    state.weight = if (settings.has_staleness_budget or settings.has_checks)
         1
     else
         control_plane.sample(
@@ -205,7 +213,10 @@ pub fn beginFetch(
     state.is_personal = input.request.message.isPersonal();
     state.previous = null;
     const stale = cache.stale orelse return;
-    if (state.weight == 0 or !try coversObject(input, scratch, stale)) return;
+    if (state.weight == 0) return;
+    const is_covered = try coversObject(input, scratch, stale);
+    const is_sliced = stale.flags() & object_layout.flag_no_direct_hit != 0;
+    if (!is_covered and (!settings.has_checks or is_sliced)) return;
     state.has_waited = try coversClient(input, scratch);
     state.has_unkeyed_headers = input.request.unkeyed.len > 0;
     const memory = input.arena.allocator();
@@ -214,6 +225,9 @@ pub fn beginFetch(
     const kept_key = try memory.dupe(u8, stale.key());
     const kept_type = try memory.dupe(u8, if (content_type) |line| line.value else "");
     state.previous = .{
+        .is_covered = is_covered,
+        .is_purged = stale.flags() & object_layout.flag_soft_purged != 0,
+        .status = stale.status(),
         .key = kept_key,
         .content_type = kept_type,
         .handle = loop.slab.handleOf(stale),
@@ -237,6 +251,7 @@ pub const Ending = struct {
     cache: *const CacheUse,
     fetch: ?*const Fetch,
     is_from_peer: bool,
+    is_check: bool,
 };
 
 /// Report the result. Call while the miss has its fetch. Idempotent.
@@ -255,11 +270,16 @@ fn sendReport(state: *const State, ending: Ending) void {
     if (current == null and state.previous == null) return;
 
     const finding = compare(state, ending, status, current);
-    const has_budget = ending.input.snapshot.settings.has_staleness_budget;
-    const is_required = has_budget and isRequired(state, ending, finding, current);
-    if (has_budget and !is_required and
-        !control_plane.admit(ending.input, &message_budgets.stale_results))
-    {
+    const settings = ending.input.snapshot.settings;
+    const is_used = settings.has_staleness_budget or settings.has_checks;
+    const is_required =
+        is_used and (isRequired(state, ending, finding, current) or ending.is_check);
+    const is_page = current != null and current.?.traits.kind.is_page;
+    const limits = if (settings.has_checks and is_page)
+        &message_budgets.page_results
+    else
+        &message_budgets.stale_results;
+    if (is_used and !is_required and !control_plane.admit(ending.input, limits)) {
         // Python retains the objects that a budget covers. Retaining others only costs space.
         const object = current orelse return;
         const is_candidate = object.status() == 200 and object.expires() > object.born();
@@ -275,15 +295,37 @@ fn sendReport(state: *const State, ending: Ending) void {
         if (has_head) ending.fetch.?.first_byte_us else 0,
         if (current) |object| slab.handleOf(object) else 0,
         @intFromBool(ending.is_from_peer),
+        @intFromBool(ending.input.isAnonymous()),
+        @intFromBool(ending.is_check),
+        @intFromBool(previous.is_covered),
+        @intFromBool(previous.is_purged),
+        previous.handle,
         previous.born_s,
         previous.expires_s,
         previous.body_bytes,
     };
     // A change affects the next decisions, and so does the refund of a charge.
-    const is_urgent = has_budget and (is_required or finding == .changed);
-    const texts = [_][]const u8{ previous.key, previous.content_type };
+    const is_urgent = is_used and (is_required or finding == .changed);
+    const body = if (is_used and is_page and finding == .changed) copyPage(ending) else null;
+    defer if (body) |bytes| ending.input.loop().memory.allocator().free(bytes);
+    const headers = if (body != null) ending.cache.stale.?.headers() else "";
+    const texts = [_][]const u8{ previous.key, previous.content_type, headers, body orelse "" };
     const priority: control_plane.Priority = if (is_urgent) .immediate else .routine;
     control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
+}
+
+/// Return a copy of the replaced page's body, which leaves the slab when the miss ends.
+fn copyPage(ending: Ending) ?[]u8 {
+    const loop, const stale = .{ ending.input.loop(), ending.cache.stale orelse return null };
+    if (stale.status() != 200 or !stale.traits.kind.is_page or
+        stale.bodyLength() > compared_bytes_max or loop.shared.buffer_budget.isUnderPressure())
+    {
+        return null;
+    }
+    if (!ending.is_check and !control_plane.admit(ending.input, &message_budgets.comparisons)) {
+        return null;
+    }
+    return body_disk_reads.copyBody(loop.slab, stale, loop.memory.allocator());
 }
 
 /// Whether Python needs a result to settle a charge, or to withhold a response that stays cached.
@@ -318,7 +360,7 @@ fn compare(state: *const State, ending: Ending, response_status: ?u16, current: 
     if (status == 304) return .unchanged;
     const handle = ending.input.loop().slab.handleOf(object);
     if (handle == previous.handle or object.born() < previous.born_s) return .unknown;
-    if (object.status() == 200 and
+    if (object.status() == previous.status and
         object.bodyLength() == previous.body_bytes and
         object.body_crc32c == previous.body_crc32c)
     {

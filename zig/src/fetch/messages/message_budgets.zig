@@ -23,6 +23,10 @@ pub const directory = fair("directory", 20, 1024);
 /// of the others.
 pub const stale_queries = fair("stale queries", 2000, 1024);
 pub const stale_results = perNode("stale results", 5, 512);
+/// The results for pages of sites with background checks. Those of the checks have no limit.
+pub const page_results = perNode("page results", 100, 2048);
+/// Results that include the previous body of a page.
+pub const comparisons = perNode("comparisons", 200, 512);
 /// Sites without a staleness budget only project its effect.
 pub const stale_projections = perNode("stale projections", 5, 128);
 pub const edits = fair("edits", 10, 256);

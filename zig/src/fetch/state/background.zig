@@ -22,11 +22,15 @@ pub const Kind = enum {
     refresh_ahead,
     /// Like `prefetch`, but only from a peer's cache and never from an origin.
     peer_copy,
+    /// Fetch or revalidate a page in any state, and remove it if it is no longer public.
+    check,
+    /// Send the origin's response to Python, without using the cache.
+    download,
 };
 
 /// The result of a command. Mirrored in neuro/engine/background_fetches.py.
 const Result = struct {
-    outcome: enum { skipped, failed, stored, revalidated } = .skipped,
+    outcome: enum { skipped, failed, stored, revalidated, downloaded } = .skipped,
     /// The status of the response, or 0 if there was none.
     status: u16 = 0,
     retry_after_s: u32 = 0,
@@ -34,9 +38,11 @@ const Result = struct {
     was_awaited: bool = false,
     body_bytes: u64 = 0,
     handle: u64 = 0,
+    /// Whether a check has found that the page is gone, has moved or cannot be shared.
+    is_withdrawn: bool = false,
 };
 
-pub const EncodedResult = [7]u64;
+pub const EncodedResult = [8]u64;
 
 pub const Background = struct {
     kind: Kind = .revalidation,
@@ -110,6 +116,7 @@ pub fn sendResult(loop: *LoopContext, result_event: *Blob, result: Result) void 
         @intFromBool(result.was_awaited),
         result.body_bytes,
         result.handle,
+        @intFromBool(result.is_withdrawn),
     };
     @memcpy(result_event.tail(@sizeOf(EncodedResult)), std.mem.asBytes(&numbers));
     request_events.sendToPython(loop, result_event);

@@ -113,6 +113,7 @@ pub const CacheFill = struct {
     /// The client's response head, until it is sent.
     head: ?*Command,
     reason: Reason,
+    is_check: bool,
     unwritten: []const u8,
     /// The response of a client that waits for the complete body, to get it as a delta.
     held_head: ?*Command = null,
@@ -179,7 +180,8 @@ pub const CacheFill = struct {
             .kind = .{
                 .is_page = isHtml(spec.headers),
                 .has_query = std.mem.indexOfScalar(u8, self.input.primaryKey(), '?') != null,
-                .is_prefetched = self.input.is_background,
+                .is_prefetched = self.input.is_background and !self.is_check,
+                .is_checked = self.is_check,
             },
         };
     }
@@ -187,8 +189,11 @@ pub const CacheFill = struct {
     /// Count a client's request for the eviction policy, and return whether it admits the response.
     /// A new version takes the place of the old one, and a peer's object has been rated already.
     fn countRequest(self: *const CacheFill, is_needed: bool) bool {
-        if (self.input.is_background or self.cache.store_attempts > 0) return true;
         const slab = self.input.loop().slab;
+        if (self.is_check and self.cache.stale == null and !self.cache.hasWaiters()) {
+            return admission.fitsUnusedSpace(slab, self.body.length);
+        }
+        if (self.input.is_background or self.cache.store_attempts > 0) return true;
         const stale = self.cache.stale orelse {
             return self.reason == .peer or
                 admission.admits(slab, &self.objects.response, !is_needed);

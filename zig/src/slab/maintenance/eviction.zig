@@ -117,13 +117,15 @@ pub const Eviction = struct {
 
     /// Record a request whose key is part of the sample. Thread-safe.
     pub fn addToSample(self: *Eviction, request: policy.Request) void {
+        var kind = request.traits.kind;
+        kind.is_checked = false;
         self.sample.add(.{
             .hash = request.hash,
             .bytes = request.bytes,
             .wall_s = self.policy.clock.wall_s.load(.monotonic),
             .lifetime_s = request.lifetime_s,
             .fetch_time_us = @intFromFloat(request.traits.fetch_time.microseconds()),
-            .kind = @as(u8, @bitCast(request.traits.kind)),
+            .kind = @as(u8, @bitCast(kind)),
         });
     }
 

@@ -1,0 +1,41 @@
+//! Passes the response to a background fetch of the kind `download` to Python, without the cache.
+//!
+//! The first notification has the header lines, and the others have the body as the origin sent it.
+//! Each starts with the ID of the command. neuro/engine/background_fetches.py joins them.
+
+const std = @import("std");
+const control_plane = @import("../messages/control_plane.zig");
+const memory_account = @import("../../memory_account.zig");
+const report = @import("../report.zig");
+const Error = @import("../state/error.zig").Error;
+const Headers = @import("../../http/headers.zig").Headers;
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+
+/// A full sitemap has about 6 MiB without compression. Mirrored in background_fetches.py.
+const body_bytes_max = 16 << 20;
+const body_timeout_ms = 30_000;
+
+/// Send what has arrived. This runs for the head, for each full window, and at the end.
+pub fn advance(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
+    const fetch, const result = .{ miss.fetch.?, &miss.background.result };
+    if (miss.stage == .fetching) {
+        report.endAttempt(miss);
+        miss.enter(.buffering);
+        fetch.setAlarm(body_timeout_ms);
+        if (!trySend(miss, try headers.serialize(scratch))) return miss.finish();
+    }
+    const body = &fetch.reading.body;
+    result.body_bytes += body.items.len;
+    if (result.body_bytes > body_bytes_max or !trySend(miss, body.items)) return miss.finish();
+    memory_account.freeList(body);
+    if (fetch.phase == .done) result.outcome = .downloaded;
+    if (fetch.phase == .done or fetch.phase == .failed or !fetch.hasAlarm()) return miss.finish();
+    fetch.wake();
+}
+
+fn trySend(miss: *const Miss, bytes: []const u8) bool {
+    const id: u64 = miss.background.result_event.?.event.serial;
+    return control_plane.isResponsive(&miss.input) and
+        control_plane.send(&miss.input, "download", 0, &.{ std.mem.asBytes(&id), bytes });
+}
