@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from neuro.advice.status import AdviceList
     from neuro.cli.node_status import Status
     from neuro.explain.status import ExplainResponse
+    from neuro.learning.status.page_views import PageViewReport
     from neuro.learning.status.policy import Policy
     from neuro.learning.status.prediction import (
         ActiveModel,
@@ -71,6 +72,7 @@ PATTERNS: Endpoint[Patterns] = Endpoint("/api/v1/patterns")
 PREDICTION: Endpoint[Prediction] = Endpoint("/api/v1/prediction")
 PREDICTION_NEXT: Endpoint[Successors] = Endpoint("/api/v1/prediction/next")
 PREDICTION_FORGET: Endpoint[Forgotten] = Endpoint("/api/v1/prediction/forget")
+PAGE_VIEWS: Endpoint[PageViewReport] = Endpoint("/api/v1/page-views")
 POLICY: Endpoint[Policy] = Endpoint("/api/v1/policy")
 MODEL_UPLOAD: Endpoint[KnownModel] = Endpoint("/api/v1/models")
 MODELS: Endpoint[ModelList] = Endpoint("/api/v1/models")

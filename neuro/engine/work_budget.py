@@ -17,10 +17,11 @@ from math import ceil
 from time import monotonic
 from typing import Final, Literal
 
-Consumer = Literal["staleness", "top_lists", "popular_keys"]
+Consumer = Literal["staleness", "top_lists", "page_views", "popular_keys"]
 LIMITS: Final[dict[Consumer, tuple[int, int]]] = {
     "staleness": (48, 1_024),
     "top_lists": (96, 2_048),
+    "page_views": (96, 2_048),
     "popular_keys": (48, 2_048),
 }
 """Events per second, and burst."""

@@ -14,6 +14,7 @@ from neuro.edge.feature import Feature
 from neuro.engine.learned_values import LearnedValues
 from neuro.learning.actions import early_hints, speculation_rules
 from neuro.learning.actions.fetcher import PrefetchFetcher
+from neuro.learning.page_views import PageViewCounter
 from neuro.learning.pipeline import Pipeline
 from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.settings import EdgeSettings, SiteSettings
     from neuro.learning.status.checks import SiteChecks
+    from neuro.learning.status.page_views import SitePageViews
     from neuro.learning.status.prediction import Outcomes, Prediction
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
@@ -50,6 +52,14 @@ class PredictionFeature(Feature):
             edge.store.slab, self.agent, edge.access, edge.clock, edge.get_sites, edge.peers
         )
         self.stale_budget.register(edge.queries)
+        self._page_views = PageViewCounter(
+            edge.store.slab,
+            edge.access,
+            edge.get_sites,
+            lambda: edge.peers is not None and not edge.peers.is_alone(),
+        )
+        self.stale_budget.fetch_listeners.append(self._page_views.record_fetch)
+        edge.access.subscribe(pick=self._page_views.record_accesses)
         self._copier = self.make_fetcher(edge.settings.excluded_urls)
         self.pipeline: Pipeline | None = None
         """None if prediction is disabled."""
@@ -70,6 +80,7 @@ class PredictionFeature(Feature):
             edge.is_serving,
         )
         edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
+        self.pipeline.speculation.view_listeners.append(self._page_views.record_accesses)
         for topic in early_hints.TOPICS:
             edge.queries.register(topic, self.pipeline.early_hints.receive)
 
@@ -126,6 +137,7 @@ class PredictionFeature(Feature):
         )
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
+        self._page_views.retain_sites(sites)
         self.stale_budget.retain({site.rules.title for site in sites})
 
     def describe_checks(self) -> list[SiteChecks]:
@@ -143,6 +155,10 @@ class PredictionFeature(Feature):
             "it needs seccomp and permission to start a process"
         )
         return make_alerts("", [("warning", text, "neurocache doctor")])
+
+    def describe_page_views(self) -> list[SitePageViews]:
+        """Return what people have experienced on this node, by site."""
+        return self._page_views.describe(self.describe_checks())
 
     def count_savings(self) -> dict[str, int]:
         pipeline, stale = self.pipeline, self.stale_budget.describe()

@@ -12,13 +12,14 @@ from urllib.parse import quote
 from fastapi import Query
 from pydantic import Field, TypeAdapter, ValidationError
 
-from neuro.api.parameters import ExplainRequest, Node
+from neuro.api.parameters import ExplainRequest, Node, Site
 from neuro.api.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S, AccessPattern
 from neuro.engine.explain_query import ExplainInvalid, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.learning.actions.warming import Explainer, warm_url
 from neuro.learning.feature import PredictionFeature
+from neuro.learning.status.page_views import NodePageViews, PageViewReport, sum_by_site
 from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import (
     Forgotten,
@@ -29,7 +30,8 @@ from neuro.learning.status.prediction import (
     WarmResult,
 )
 from neuro.learning.status.report import LearningReport, NodeLearning
-from neuro.learning.training_feature import LEARNING_PATH, TrainingFeature
+from neuro.learning.training_feature import LEARNING_PATH, PAGE_VIEWS_PATH, TrainingFeature
+from neuro.telemetry.schemas.request_history import HistoryGap
 
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
@@ -41,7 +43,8 @@ _OFF: Final = (
 )
 _ERRORS: Final = {409: "Prediction is disabled"}
 _MEMBER_TIMEOUT_S: Final = 2
-_MEMBER_REPLY: Final = TypeAdapter(NodeLearning)
+_LEARNING_REPLY: Final = TypeAdapter(NodeLearning)
+_PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
 
 _T = TypeVar("_T")
 
@@ -97,15 +100,19 @@ async def get_learning(
     start: Annotated[str, Query(max_length=2_048, description="URL of the first page")] = "",
 ) -> Json[LearningReport]:
     """Get each member's navigation paths, recent GPT-2 predictions and PPO results."""
-    replies = await services.members.query(LEARNING_PATH, {"start": start}, _MEMBER_TIMEOUT_S, node)
-    report: LearningReport = {"nodes": [], "gaps": []}
-    for member, (reply, error) in replies.items():
-        try:
-            report["nodes"].append(_MEMBER_REPLY.validate_python(reply))
-        except ValidationError:
-            error = error or "its reply has an unknown format"
-            report["gaps"].append({"node": member, "error": error})
-    return Json(report)
+    nodes, gaps = await _query(services, node, LEARNING_PATH, {"start": start}, _LEARNING_REPLY)
+    return Json({"nodes": nodes, "gaps": gaps})
+
+
+@router.route("GET", "/api/v1/page-views", Access.READ)
+async def get_page_views(
+    services: Services, site: Site = "", node: Node = 0
+) -> Json[PageViewReport]:
+    """Get each site's page views without a wait, its outdated ones and its background checks."""
+    nodes, gaps = await _query(services, node, PAGE_VIEWS_PATH, {"site": site}, _PAGE_VIEWS_REPLY)
+    return Json(
+        {"sites": sum_by_site(row for each in nodes for row in each["sites"]), "gaps": gaps}
+    )
 
 
 @router.route("POST", "/api/v1/prediction/next", Access.READ, errors=_ERRORS)
@@ -158,6 +165,20 @@ async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
         raise ApiError(400, error.message) from error
     fetcher = services.features[PredictionFeature].make_fetcher(())
     return Json(await warm_url(query, services.features[Explainer], fetcher))
+
+
+async def _query(
+    services: Services, node: int, path: bytes, parameters: dict[str, str], schema: TypeAdapter[_T]
+) -> tuple[list[_T], list[HistoryGap]]:
+    """Return the valid replies of the members, and the members without one."""
+    replies = await services.members.query(path, parameters, _MEMBER_TIMEOUT_S, node)
+    valid, gaps = list[_T](), list[HistoryGap]()
+    for member, (reply, error) in replies.items():
+        try:
+            valid.append(schema.validate_python(reply))
+        except ValidationError:
+            gaps.append({"node": member, "error": error or "its reply has an unknown format"})
+    return valid, gaps
 
 
 def _read_newest(

@@ -25,7 +25,7 @@ from neuro.engine.http.semantics import CACHEABLE_METHODS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.sites.host_routing import HostTable
 from neuro.sites.site_policy_builder import make_rules
-from neuro.telemetry.access_records import ABORTED_FLAG, SYNTHETIC_FLAG
+from neuro.telemetry.access_records import ABORTED_FLAG, COOKIE_FLAG, SYNTHETIC_FLAG
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -42,7 +42,6 @@ _EXAMPLE_LENGTH_MAX: Final = 120
 _RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
 _FLAGS_OFFSET: Final = 55
 _IS_REPLAYED: Final = bytes(not flags & (SYNTHETIC_FLAG | ABORTED_FLAG) for flags in range(256))
-_HAS_SESSION_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
 
@@ -147,7 +146,7 @@ class RecentRequests:
                 if url.startswith(SITE_PREFIXES):
                     scheme, _, rest = url.partition(b"://")
                     authority, _, path = rest.partition(b"/")
-                    cookies = (b"hidden",) if flags & _HAS_SESSION_COOKIE else ()
+                    cookies = (b"hidden",) if flags & COOKIE_FLAG else ()
                     hits.append(
                         RequestSummary("hits", b"GET", scheme, authority, b"/" + path, (), cookies)
                     )

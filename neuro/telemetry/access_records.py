@@ -20,6 +20,8 @@ SYNTHETIC_REASONS: Final = (
     *("path-traversal", "no-route", "challenge"),
 )
 """Why the engine responded itself. Its access records hold an index into this tuple."""
+OPEN_FLAG: Final = 8  # NC_ACCESS_OPEN
+COOKIE_FLAG: Final = 16  # NC_ACCESS_COOKIE
 SYNTHETIC_FLAG: Final = 64  # NC_ACCESS_SYNTHETIC
 ABORTED_FLAG: Final = 128  # NC_ACCESS_ABORTED
 

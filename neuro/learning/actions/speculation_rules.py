@@ -40,6 +40,7 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache.key import to_reference
 from neuro.learning.actions.cached_pages import CachedPages
 from neuro.learning.actions.fetcher import name_of
+from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, run_in_slices
 
@@ -100,7 +101,6 @@ MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
 
 _SPECULATIVE: Final = re.compile(b"\x02")  # The flags are exactly NC_ACCESS_SPECULATIVE.
-_OPEN: Final = 8  # NC_ACCESS_OPEN
 _FLAGS_OFFSET: Final = 55
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _QUERY: Final = struct.Struct("=QQ")
@@ -162,6 +162,8 @@ class SpeculationRules(Service):
         catch_up: Callable[[], Iterator[None]],
     ) -> None:
         """Create the generator. `catch_up` processes the new access records in steps."""
+        self.view_listeners: list[Callable[[bytes], object]] = []
+        """Each gets an access record for every prefetched page that a browser has displayed."""
         self._catch_up = catch_up
         self._slab = slab
         self._fetcher = fetcher
@@ -412,7 +414,7 @@ class SpeculationRules(Service):
         at_us, _, prefetcher_id, size_bytes, *response, _, serial = max(found)
         if now_us - at_us > PREFETCH_TTL_US:
             return
-        view = RECORD.pack(now_us, hashes[0], client, size_bytes, *response, _OPEN, serial)
+        view = RECORD.pack(now_us, hashes[0], client, size_bytes, *response, OPEN_FLAG, serial)
         self._predictor.read_records(view)
         # Leaving a page discards its prefetches. An older one was at best used in another tab.
         if at_us >= (visitor := self._visitors[visitor_id]).viewed_us:
@@ -420,6 +422,8 @@ class SpeculationRules(Service):
             visitor.spent_bytes -= size_bytes * (prefetcher_id == visitor_id != client)
             self.counts["used"] += 1
             self.counts["used_bytes"] += size_bytes
+            for listener in self.view_listeners:
+                listener(view)
 
     def _find_hover_links(self, links: Links, headers: Headers, now_s: float) -> list[str]:
         """Return the references of the links to cached pages, in document order.

@@ -138,6 +138,8 @@ class FetchedObject(NamedTuple):
     is_background: bool
     needs_second_rendering: bool = False
     """Whether another check at once would show which regions differ at every rendering."""
+    was_purged: bool = False
+    """Whether a soft purge or an edit had invalidated the previous response."""
 
 
 @dataclass(slots=True)
@@ -325,6 +327,7 @@ class StaleRegistry:
             report.first_byte_us / _US_PER_S,
             bool(report.is_from_peer),
             bool(report.is_background),
+            was_purged=bool(report.is_purged),
         )
         for listener in self.fetch_listeners:
             listener(fetched)

@@ -19,6 +19,8 @@ from neuro.learning.actions.prefetch_queue import PrefetchQueue
 from neuro.learning.ppo.agent import OnlineAgent
 from neuro.learning.stale.budget import Tally
 from neuro.learning.stale.change_history import DURATION
+from neuro.learning.status.checks import SiteChecks
+from neuro.learning.status.page_views import NodePageViews, SitePageViews
 from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import Hints, PatternStats, Prediction
 from neuro.overload.status import OverloadStats
@@ -48,6 +50,28 @@ from neuro.telemetry.site_metrics import (
 from neuro.telemetry.stat_declarations import Stats
 from neuro.tls.status import CertificateLoads, Https
 
+CHECKS: SiteChecks = {
+    "site": "blog",
+    "state": "running",
+    "pages": 10,
+    "due": 1,
+    "checks": 20,
+    "origin_s": 4,
+    "budget_s": 60,
+    "edits": 2,
+    "edited_at": 1e9,
+    "edit_delay_s": 3,
+    "sitemap": "found",
+    "sitemap_detail": "It lists 20 pages.",
+    "sitemap_pages": 20,
+}
+PAGE_VIEWS: SitePageViews = {
+    "site": "blog",
+    "views": 100,
+    "without_wait": 90,
+    "outdated": 0.5,
+    "checks": CHECKS,
+}
 POLICY: Policy = {"schema_version": 5, "goal": "latency", "origin_cost": "normal"}
 
 
@@ -238,6 +262,7 @@ def collect_all() -> list[Metric]:
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),
         (MemberStats, {"members": evaluate_members(view)}),
         (Policy, POLICY | parts),
+        (NodePageViews, {"sites": [PAGE_VIEWS]}),
     ]
     return make_metrics(extra=extra).collect()
 

@@ -5,11 +5,13 @@ import { bytes, count, latency, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { summarizeSavings } from "../logic/learning_report.ts";
 import { offloadRatio, ratio } from "../logic/time_series.ts";
+import { makeOutdatedTile, usePageViews } from "./sites/page_views.tsx";
 import { RatioBar, Table } from "./table.tsx";
 import { Tiles } from "./tiles.tsx";
 
 /** The waiting time saved, followed by its costs. */
-export function SavingsTiles({ savings }: { savings: SavingsTotal }) {
+export function SavingsTiles({ savings, node }: { savings: SavingsTotal; node: number }) {
+  const pageViews = usePageViews(node).data;
   const { avoided, extra } = summarizeSavings(savings).total;
   const extraBytes = Math.max(0, savings.background_bytes - savings.background_used_bytes);
   const meanWaitS = (ratio(savings.origin_wait_ms, savings.origin_responses) ?? 0) / 1_000;
@@ -22,7 +24,7 @@ export function SavingsTiles({ savings }: { savings: SavingsTotal }) {
           ["Waiting time saved, estimated", formatTime(avoided * meanWaitS), avoided ? `${count(avoided)} misses avoided, at about ${latency(meanWaitS)} each` : "no misses avoided yet"],
           ["Extra origin requests", count(extra), formatShare(extra, savings.origin_requests, "origin requests")],
           ["Extra origin bytes", bytes(extraBytes), formatShare(extraBytes, savings.origin_bytes, "origin bytes")],
-          ["Outdated responses", count(savings.stale_outdated), formatShare(savings.stale_outdated, savings.requests, "responses")],
+          makeOutdatedTile(pageViews?.sites ?? []),
           ["CPU time of learning", formatTime(savings.learning_cpu_ms / 1_000), "without training jobs"],
         ]}
       />
@@ -42,7 +44,7 @@ export function SavingsTables({ savings }: { savings: SavingsTotal }) {
   return (
     <div className="columns">
       <Table
-        caption="Misses avoided" note={stale_outdated > 0 && `Outdated responses: ${count(stale_outdated)}`}
+        caption="Misses avoided" note={stale_outdated > 0 && `Served stale although changed: ${count(stale_outdated)}`}
         columns={["Mechanism", "Misses avoided", "Extra origin requests"]} isProse empty=""
         rows={[...rows, total].map(({ name, avoided, extra }) => ({
           key: name,

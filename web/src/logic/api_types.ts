@@ -1049,6 +1049,13 @@ export interface PageClass {
   slots: number;
 }
 
+/** The page views of the members that respond. */
+export interface PageViewReport {
+  /** Up to 200 sites, those with the most views first */
+  sites: SitePageViews[];
+  gaps: HistoryGap[];
+}
+
 /** The sandboxed worker that parses pages and manifests. */
 export interface Parsing {
   /** Documents that were `parsed`, `dropped` for lack of queue space or CPU time, or that `failed` */
@@ -1571,6 +1578,34 @@ export interface SiteAdvice {
   fix: AdviceFix | null;
 }
 
+/** The background checks of one site. In a cluster, each node checks the keys that it owns. */
+export interface SiteChecks {
+  site: string;
+  /** `paused` means that the origin is slow, unreachable or has sent 429 or 503 */
+  state: "running" | "paused" | "out_of_budget" | "cache_full";
+  /** Pages that background checks keep current */
+  pages: number;
+  /** Pages that wait for a check */
+  due: number;
+  /** Origin requests of background checks, including those for the sitemap */
+  checks: number;
+  /** Origin time spent on background checks */
+  origin_s: number;
+  /** Origin time that checks may still spend */
+  budget_s: number;
+  /** Write requests and unexpected changes that have invalidated the site's pages */
+  edits: number;
+  /** Unix time of the last edit */
+  edited_at: number | null;
+  /** Time from an edit until all pages were checked or cleared, for the last one that ended */
+  edit_delay_s: number | null;
+  sitemap: "pending" | "found" | "missing" | "truncated" | "invalid" | "foreign" | "unavailable";
+  /** Explanation of the sitemap's state */
+  sitemap_detail: string;
+  /** Pages that the sitemap lists */
+  sitemap_pages: number;
+}
+
 /** A revision that adds, replaces or removes one site. */
 export interface SiteEditRequest {
   /** Base64 content of the files that the text refers to, by name. Files that are omitted stay unchanged */
@@ -1595,6 +1630,19 @@ export interface SiteList {
   sites: Site[];
   /** All sites that match, including those that are not listed */
   total: number;
+}
+
+/** What people have experienced on one site since the nodes started. */
+export interface SitePageViews {
+  site: string;
+  /** Views of cacheable HTML pages, without bots and unused prefetches; sampled under load */
+  views: number;
+  /** Page views that did not wait for the origin */
+  without_wait: number;
+  /** Estimated page views, also within the TTL, of a copy that had changed at the origin. Only sites with background checks or a staleness budget have a value */
+  outdated: number | null;
+  /** Null without background checks */
+  checks: SiteChecks | null;
 }
 
 /** What a site can contain on this node. */

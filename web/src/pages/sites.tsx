@@ -14,6 +14,7 @@ import { Command, LoginHint } from "../components/cli_command.tsx";
 import { ErrorNotice } from "../components/prose.tsx";
 import { NoRevisions } from "../components/rollout_status.tsx";
 import { AddSite } from "../components/sites/add_site.tsx";
+import { PageViews } from "../components/sites/page_views.tsx";
 import { SiteEditor } from "../components/sites/site_editor.tsx";
 import { FirstSite, SiteList, summarize } from "../components/sites/site_list.tsx";
 import { Tiles } from "../components/tiles.tsx";
@@ -70,6 +71,7 @@ function Summary({ site, status, scope }: { site: Site; status: Status; scope: S
           ["Hit ratio", percent(ratio(hits, lookups)), plural(hits, "hit")],
         ]}
       />
+      <PageViews site={site.name} node={scope.node} />
       {data && hits === 0 && site.origins.length > 0 && (
         <section className="notice block" aria-label="Get a cache hit">
           <p><b>Get a cache hit.</b> Run this command twice on the node's host. The second <code>Cache-Status</code> header should contain <code>hit</code>.</p>

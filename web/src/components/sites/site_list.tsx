@@ -14,6 +14,7 @@ import { ErrorNotice } from "../prose.tsx";
 import { RatioBar, Table } from "../table.tsx";
 import { State } from "../tiles.tsx";
 import { usePoll } from "../use_poll.ts";
+import { makeOutdatedTile, usePageViews } from "./page_views.tsx";
 
 const PAGE_SIZE = 50;
 
@@ -35,6 +36,7 @@ export function SiteList({ status, scope, search }: { status: Status; scope: Sco
   const { data, errorText } = usePoll<Document>(`sites?${new URLSearchParams({ contains: search, first: String(first), count: String(PAGE_SIZE) })}`, 5_000);
   const analytics = useAnalytics(scope);
   const traffic = new Map(analytics.data?.sites.map((row) => [row.name, row]));
+  const pageViews = new Map(usePageViews(scope.node).data?.sites.map((row) => [row.site, row]));
   const total = data?.total ?? 0;
   return (
     <>
@@ -48,16 +50,18 @@ export function SiteList({ status, scope, search }: { status: Status; scope: Sco
       <ErrorNotice text={errorText} />
       {analytics.notices}
       <Table
-        caption={data ? plural(total, "site") : "Sites"} columns={["Site", "Health", "Certificate", "Recipe", "Requests", "Hit ratio"]}
-        textColumns={[1, 2, 3]} wideColumns={[2, 3, 4]} isProse empty={data ? "No site matches" : "Loading…"}
+        caption={data ? plural(total, "site") : "Sites"} columns={["Site", "Health", "Certificate", "Recipe", "Views without a wait", "Outdated", "Requests", "Hit ratio"]}
+        textColumns={[1, 2, 3]} wideColumns={[2, 3, 4, 5, 6]} isProse empty={data ? "No site matches" : "Loading…"}
         rows={(data?.sites ?? []).map((site) => {
           const row = traffic.get(site.name);
           const hitRatio = row ? ratio(row.hits, row.lookups) : null;
+          const views = pageViews.get(site.name);
           return {
             key: site.name,
             cells: [
               <><a href={makeHref("sites", { site: site.name })}><b>{site.name}</b></a><span className="muted block">{summarize(site.origins)}</span></>,
               <Label {...describeHealth(site, status)} />, <Label {...describeCertificate(site, status.https)} />, site.recipe ?? NONE,
+              views ? percent(ratio(views.without_wait, views.views)) : NONE, views ? makeOutdatedTile([views])[1] : NONE,
               row ? count(row.requests) : NONE, <RatioBar ratio={hitRatio ?? 0} text={percent(hitRatio)} />,
             ],
           };
