@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.edge.feature import Feature
 from neuro.errors import StartError
 from neuro.purge.cluster_invalidation import ClusterInvalidation
+from neuro.purge.edit_invalidation import EditInvalidation
 from neuro.purge.history import PurgeHistory
 from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.lag_monitor import PurgeLagMonitor
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.engine.settings import EdgeSettings
     from neuro.purge.history import PurgeListener
+    from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
     from neuro.telemetry.stat_declarations import Stats
 
@@ -68,6 +70,7 @@ class PurgeFeature(Feature):
             # A bound method would keep the site table that a reload replaces.
             lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
         )
+        self._edits = EditInvalidation(self.purger, edge.queries)
         self._method = PurgeMethod(self.purger, edge.settings.purge_tokens, edge.clock)
         edge.router.register("purge", self._method.handle)
         if control is not None:
@@ -95,8 +98,16 @@ class PurgeFeature(Feature):
     async def _lifespan(self) -> AsyncIterator[None]:
         loops = () if self._control is None else (self._invalidation.run, self._lag.run)
         with contextlib.closing(self._log):
-            async with self.purger, run_tasks(*loops):
+            async with self.purger, self._edits, run_tasks(*loops):
                 yield
+
+    async def invalidate_pages(self, site: Site) -> None:
+        """Expire the documents of a site with checks on all reachable nodes. This never raises.
+
+        It returns within seconds, and takes effect on this node even without a quorum. Listeners
+        recognize the purge with `Purge.find_edited_site`.
+        """
+        await self._edits.invalidate_pages(site.rules.title)
 
     def is_catching_up(self) -> bool:
         """Whether objects from before the start are hidden until missed purges are applied."""

@@ -298,13 +298,16 @@ class Purger(Service):
         )
         self._enforce()
 
-    async def purge_locally(self, selectors: Sequence[Selector], *, actor: str) -> None:
+    async def purge_locally(
+        self, selectors: Sequence[Selector], *, actor: str, is_soft: bool = False
+    ) -> None:
         """Purge matching objects on this node only, without needing a quorum.
 
         Raises:
             OSError: The disk write failed.
         """
-        job = self.enqueue(Purge(0, self._clock.wall_s(), False, actor, tuple(selectors)))
+        normalized = tuple(map(self._normalize, selectors))
+        job = self.enqueue(Purge(0, self._clock.wall_s(), is_soft, actor, normalized))
         await asyncio.shield(job.in_effect)
 
     def block_rules(self, digest: bytes) -> None:

@@ -574,7 +574,8 @@ def _ttl(rule: TtlRule) -> Action:
         "stale-if-error": rule.stale_if_error_ms,
     }
     grace = ", ".join(f"{name}={ms // 1_000}" for name, ms in windows_ms.items() if ms is not None)
-    return ("ttl", rule.mode, rule.ttl_ms // 1_000, rule.check_content_type, grace)
+    headers = [sorted(set(each.lower().replace(",", " ").split())) for each in rule.cache_control]
+    return ("ttl", rule.mode, rule.ttl_ms // 1_000, rule.check_content_type, grace, headers)
 
 
 def _ttl_rules(site: SiteConfig) -> Iterator[Row]:

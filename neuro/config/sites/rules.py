@@ -90,9 +90,10 @@ class TtlRule(ResponseRule):
 
     The first matching rule applies. Mode `default` sets a TTL if the
     origin does not send one, `cap` limits the origin's TTL, and `override` replaces it, including
-    `no-cache`. These three never cache a response marked `private` or `no-store`. Mode `force`
-    does, so use it only if every matching response is the same for all users. `default` and
-    `override` never store the response to a request with a session cookie or credentials.
+    `no-cache`. These three never cache a response marked `private` or `no-store`, except as
+    described for `cache_control`. Mode `force` does, so use it only if every matching response is
+    the same for all users. `default` and `override` never store the response to a request with a
+    session cookie or credentials.
 
     `stale_while_revalidate` and `stale_if_error` apply whether the rule or the origin sets the TTL,
     also with `s-maxage`. They do not apply to responses with `must-revalidate` or
@@ -103,6 +104,14 @@ class TtlRule(ResponseRule):
         STATUSES,
         "Response statuses that the rule applies to. If empty: 200, 203, 204, 206, 300, 301 and "
         "308; the TTL of a 404, 405, 410, 414 or 501 is then only shortened",
+        default=(),
+        is_public=True,
+    )
+    cache_control: tuple[str, ...] = option(
+        array(HEADER_VALUE, plural="header values"),
+        "If not empty, the rule applies only if the origin's `Cache-Control` has exactly the "
+        "directives of one of these values, such as `public, max-age=0`. With `override`, a "
+        "`private` or `must-revalidate` that is listed here is removed from anonymous responses",
         default=(),
         is_public=True,
     )

@@ -10,7 +10,7 @@ import struct
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 import msgpack
 
@@ -26,6 +26,10 @@ SELECTORS_MAX: Final = 1_000
 MESSAGE_BYTES_MAX: Final = 1_000_000
 INVALIDATION_ACTOR: Final = "unsafe request"
 """The requester of the purges that repeat a node's invalidations on the other nodes."""
+EDIT_ACTOR: Final = "edit"
+"""The requester of the soft purges of a site's documents after an edit."""
+PAGES_TAG_PREFIX: Final = b"neurocache:pages:"
+"""Mirrored in zig/src/slab/purge/purge.zig. The engine ignores such tags from origins."""
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _RULE: Final = struct.Struct("=5I")
 _GENERATION_HALF: Final = 1 << 31
@@ -79,6 +83,11 @@ class Selector:
             ends = (b"/", b"?") if _has_port(self.text) else (b"/", b"?", b":")
             return tuple(prefix + self.text + end for prefix in SITE_PREFIXES for end in ends)
         return both_schemes(self.text) if self.kind is SelectorKind.PREFIX else ()
+
+
+def make_pages_tag(title: str) -> bytes:
+    """Return the implicit tag of the documents of a site that has background checks."""
+    return PAGES_TAG_PREFIX + quote(title).encode("ascii")
 
 
 def parse_selector(kind: str, text: str) -> Selector:
@@ -170,6 +179,12 @@ class Purge:
     def matches(self, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
         """Whether any selector matches a cached response with the given primary key and tags."""
         return any(selector.matches(primary_key, tags) for selector in self.selectors)
+
+    def find_edited_site(self) -> str | None:
+        """Return the title of the site whose documents an edit has invalidated, if this is one."""
+        if self.actor != EDIT_ACTOR or not self.selectors[0].text.startswith(PAGES_TAG_PREFIX):
+            return None
+        return unquote(self.selectors[0].text.removeprefix(PAGES_TAG_PREFIX))
 
     def to_bytes(self) -> bytes:
         """Encode the purge as a msgpack message for the purge log.

@@ -24,8 +24,9 @@ from neuro.config.sites.rules import StaleRule
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache import Outcome
+from neuro.engine.cache.http_messages import SOFT_PURGED
 from neuro.engine.cache.key import SITE_PREFIXES, primary_of, url_of
-from neuro.engine.cache.purge_rule import SelectorKind
+from neuro.engine.cache.purge_rule import EDIT_ACTOR, INVALIDATION_ACTOR, SelectorKind
 from neuro.engine.internal_request_info import (
     make_anonymous_request,
 )
@@ -246,11 +247,14 @@ class StaleRegistry:
 
         A purge suggests that related pages have changed too. A tag purge affects every site.
         """
+        if purge.actor == EDIT_ACTOR:
+            return  # It has marked every document that the edit may have changed.
         is_anywhere = False
         for selector in purge.selectors:
             is_anywhere |= selector.kind is SelectorKind.TAG
-            if site_staleness := self.find_site(selector.text):
-                site_staleness.record_edit(selector.urls(), is_purge=True)
+            site = self.find_site(selector.text)
+            if site and not (site.has_checks and purge.actor == INVALIDATION_ACTOR):
+                site.record_edit(selector.urls(), is_purge=True)
         for budgets in self._budgets.values() if is_anywhere else ():
             for budget in budgets.values():
                 budget.record_edit(None, self.now_s, is_purge=True)
@@ -282,7 +286,8 @@ class StaleRegistry:
 
     def _decide(self, query: Query, *, may_wait: bool = True) -> None:
         with self._feed.cpu:
-            key, now_s = query.payload, self.now_s
+            key, now_s = query.payload[1:], self.now_s
+            is_bot = query.payload.startswith(b"1")  # noqa: F841
             site = self.find_site(query.request.key) if self._is_sampled(key) else None
             if site is None or (covered := site.find_coverage(key, now_s)) is None:
                 query.reply()
@@ -338,7 +343,7 @@ class StaleRegistry:
         return hash(key) % _HASH_RANGE < share * _HASH_RANGE
 
     def _record_edit(self, query: Query) -> None:
-        if (site := self.find_site(query.request.key)) is not None:
+        if (site := self.find_site(query.request.key)) is not None and not site.has_checks:
             site.record_edit(query.payload.splitlines(), is_purge=False)
 
     def _count(self, block: bytes) -> bytes:
@@ -387,6 +392,7 @@ class SiteStaleness:
         self._title = config.title
         self._policy = policy
         self.has_checks = should_project and config.has_checks
+        """If so, only editors' requests count as edits, and not every unsafe request."""
         self._rules = ConditionList(config.stale, PathMode.BROAD)
         rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
         # The recipes have such a rule, and matching it would double the cost of a decision.
@@ -463,6 +469,8 @@ class SiteStaleness:
             return None
         try:
             if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
+                return None
+            if pinned.flags & SOFT_PURGED:
                 return None
             born_s, cached = pinned.born, _read_cached_copy(pinned)
         finally:

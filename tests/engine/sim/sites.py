@@ -118,6 +118,7 @@ def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]
             policy=make_policy(site_settings, rules),
             origins=SimpleNamespace(sets=sets),
             has_staleness_budget=True,
+            has_checks=False,
             overload_challenge=CHALLENGE_POLICY if rules.config.overload.challenge else (),
             cdn_id=name,
         )

@@ -4,10 +4,13 @@
 //! They only adapt arguments and results. `Decision.call` in neuro/sites/rule_table.py passes
 //! `Evaluated`.
 
+const evaluation = @import("../http/caching/evaluation.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
+const response_rules = @import("../rules/origin/response_rules.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const ttl = @import("../rules/origin/ttl.zig");
+const types = @import("../http/caching/types.zig");
 const vary = @import("../http/caching/vary.zig");
 const wildcard = @import("../rules/wildcard.zig");
 const CacheRequest = request_rules.CacheRequest;
@@ -137,4 +140,29 @@ pub fn find_ttl_row(
         if (rule.action == .ttl and &rule.action.ttl == found) return index;
     }
     unreachable;
+}
+
+/// Return whether an origin's response to a GET would be stored, and fresh on arrival.
+pub fn would_cache(
+    scratch: *Scratch,
+    rules: Evaluated,
+    request: CacheRequest,
+    path: []const u8,
+    response: types.Response,
+    policy: *const types.Policy,
+) !bool {
+    const site, const decision = .{ siteAt(rules.site), try rules.decision() };
+    var transformed = response;
+    transformed.headers = (try response_rules.transform(scratch, site, &decision, request, .{
+        .method = request.method,
+        .path = path,
+        .status = response.status,
+        .headers = response.headers,
+        .body_length = null,
+        .now_s = response.response_time_s,
+        .stored = null,
+    })).evaluated;
+    const outcome = try evaluation.evaluate(scratch, request.message, transformed, policy);
+    return outcome == .store and
+        outcome.store.entry.freshness.expiresS() > response.response_time_s;
 }

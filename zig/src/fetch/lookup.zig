@@ -24,6 +24,7 @@ const slices = @import("slices/slices.zig");
 const peers_writes = @import("peers/writes.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const browser_prefetch = @import("../proxy/browser_prefetch.zig");
+const prefetch_training_flags = @import("../proxy/prefetch_training_flags.zig");
 const verifying = @import("drivers/verifying.zig");
 const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
@@ -218,7 +219,9 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool
         try staleness_budget.decide(&miss.staleness, &miss.input, &miss.cache, scratch, object);
     if (verdict == .query) {
         const timeout_ms = staleness_budget.reply_timeout_ms;
-        try miss.sendQuery("serve-stale", object.key(), timeout_ms, onBudgetReply);
+        const client = prefetch_training_flags.classifyClient(&miss.input.snapshot.request);
+        const payload = try scratch.concat(&.{ if (client == .bot) "1" else "0", object.key() });
+        try miss.sendQuery("serve-stale", payload, timeout_ms, onBudgetReply);
     }
     if (verdict != .serve) return verdict == .query;
     background.revalidate(miss, found.object.?);

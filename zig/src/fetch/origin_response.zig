@@ -13,6 +13,7 @@ const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const header_classes = @import("../http/proxying/header_classes.zig");
 const object_registration = @import("../slab/object_registration.zig");
+const purge = @import("../slab/purge/purge.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const response_rules = @import("../rules/origin/response_rules.zig");
 const upstream_fetch = @import("../upstream/fetch.zig");
@@ -469,7 +470,8 @@ fn update(
         .status = stale.status(),
         .headers = stored,
         .surrogate_control = meta.surrogate_control,
-        .tags = meta.tags,
+        // The implicit tag must not count toward the limits of the origin's tags.
+        .tags = meta.tags[@intFromBool(meta.tags.len > 0 and purge.isPagesTag(meta.tags[0]))..],
     };
     const updated = try evaluation.evaluateUpdate(
         scratch,
@@ -575,7 +577,7 @@ fn invalidateAndPass(
             miss.cache.begin(loop);
         }
     }
-    if (miss.stage == .invalidating) return;
+    if (invalidating.isWaiting(miss)) return;
     if (miss.cache.is_used and outcome == .store) {
         return store(miss, fetch, scratch, response, &outcome.store.entry, outcome.store.reason);
     }

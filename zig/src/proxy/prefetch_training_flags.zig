@@ -44,7 +44,7 @@ pub fn flagsOfDispatched(exchange: *Exchange, request: *const Request) u8 {
 
 /// Classify a client by User-Agent. It is a bot if the header is missing, contains a typical word
 /// of a crawler or a health check, or contains a URL.
-fn classifyClient(request: *const Request) Client.Kind {
+pub fn classifyClient(request: *const Request) Client.Kind {
     if (!request.has(.user_agent)) return .bot;
     const agent = request.value(.user_agent);
     for (agent, 0..) |byte, at| {

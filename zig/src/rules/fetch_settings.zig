@@ -42,7 +42,11 @@ pub const FetchSettings = struct {
     has_early_hints: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
+    /// Whether the site has background checks, for which Python is queried about write requests.
     has_checks: bool,
+    edit_paths: []const Pattern,
+    /// The implicit tag of the site's documents, or empty.
+    pages_tag: []const u8,
     /// Set if overload protection challenges clients.
     overload_challenge: ?challenge.Policy,
     /// 0 disables slicing.

@@ -1,5 +1,6 @@
 //! Runs the stage `invalidating`: holds back the response to an unsafe request until the removal of
-//! what it has changed is durable. storing/invalidation.zig does the removal.
+//! what it has changed is durable. storing/invalidation.zig does the removal. Meanwhile, Python may
+//! invalidate more pages; see learning/write_requests.zig.
 
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
 const control_plane = @import("../messages/control_plane.zig");
@@ -7,6 +8,7 @@ const invalidation = @import("../storing/invalidation.zig");
 const memory_account = @import("../../memory_account.zig");
 const peers_invalidations = @import("../peers/invalidations.zig");
 const phases = @import("../phases.zig");
+const write_requests = @import("../learning/write_requests.zig");
 const Error = @import("../state/error.zig").Error;
 const Headers = @import("../../http/headers.zig").Headers;
 const Job = @import("../../shared/thread_pool.zig").Job;
@@ -14,7 +16,7 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Stage = @import("../stage.zig").Stage;
 
-/// Apply what the response invalidates. If that takes time, the miss waits in `invalidating`.
+/// Apply what the response invalidates. If that takes time, the miss `isWaiting`.
 pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
     miss.cache.has_invalidated = true;
     const input, const fetch = .{ &miss.input, miss.fetch.? };
@@ -30,11 +32,24 @@ pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
     const current_etag = caching_invalidation.currentEntityTag(method, status, response);
     // This comes first, so that a peer fetch either states the write or is invalidated below.
     try peers_invalidations.record(input, fetch, scratch, found, current_etag);
-    const flush = try invalidation.apply(input, scratch, found, current_etag) orelse return;
+    const remaining = try invalidation.apply(input, scratch, found, current_etag);
+    if (try write_requests.describe(input, scratch, status, response)) |query| {
+        try miss.sendQuery(query.topic, query.payload, write_requests.reply_timeout_ms, onReply);
+    }
+    const flush = remaining orelse return;
     const task = try miss.loop().memory.allocator().create(Task);
     task.* = .{ .miss = miss, .flush = flush };
     miss.enter(.{ .invalidating = &task.wait });
     miss.loop().submit(&task.job);
+}
+
+/// Whether the response is held back. It is handled again when the disk and Python have finished.
+pub fn isWaiting(miss: *const Miss) bool {
+    return miss.stage == .invalidating or miss.query != null;
+}
+
+fn onReply(miss: *Miss, _: *Scratch, _: ?[]const u8) error{}!void {
+    miss.setTimer(0);
 }
 
 const Task = struct {

@@ -199,7 +199,7 @@ fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!v
     if (!miss.cache.is_used and !miss.cache.has_invalidated) {
         try invalidating.begin(miss, scratch, plain.headers);
     }
-    if (miss.stage == .invalidating) return;
+    if (invalidating.isWaiting(miss)) return;
     if (plain.is_uncacheable and miss.cache.is_used) {
         loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
     }
@@ -275,6 +275,7 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error
     const headers = try slices.ofCompleteFile(&miss.slices, scratch, copy.headers);
     var meta = copy.meta;
     miss.slices.describe(&meta);
+    try cache_entry.setPagesTag(&miss.input, scratch, &meta, status, headers);
     var objects = try cache_entry.place(&miss.input, scratch, &meta, headers);
     try cache_entry.describeHead(
         &miss.input,

@@ -18,6 +18,7 @@ const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const purge = @import("../../slab/purge/purge.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const control_plane = @import("../messages/control_plane.zig");
 const classification = @import("../../http/classification.zig");
@@ -85,11 +86,14 @@ pub fn coversResponse(
     stored: Stored,
     rules_digest: []const u8,
 ) Scratch.Error!bool {
-    if (stored.status != 200 or stored.expires_s <= stored.born_s) return false;
-    if (stored.flags & (object_layout.flag_soft_purged | object_layout.flag_no_direct_hit) != 0) {
+    if (stored.status != 200 or stored.flags & object_layout.flag_no_direct_hit != 0) return false;
+    const meta = try metadata.decode(scratch, stored.meta) orelse return false;
+    if (stored.flags & object_layout.flag_soft_purged != 0) {
+        // Python may find that an edit has not changed a page. Only pages with a TTL get this flag.
+        if (meta.tags.len == 0 or !purge.isPagesTag(meta.tags[0])) return false;
+    } else if (stored.expires_s <= stored.born_s) {
         return false;
     }
-    const meta = try metadata.decode(scratch, stored.meta) orelse return false;
     if (!meta.may_serve_stale or !std.mem.eql(u8, meta.rules_digest, rules_digest)) return false;
     // These directives count even if a TTL rule has overridden them.
     var headers = try Headers.parse(scratch, stored.header_lines);

@@ -42,6 +42,15 @@ pub fn speculationRules(site_id: u64) [3]Limit {
     return limits;
 }
 
+/// `class_id` covers a site and a class of its write requests, and `response_id` the form of the
+/// response. Forged requests get other responses than editors do, so they exhaust their own limit.
+pub fn writes(class_id: u64, response_id: u64) [3]Limit {
+    var limits = comptime fair("similar writes", 200, 400) ++ perNode("writes", 600, 1200);
+    for (&limits) |*limit| limit.id ^= class_id;
+    for (limits[0..2]) |*limit| limit.id ^= response_id;
+    return limits;
+}
+
 /// Each cookie that an origin sets is reported once in 10 minutes. `id` covers its site and name.
 pub fn originCookie(id: u64) [2]Limit {
     const interval_ns = 10 * std.time.ns_per_min;

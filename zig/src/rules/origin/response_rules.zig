@@ -285,15 +285,14 @@ pub fn transform(
 
     var evaluated = headers;
     if (decision.hasAction(.ttl)) {
-        const complete = try response.complete(scratch, headers);
-        const ttl_rule = try ttl.find(
-            scratch,
-            decision,
-            response.path,
-            complete.status,
-            complete.headers,
-        );
+        var complete = try response.complete(scratch, headers);
+        const ttl_rule =
+            try ttl.find(scratch, decision, response.path, complete.status, complete.headers);
         if (ttl_rule) |rule| {
+            if (isForAnyClient(decision, request, original)) {
+                headers = try rule.removeRestrictions(scratch, headers);
+                complete = try response.complete(scratch, headers);
+            }
             evaluated = try rule.apply(scratch, headers, complete.headers, response.now_s);
             if (rule.mode == .force) is_lifetime_edited = false;
         }
@@ -305,6 +304,12 @@ pub fn transform(
         evaluated = try addStorageVary(scratch, site, request.message.headers, response, evaluated);
     }
     return .{ .headers = headers, .evaluated = evaluated, .unstripped = unstripped, .body = body };
+}
+
+/// Whether an exchange uses the cache, and neither has a session nor starts one.
+fn isForAnyClient(decision: *const Decision, request: CacheRequest, response: Headers) bool {
+    return classification.isCacheable(request.method) and !decision.bypasses_cache and
+        !request.message.isPersonal() and !response.hasAny(set_cookie_headers);
 }
 
 /// Extend Vary by what matters only if the response is stored.

@@ -26,6 +26,37 @@ pub const Rule = struct {
     checks_content_type: bool,
     /// The `stale-while-revalidate` and `stale-if-error` directives that the rule sets, or empty.
     grace: []const u8,
+    /// If not empty, Cache-Control must have exactly one of these sets of directives.
+    cache_controls: []const []const []const u8,
+
+    fn acceptsCacheControl(self: *const Rule, scratch: *Scratch, response: Headers) !bool {
+        if (self.cache_controls.len == 0) return true;
+        const targets = cache_control.default_targets;
+        if ((try cache_control.ofResponse(scratch, response, targets)).isTargeted()) return false;
+        const sent = try http_headers.collect(scratch, response.members("cache-control"));
+        for (self.cache_controls) |expected| {
+            if (expected.len != sent.len) continue;
+            for (expected) |directive| {
+                if (!response.hasMember("cache-control", directive)) break;
+            } else return true;
+        }
+        return false;
+    }
+
+    /// Return an anonymous response without the restrictions that an `override` rule names.
+    pub fn removeRestrictions(self: *const Rule, scratch: *Scratch, headers: Headers) !Headers {
+        if (self.mode != .override or self.cache_controls.len == 0) return headers;
+        const sent = try http_headers.collect(scratch, headers.members("cache-control"));
+        var kept: std.ArrayList([]const u8) = .empty;
+        for (sent) |directive| {
+            const is_restriction = std.ascii.eqlIgnoreCase(directive, "private") or
+                std.ascii.eqlIgnoreCase(directive, "must-revalidate");
+            if (!is_restriction) try scratch.append(&kept, directive);
+        }
+        if (kept.items.len == sent.len) return headers;
+        const value = if (kept.items.len == 0) "max-age=0" else try scratch.join(", ", kept.items);
+        return headers.replace(scratch, .{ .name = "Cache-Control", .value = value });
+    }
 
     /// Return `headers` with the rule's internal headers. `complete` are the same headers or, if
     /// they are those of a 304, the stored ones after the update.
@@ -89,6 +120,7 @@ pub fn find(
     const media_type = response.first("content-type");
     var rules = decision.actions(.ttl, .{ .status = status, .content_type = media_type orelse "" });
     while (rules.next()) |rule| {
+        if (!try rule.acceptsCacheControl(scratch, response)) continue;
         if (rule.mode == .cap or
             !rule.checks_content_type or
             !try content_type.isDeceptive(scratch, path, media_type))

@@ -26,6 +26,9 @@ const Object = object_layout.Object;
 
 /// Prefix of variant keys. No client request can produce such a key (see neuro.engine.cache.key).
 pub const variant_prefix = "vary:";
+/// Prefix of the implicit tag by which an edit invalidates a site's documents. It is an object's
+/// first tag. Mirrored in neuro/engine/cache/purge_rule.py.
+const pages_tag_prefix = "neurocache:pages:";
 /// Maximum objects pinned and then purged per acquisition of the lock.
 const batch_max = 64;
 /// Prefetch distance of the sweep, in slots.
@@ -162,6 +165,10 @@ pub fn tagsOf(object: *const Object) []const u8 {
     return meta[meta.len - 2 - length .. meta.len - 2];
 }
 
+pub fn isPagesTag(tag: []const u8) bool {
+    return std.mem.startsWith(u8, tag, pages_tag_prefix);
+}
+
 /// The slab's own copy of a rule set, with a link for the retire list.
 const RuleSet = struct {
     rules: Rules,
@@ -255,15 +262,27 @@ pub fn applySoftPurge(slab: *Slab, object: *Object) void {
     slab.lock();
     defer slab.unlock();
     const active = slab.purge.active.load(.monotonic) orelse return;
-    markStale(slab, object_registration.current(slab, object), active.rules.wall_s);
+    markStale(slab, object_registration.current(slab, object), &active.rules);
 }
 
-/// Expire a pinned object at `wall_s`, keeping its stale windows. Requires the slab lock.
-fn markStale(slab: *Slab, object: *Object, wall_s: u32) void {
+/// Expire a pinned object at `rules.wall_s`. It keeps its stale windows, except that an edit ends
+/// stale-while-revalidate. Requires the slab lock.
+fn markStale(slab: *Slab, object: *Object, rules: *const Rules) void {
     assert(slab.mutex.isHeld());
     if (!object.isIndexed() or object.neverExpires()) return;
-    _ = object.code_word.fetchOr(object_layout.flag_soft_purged, .monotonic);
-    object.setExpires(@min(object.expires(), wall_s));
+    const tag = std.mem.sliceTo(tagsOf(object), 0);
+    const is_page, const has_ttl = .{ isPagesTag(tag), object.expires() > object.born() };
+    const generation = object.generation.load(.monotonic);
+    if (is_page and rules.matchExact(rules.tags, tag, generation) != .none) {
+        object.stale_while_revalidate_word.store(0, .monotonic);
+        // The next response is compared with this one.
+        if (has_ttl and object.status() == 200) object.setRetained(true);
+    }
+    // The new expiry hides whether a page had a TTL, which the staleness budget requires.
+    if (has_ttl or !is_page) {
+        _ = object.code_word.fetchOr(object_layout.flag_soft_purged, .monotonic);
+    }
+    object.setExpires(@min(object.expires(), rules.wall_s));
     checksum.update(slab, object);
 }
 
@@ -340,7 +359,7 @@ fn sweepPage(
     slab.arena.probe.awaitThaw();
     slab.lock();
     for (batch.objects[0..batch.count], batch.effects[0..batch.count]) |object, match| {
-        applyEffect(slab, object, match, rules.wall_s, report);
+        applyEffect(slab, object, match, rules, report);
     }
     slab.unlock();
     for (batch.objects[0..batch.count]) |object| slab.unpin(object);
@@ -351,11 +370,17 @@ fn sweepPage(
 }
 
 /// Remove a pinned object or mark it stale, unless it is gone already. Requires the slab lock.
-pub fn applyEffect(slab: *Slab, object: *Object, effect: Effect, wall_s: u32, out: *Report) void {
+pub fn applyEffect(
+    slab: *Slab,
+    object: *Object,
+    effect: Effect,
+    rules: *const Rules,
+    out: *Report,
+) void {
     assert(slab.mutex.isHeld());
     if (!object.isIndexed()) return;
     out.record(object);
-    if (effect == .soft) return markStale(slab, object, wall_s);
+    if (effect == .soft) return markStale(slab, object, rules);
     object_registration.unlink(slab, object);
     slab.counters.deletes.add(1);
 }

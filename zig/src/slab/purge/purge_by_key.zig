@@ -57,7 +57,7 @@ const Run = struct {
         self.slab.lock();
         defer self.slab.unlock();
         const current = object_registration.current(self.slab, object);
-        purge.applyEffect(self.slab, current, effect, self.rules.wall_s, self.report);
+        purge.applyEffect(self.slab, current, effect, self.rules, self.report);
         return object;
     }
 
