@@ -38,7 +38,7 @@ AREAS = {
     "neuro/explain": "operations/explain",
     "neuro/files": "engine/files",
     "neuro/images": "engine/images",
-    "neuro/parsing": "engine/parsing learning/prefetch",
+    "neuro/parsing": "engine/parsing learning/checks learning/prefetch",
     "neuro/kvstore": "kvstore cluster/backends cluster/compatibility",
     "neuro/learning": "learning",
     "neuro/objects": "engine/objects cluster/peers",

@@ -100,9 +100,11 @@ class Purges(Protocol):
 
 
 class Staleness(Protocol):
-    """The contribution of the staleness budget: whether it would serve an expired object now."""
+    """The contribution of the staleness budget: what it would serve stale, and what it ignores."""
 
     def covers_now(self, key: bytes) -> bool: ...
+
+    def list_ignored_regions(self, key: bytes) -> list[str]: ...
 
 
 class Explainer:
@@ -336,6 +338,7 @@ class Explainer:
                     if purge.matches(key, tags)
                 ],
             },
+            "ignored_regions": self._staleness.list_ignored_regions(key) if stored else [],
             "uncacheable_for_s": self._collapser.uncacheable_for_ms(collapse_key) / 1_000,
             "fetch": {
                 "is_fetching": self._collapser.waiting(collapse_key) is not None,

@@ -213,6 +213,9 @@ class KeyState(TypedDict):
         Annotated[CacheEvent | None, "Whether the last origin response was stored, and why"]
     ]
     purge: NotRequired[ExplainedPurge]
+    ignored_regions: NotRequired[
+        Annotated[list[str], "Regions of the page whose last differences did not count as a change"]
+    ]
     uncacheable_for_s: NotRequired[
         Annotated[float, "Remaining hit-for-miss time, during which requests are not collapsed"]
     ]

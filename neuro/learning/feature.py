@@ -17,9 +17,11 @@ from neuro.learning.actions.fetcher import PrefetchFetcher
 from neuro.learning.page_views import PageViewCounter
 from neuro.learning.pipeline import Pipeline
 from neuro.learning.ppo.agent import OnlineAgent
+from neuro.learning.stale.page_comparer import PageComparer
 from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.learning.status.node_fields import StatusFields
 from neuro.learning.status.prediction import PREFETCH_KINDS
+from neuro.parsing.parser import Parser
 from neuro.telemetry.alerts import make_alerts
 
 if TYPE_CHECKING:
@@ -48,8 +50,18 @@ class PredictionFeature(Feature):
     def __init__(self, edge: EdgeService) -> None:
         self._edge = edge
         self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
+        self.parser = Parser(edge.access.cpu)
+        self.comparer = PageComparer(
+            edge.store.slab, self.parser, edge.access.cpu, edge.clock, edge.data_dir
+        )
         self.stale_budget = StaleRegistry(
-            edge.store.slab, self.agent, edge.access, edge.clock, edge.get_sites, edge.peers
+            edge.store.slab,
+            self.agent,
+            edge.access,
+            edge.clock,
+            edge.get_sites,
+            self.comparer,
+            edge.peers,
         )
         self.stale_budget.register(edge.queries)
         self._page_views = PageViewCounter(
@@ -73,6 +85,7 @@ class PredictionFeature(Feature):
             edge.access,
             edge.store,
             fetcher,
+            self.parser,
             edge.clock,
             learned,
             self.agent,
@@ -85,7 +98,9 @@ class PredictionFeature(Feature):
             edge.queries.register(topic, self.pipeline.early_hints.receive)
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with self.agent, self.pipeline or contextlib.nullcontext(), self.stale_budget.pool:
+        pipeline = self.pipeline or contextlib.nullcontext()
+        # The parser and the comparer call into the pipeline, so they stop before it.
+        async with self.agent, pipeline, self.parser, self.comparer, self.stale_budget.pool:
             yield
 
     def make_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
@@ -145,7 +160,7 @@ class PredictionFeature(Feature):
         return []
 
     def describe_status(self) -> StatusFields:
-        return {"parser_error": self.pipeline.parser.error if self.pipeline else None}
+        return {"parser_error": self.parser.error}
 
     def list_alerts(self, status: StatusFields) -> list[Alert]:
         if not (error := status["parser_error"]):

@@ -25,7 +25,7 @@ from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import primary_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.learning.sessions.object_reader import is_html
-from neuro.learning.stale.serve_stale import Finding
+from neuro.learning.stale.fetch_report import Finding
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, SYNTHETIC_FLAG
 
 if TYPE_CHECKING:

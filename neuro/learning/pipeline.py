@@ -17,7 +17,6 @@ from neuro.learning.candidates.purged_pages import PurgedPages
 from neuro.learning.predictor import Predictor
 from neuro.learning.sessions.variants import BROWSER_HEADERS
 from neuro.learning.status.prediction import RequestCounts
-from neuro.parsing.parser import Parser
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import Watcher, run_in_slices
@@ -35,6 +34,7 @@ if TYPE_CHECKING:
     from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.status.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.native import Url
+    from neuro.parsing.parser import Parser
     from neuro.peers.service import PeerService
     from neuro.util.clock import Clock
 
@@ -65,6 +65,7 @@ class Pipeline(Service):
         feed: AccessFeed,
         store: ObjectStore,
         fetcher: PrefetchFetcher,
+        parser: Parser,
         clock: Clock,
         learned: LearnedValues,
         agent: OnlineAgent,
@@ -73,7 +74,7 @@ class Pipeline(Service):
     ) -> None:
         self._has_sites = has_sites
         self.fetcher = fetcher
-        self.parser = parser = Parser(feed.cpu)
+        self.parser = parser
         self.predictor = Predictor(
             settings, store.slab, feed.cpu, parser, fetcher.name_site, self._record_object
         )
@@ -108,7 +109,7 @@ class Pipeline(Service):
     async def _lifespan(self) -> AsyncIterator[None]:
         """Read access records, and save the counts at the end. Requests in flight continue."""
         model, file = self.predictor.model, self.predictor.file
-        async with model, file, self.scheduler, self.parser, self.speculation:
+        async with model, file, self.scheduler, self.speculation:
             async with run_tasks(self._run, self._save):
                 yield
             self._feed.unsubscribe(self._records)

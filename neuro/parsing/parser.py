@@ -21,6 +21,7 @@ from neuro.parsing.references import (
     LINKS_MAX,
     SEGMENTS_MAX,
     SUBRESOURCES_MAX,
+    TASK_CPU_S_MAX,
     URL_LENGTH_MAX,
     Document,
     References,
@@ -49,6 +50,8 @@ RETRY_S: Final = 60.0
 """Time until a worker that could not start, or a body that ended it, is tried again."""
 FAILED_MAX: Final = 256
 RESULT_BYTES_MAX: Final = 2 << 20
+_TASK_ITEMS_MAX: Final = 1_024
+_REASON_LENGTH_MAX: Final = 200
 _PATH: Final = re.compile(r"/[!-;=?-~]*")
 _PARAMETERS: Final = re.compile(r"[a-z=; -]{1,64}")
 
@@ -69,6 +72,7 @@ class Parser(Service):
         """Why the worker could not start at the last attempt."""
         self._cpu = cpu
         self._worker = WorkerProcess("parser-worker", "neuro.parsing.worker", RESULT_BYTES_MAX)
+        self._worker_lock = asyncio.Lock()
         self._sites: OrderedDict[str, deque[_Job]] = OrderedDict()  # The next one is first.
         self._site_bytes: dict[str, int] = {}
         self._size_bytes = 0
@@ -103,6 +107,29 @@ class Parser(Service):
         if self._task is None or self._task.done():
             self._task = keep_running(self._run, "parse documents")
 
+    async def run_task(self, name: str, body: bytes, *arguments: object) -> Any:
+        """Run a task of `neuro.parsing.worker` between two documents, and return its result.
+
+        The caller must bound its number of waiting tasks, and validate the result.
+
+        Raises:
+            WorkerUnavailable: The worker cannot start.
+            ValueError: The input is invalid, or has ended the worker.
+        """
+        header, cpu_s = msgpack.packb({"name": name, "arguments": arguments}), TASK_CPU_S_MAX[name]
+        try:
+            reply = await self._run_job(header, body)
+            used_s, value = msgpack.unpackb(reply, max_array_len=_TASK_ITEMS_MAX, max_map_len=0)
+            cpu_s = min(cpu_s, max(0.0, used_s))
+        except WorkerUnavailable:
+            raise
+        except (OSError, TypeError, ValueError):
+            value = "parsing exceeded the limit on time or memory"
+        self._cpu.charge(cpu_s)
+        if isinstance(value, str):
+            raise ValueError("".join(filter(str.isprintable, value[:_REASON_LENGTH_MAX])))
+        return value
+
     async def wait_until_idle(self, timeout_s: float) -> bool:
         """Wait until no document is queued or being parsed. Returns False after the timeout."""
         if self._task is not None and not self._task.done():
@@ -113,7 +140,8 @@ class Parser(Service):
         yield
         self._is_stopped = True
         await cancel_tasks(self._task)
-        await self._worker.kill()
+        async with self._worker_lock:  # A task may be in progress.
+            await self._worker.kill()
 
     def describe(self) -> Parsing:
         """Return the counters as JSON data."""
@@ -146,15 +174,10 @@ class Parser(Service):
         url = document.url.partition("?")[0]
         header = msgpack.packb((url, document.is_html, document.coding, document.link_headers))
         try:
-            reply = await self._worker.run(header, document.body, JOB_TIMEOUT_S)
-            self.error = None
-            if isinstance(reply, str):
-                raise OSError(reply)
+            reply = await self._run_job(header, document.body)
             with self._cpu:
                 cpu_s, found = decode_result(document.url, reply)
-        except WorkerUnavailable as error:
-            _log.warning("parser worker unavailable", extra={"reason": str(error)})
-            self.error, self._retry_s = str(error), monotonic() + RETRY_S
+        except WorkerUnavailable:
             return None
         except (OSError, ValueError) as error:
             _log.warning("document not parsed", extra={"reason": str(error) or "timeout"})
@@ -162,10 +185,29 @@ class Parser(Service):
             if len(self._failed) > FAILED_MAX:
                 self._failed.popitem(last=False)
             self._cpu.charge(CPU_S_MAX)
-            await self._worker.kill()
+            async with self._worker_lock:
+                await self._worker.kill()
             return None
         self._cpu.charge(cpu_s)
         return found
+
+    async def _run_job(self, header: bytes, body: bytes) -> bytes:
+        async with self._worker_lock:
+            if self._is_stopped or monotonic() < self._retry_s:
+                raise WorkerUnavailable(self.error or "has stopped")
+            try:
+                reply = await self._worker.run(header, body, JOB_TIMEOUT_S)
+            except WorkerUnavailable as error:
+                _log.warning("parser worker unavailable", extra={"reason": str(error)})
+                self.error, self._retry_s = str(error), monotonic() + RETRY_S
+                raise
+            except asyncio.CancelledError:
+                await self._worker.kill()  # The next job would read the reply to this one.
+                raise
+        self.error = None
+        if isinstance(reply, str):
+            raise OSError(reply)
+        return reply
 
     def _take(self, site: str, pop: Callable[[deque[_Job]], _Job]) -> _Job:
         job = pop(self._sites[site])

@@ -8,7 +8,8 @@ import pytest
 
 from neuro.cli.ctl.page_view_report import describe
 from neuro.learning.page_views import COPIES_MAX, _Page, _SiteCounts
-from neuro.learning.stale.serve_stale import FetchedObject, Finding
+from neuro.learning.stale.fetch_report import Finding
+from neuro.learning.stale.serve_stale import FetchedObject
 from neuro.learning.status.page_views import sum_by_site
 from tests.operations.telemetry.samples import CHECKS, PAGE_VIEWS
 from tests.support.edge import run_edge

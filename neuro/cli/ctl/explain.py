@@ -281,6 +281,10 @@ def _describe_state(response: "ExplainResponse") -> list[str]:
             f"hit-for-miss for another {response['uncacheable_for_s']:.0f} s: "
             "requests go to the origin without collapsing"
         )
+    lines += (
+        f"ignored in comparisons, because it differs at each rendering: {region}"
+        for region in response.get("ignored_regions", ())
+    )
     if purge["is_soft_purged"]:
         lines.append("soft-purged: stale until it is revalidated")
     for item in purge["recent"]:

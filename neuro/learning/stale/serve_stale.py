@@ -14,14 +14,12 @@ import re
 import time
 from collections import OrderedDict
 from dataclasses import dataclass
-from enum import IntEnum
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from neuro import native
 from neuro.config.sites.rules import StaleRule
-from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import SOFT_PURGED
@@ -42,6 +40,8 @@ from neuro.learning.stale.change_history import (
     CachedCopy,
     url_pattern,
 )
+from neuro.learning.stale.fetch_report import FetchReport, Finding
+from neuro.learning.stale.page_comparer import Fetch, PageComparer
 from neuro.learning.stale.variants import remove_other_variants
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList
@@ -76,50 +76,6 @@ _KINDS: Final = (
 _CONTENT_TYPE: Final = re.compile(rb"\ncontent-type:[ \t]*([^\r]*)", re.IGNORECASE)
 _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
-
-
-class Finding(IntEnum):
-    """What a fetch has shown about the response that was cached before it."""
-
-    UNKNOWN = 0
-    UNCHANGED = 1
-    CHANGED = 2
-
-
-class FetchReport(NamedTuple):
-    """The result of one fetch. The fields from `is_covered` on describe the previous response."""
-
-    finding: int
-    ended_us: int
-    """The end of the fetch on the monotonic clock. The report may have waited in a batch."""
-    weight: int
-    """The number of fetches that this one represents."""
-    has_waited: int
-    first_byte_us: int
-    handle: int
-    """Slab handle of the stored or revalidated object, or 0."""
-    is_from_peer: int
-    is_background: int
-    is_check: int
-    is_covered: int
-    """Whether a budget could apply. Only sites with checks report other responses."""
-    is_purged: int
-    previous_handle: int
-    born_s: int
-    expires_s: int
-    size_bytes: int
-    key: bytes
-    content_type: bytes
-    header_lines: bytes
-    body: bytes
-    """The header lines and the body are present only for a page whose bytes have changed."""
-
-    @classmethod
-    def from_bytes(cls, data: bytes) -> FetchReport:
-        """Decode the payload of the engine's notification."""
-        reader = PackedReader(data)
-        numbers = reader.read_integers(len(cls._fields) - 4)
-        return cls._make((*numbers, *(reader.read_bytes() for _ in range(4))))
 
 
 class FetchedObject(NamedTuple):
@@ -165,6 +121,7 @@ class StaleRegistry:
         feed: AccessFeed,
         clock: Clock,
         get_sites: Callable[[], SiteTable],
+        comparer: PageComparer,
         peers: PeerService | None = None,
     ) -> None:
         self.staleness = StalenessState(agent.learner(DURATION))
@@ -175,6 +132,7 @@ class StaleRegistry:
         self.fetch_listeners: list[Callable[[FetchedObject], None]] = []
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
         self._feed = feed
+        self._comparer = comparer
         self._work = feed.add_budget(WorkBudget("staleness"))
         self._get_sites = get_sites
         self._budgets: dict[str, dict[tuple[str, ...], StalenessBudget]] = {}
@@ -241,12 +199,17 @@ class StaleRegistry:
         """Whether the budget would pay for this expired response now. Has no side effects."""
         return self.covers(key, self.now_s)
 
+    def list_ignored_regions(self, key: bytes) -> list[str]:
+        """Return the regions of a page whose last differences did not count as a change."""
+        return self._comparer.list_ignored(key)
+
     def record_purge(self, purge: Purge) -> None:
         """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
         readily.
 
         A purge suggests that related pages have changed too. A tag purge affects every site.
         """
+        self._comparer.record_purge()
         if purge.actor == EDIT_ACTOR:
             return  # It has marked every document that the edit may have changed.
         is_anywhere = False
@@ -309,10 +272,13 @@ class StaleRegistry:
             )
             if is_optional and not self._is_sampled(report.key):
                 return
-            if (site := self.find_site(query.request.key)) is not None:
-                self._apply_fetch(site, query.request.key, report)
+            if (site := self.find_site(key := query.request.key)) is not None:
+                apply = partial(self._apply_fetch, site, key)
+                self._comparer.submit(Fetch(site.title, site.has_checks, key, report, apply))
 
-    def _apply_fetch(self, site: SiteStaleness, key: bytes, report: FetchReport) -> None:
+    def _apply_fetch(
+        self, site: SiteStaleness, key: bytes, report: FetchReport, needs_second_rendering: bool
+    ) -> None:
         site.record_fetch(key, report)
         if not (site.is_active or site.has_checks):
             return
@@ -332,6 +298,7 @@ class StaleRegistry:
             report.first_byte_us / _US_PER_S,
             bool(report.is_from_peer),
             bool(report.is_background),
+            needs_second_rendering,
             was_purged=bool(report.is_purged),
         )
         for listener in self.fetch_listeners:
@@ -391,6 +358,7 @@ class SiteStaleness:
         self._registry = registry
         self._title = config.title
         self._policy = policy
+        self.title = config.title
         self.has_checks = should_project and config.has_checks
         """If so, only editors' requests count as edits, and not every unsafe request."""
         self._rules = ConditionList(config.stale, PathMode.BROAD)

@@ -61,6 +61,7 @@ CONSTANTS = {
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
     "learning.train.service:FILE_NAME": "training.json",
     "learning.ppo.agent:FILE_NAME": "policy.json",
+    "learning.stale.page_comparer:FILE_NAME": "regions.bin",
     "learning.ppo.agent:FORMAT": "neurocache-policy-1",
     "telemetry.request_history_store:FILE_NAME": "requests.sqlite",
     "server.auth_token_loader:TOKEN_NAME": "token",

@@ -10,7 +10,7 @@ import pytest
 from neuro.config.sites.rules import CompressionConfig
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome
 from neuro.engine.http.headers import Headers
-from neuro.learning.stale.serve_stale import Finding
+from neuro.learning.stale.fetch_report import Finding
 from tests.learning.checks.checked_edge import BASE, BROWSER, PAGE, run_checked_edge
 
 if TYPE_CHECKING:

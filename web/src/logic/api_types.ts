@@ -390,6 +390,8 @@ export interface ExplainResponse {
   /** Whether the last origin response was stored, and why */
   storability?: CacheEvent | null;
   purge?: ExplainedPurge;
+  /** Regions of the page whose last differences did not count as a change */
+  ignored_regions?: string[];
   /** Remaining hit-for-miss time, during which requests are not collapsed */
   uncacheable_for_s?: number;
   fetch?: FetchState;

@@ -168,7 +168,7 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
   );
 }
 
-function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability, variants = [] }: ExplainResponse): [string, ReactNode][] {
+function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability, variants = [], ignored_regions = [] }: ExplainResponse): [string, ReactNode][] {
   const rows: [string, ReactNode][] = [];
   if (stored) {
     const size = stored.bytes === null ? "download in progress" : bytes(stored.bytes);
@@ -182,6 +182,7 @@ function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s
   for (const { headers, ttl_s } of variants) {
     rows.push([ttl_s > 0 ? "variant" : "stale variant", headers.map((header) => header.join(": ")).join("; ")]);
   }
+  for (const region of ignored_regions) rows.push(["ignored region", `${region} differs at each rendering`]);
   if (holders?.owner) rows.push(["key owner", `node ${holders.owner}`]);
   if (uncacheable_for_s) rows.push(["hit-for-miss", `marked as uncacheable for ${age(uncacheable_for_s)}`]);
   if (purge?.is_soft_purged) rows.push(["purged", "soft purge: stale until revalidated"]);

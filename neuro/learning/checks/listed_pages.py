@@ -1,0 +1,52 @@
+"""A compact table of the pages in a sitemap."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterator, Mapping
+
+
+class ListedPages(Mapping[bytes, int]):
+    """An ordered map from cache keys to 32-bit numbers, with open addressing.
+
+    An entry takes 16 bytes in addition to its key, compared with about 130 in a `dict`.
+    """
+
+    def __init__(self, count_max: int) -> None:
+        self._keys = bytearray()
+        self._offsets = array("I", [0])
+        self._values = array("I")
+        self._slots = array("I", [0]) * (2 * count_max + 1)  # Entry numbers, which start at 1.
+
+    @property
+    def key_bytes(self) -> int:
+        """The total length of the keys."""
+        return len(self._keys)
+
+    def add(self, key: bytes, value: int) -> None:
+        """Add an entry unless its key is present. The caller must stay within `count_max`."""
+        if not self._slots[slot := self._find_slot(key)]:
+            self._values.append(value)
+            self._keys += key
+            self._offsets.append(len(self._keys))
+            self._slots[slot] = len(self._values)
+
+    def __getitem__(self, key: bytes) -> int:
+        if not (number := self._slots[self._find_slot(key)]):
+            raise KeyError(key)
+        return self._values[number - 1]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(self._get_key, range(1, len(self) + 1))
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def _get_key(self, number: int) -> bytes:
+        return bytes(self._keys[self._offsets[number - 1] : self._offsets[number]])
+
+    def _find_slot(self, key: bytes) -> int:
+        slot = hash(key) % len(self._slots)
+        while (number := self._slots[slot]) and self._get_key(number) != key:
+            slot = (slot + 1) % len(self._slots)
+        return slot

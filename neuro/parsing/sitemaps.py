@@ -1,0 +1,101 @@
+"""Parses a sitemap: XML, an XML index or a list of URLs. `ctl warm` and the worker share this.
+
+Source: https://www.sitemaps.org/protocol.html
+"""
+
+from __future__ import annotations
+
+import codecs
+import io
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import quote
+from xml.parsers import expat
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+BYTES_MAX: Final = 50 << 20
+"""The protocol's limit for one uncompressed sitemap."""
+GZIP_MAGIC: Final = b"\x1f\x8b"
+_DEPTH_MAX: Final = 16
+_STEP_BYTES: Final = 1 << 20
+_SAFE: Final = "!$%&()*+,/:;=?@[]^|"
+"""Punctuation that browsers encode in neither path nor query (URL Standard, section 1.3)."""
+HTTP_URL: Final = re.compile(r"(https?://)([^/?#]*)([^#]*)", re.IGNORECASE)
+
+
+class Entry(NamedTuple):
+    """A page, or another sitemap if the file is an index. `lastmod` may be empty."""
+
+    url: str
+    lastmod: str = ""
+    is_sitemap: bool = False
+
+
+def encode_url(url: str) -> str:
+    """Return a URL as a browser sends it: an IDNA host, percent-encoding and no fragment.
+
+    An invalid URL is returned unchanged.
+    """
+    if (match := HTTP_URL.match(url)) is None:
+        return url
+    scheme, authority, target = match.groups()
+    host, colon, port = authority.partition(":")
+    try:
+        authority = host.encode("idna").decode("ascii") + colon + port
+        path, mark, query = target.partition("?")
+        path, query = quote(path, _SAFE + "'"), quote(query, _SAFE + "\\`{}")
+        return scheme + authority + path + mark + query
+    except UnicodeError:
+        return url
+
+
+def parse_sitemap(data: bytes) -> Iterator[Entry]:
+    """Yield the entries of an uncompressed sitemap.
+
+    Raises:
+        ValueError: The data is not a sitemap.
+    """
+    data = data.removeprefix(codecs.BOM_UTF8).lstrip()
+    if data.startswith(b"<"):
+        return _parse_xml(data)
+    lines = (line.decode().strip() for line in io.BytesIO(data))
+    return (Entry(line) for line in lines if line and not line.startswith("#"))
+
+
+def _parse_xml(data: bytes) -> Iterator[Entry]:
+    found, fields = list[Entry](), dict[str, str]()
+    path, text = list[str](), list[str]()
+
+    def reject(*_: object) -> None:
+        raise ValueError("not a sitemap: expected <urlset> or <sitemapindex>, without a DOCTYPE")
+
+    def start(name: str, _: object) -> None:
+        path.append(name.rpartition(":")[2])
+        text.clear()
+        if path[0] not in ("urlset", "sitemapindex") or len(path) > _DEPTH_MAX:
+            reject()
+
+    def end(_: str) -> None:
+        match path:
+            case [_, "url" | "sitemap", "loc" | "lastmod" as name]:
+                fields[name] = "".join(text).strip()
+            case [root, _]:
+                if "loc" in fields:
+                    found.append(Entry(fields["loc"], fields.get("lastmod", ""), root != "urlset"))
+                fields.clear()
+        path.pop()
+
+    parser = expat.ParserCreate()
+    parser.buffer_text = True
+    parser.StartDoctypeDeclHandler = reject  # Its entities could expand without bound.
+    parser.StartElementHandler, parser.EndElementHandler = start, end
+    parser.CharacterDataHandler = text.append
+    for at in range(0, len(data), _STEP_BYTES):
+        try:
+            parser.Parse(data[at : at + _STEP_BYTES], at + _STEP_BYTES >= len(data))
+        except (expat.ExpatError, LookupError) as error:  # The latter is an unknown encoding.
+            raise ValueError(f"expected an XML sitemap or a list of URLs ({error})") from error
+        yield from found
+        found.clear()
