@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from neuro.edge.feature import Feature
-from neuro.engine.learned_values import LearnedValues
+from neuro.engine import write_requests
 from neuro.learning.actions import early_hints, speculation_rules
 from neuro.learning.actions.fetcher import PrefetchFetcher
 from neuro.learning.page_views import PageViewCounter
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.learning.checks.edits import Invalidate
     from neuro.learning.status.checks import SiteChecks
     from neuro.learning.status.page_views import SitePageViews
     from neuro.learning.status.prediction import Outcomes, Prediction
@@ -47,7 +48,8 @@ class PredictionFeature(Feature):
 
     schema_fields = {"Status": StatusFields}
 
-    def __init__(self, edge: EdgeService) -> None:
+    def __init__(self, edge: EdgeService, invalidate: Invalidate) -> None:
+        """Create the feature. `invalidate` soft-purges a site's pages on all nodes."""
         self._edge = edge
         self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
         self.parser = Parser(edge.access.cpu)
@@ -79,19 +81,11 @@ class PredictionFeature(Feature):
             edge.queries.register(speculation_rules.TOPIC, lambda query: query.reply(b"{}"))
             return
         fetcher = self.make_fetcher(settings.patterns.exclude or ())
-        learned = LearnedValues(edge.engine)
         self.pipeline = Pipeline(
-            settings,
-            edge.access,
-            edge.store,
-            fetcher,
-            self.parser,
-            edge.clock,
-            learned,
-            self.agent,
-            edge.peers,
-            edge.is_serving,
+            edge, settings, fetcher, self.parser, self.agent, self.stale_budget, invalidate
         )
+        self.stale_budget.fetch_listeners.append(self.pipeline.checks.record_fetch)
+        edge.queries.register(write_requests.TOPIC, self.pipeline.checks.record_write)
         edge.queries.register(speculation_rules.TOPIC, self.pipeline.speculation.serve)
         self.pipeline.speculation.view_listeners.append(self._page_views.record_accesses)
         for topic in early_hints.TOPICS:
@@ -125,7 +119,7 @@ class PredictionFeature(Feature):
         self.stale_budget.record_purge(purge)
 
     def on_purge_ended(self, purge: Purge) -> None:
-        """Fetch the popular pages among the purged ones again."""
+        """Queue checks of the purged pages."""
         if self.pipeline is not None:
             self.pipeline.record_purge(purge)
 
@@ -144,20 +138,25 @@ class PredictionFeature(Feature):
             settings.outdated_one_in,
             should_project=is_predicting,
         )
-        return replace(
+        site = replace(
             site,
             policy=policy,
             has_staleness_budget=staleness.is_active,
             has_checks=is_predicting and site.rules.config.has_checks,
         )
+        if self.pipeline is not None:
+            self.pipeline.checks.open_site(site)
+        return site
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         self._page_views.retain_sites(sites)
         self.stale_budget.retain({site.rules.title for site in sites})
+        if self.pipeline is not None:
+            self.pipeline.checks.retain_sites(sites)
 
     def describe_checks(self) -> list[SiteChecks]:
         """Return the state of each site that has background checks."""
-        return []
+        return self.pipeline.checks.describe() if self.pipeline else []
 
     def describe_status(self) -> StatusFields:
         return {"parser_error": self.parser.error}

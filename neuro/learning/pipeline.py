@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.explain_query import ExplainInvalid
+from neuro.engine.learned_values import LearnedValues
 from neuro.learning.actions.early_hints import EarlyHints
 from neuro.learning.actions.owner_relay import Offer, RemoteRequest
-from neuro.learning.actions.refresh_history import REFRESH
 from neuro.learning.actions.scheduler import PrefetchScheduler
 from neuro.learning.actions.speculation_rules import SpeculationRules
-from neuro.learning.candidates.purged_pages import PurgedPages
+from neuro.learning.checks.expiring_objects import ExpiringObjects
+from neuro.learning.checks.request_history import REFRESH
+from neuro.learning.checks.service import CheckService
 from neuro.learning.predictor import Predictor
 from neuro.learning.sessions.variants import BROWSER_HEADERS
 from neuro.learning.status.prediction import RequestCounts
@@ -24,19 +26,19 @@ from neuro.util.tasks import Watcher, run_in_slices
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterator
 
-    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.edge.service import EdgeService
+    from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.explain_query import ExplainQuery
-    from neuro.engine.learned_values import LearnedValues
     from neuro.engine.settings import PredictionSettings
-    from neuro.engine.storage import ObjectStore
     from neuro.learning.actions.fetcher import PrefetchFetcher
+    from neuro.learning.actions.scheduler import PrefetchJob
+    from neuro.learning.checks.edits import Invalidate
     from neuro.learning.ppo.agent import OnlineAgent
+    from neuro.learning.stale.serve_stale import StaleRegistry
     from neuro.learning.status.prediction import Forgotten, Prediction, Successor, Successors
     from neuro.native import Url
     from neuro.parsing.parser import Parser
-    from neuro.peers.service import PeerService
-    from neuro.util.clock import Clock
 
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
@@ -57,22 +59,21 @@ _FORGOTTEN_HOSTS_MAX: Final = 64
 
 
 class Pipeline(Service):
-    """Background service that runs a node's prediction, prefetch and refresh-ahead."""
+    """Background service that runs a node's prediction, prefetch and background checks."""
 
     def __init__(
         self,
+        edge: EdgeService,
         settings: PredictionSettings,
-        feed: AccessFeed,
-        store: ObjectStore,
         fetcher: PrefetchFetcher,
         parser: Parser,
-        clock: Clock,
-        learned: LearnedValues,
         agent: OnlineAgent,
-        peers: PeerService | None,
-        has_sites: asyncio.Event,
+        stale: StaleRegistry,
+        invalidate: Invalidate,
     ) -> None:
-        self._has_sites = has_sites
+        feed, store, clock = edge.access, edge.store, edge.clock
+        learned = LearnedValues(edge.engine)
+        self._has_sites = edge.is_serving
         self.fetcher = fetcher
         self.parser = parser
         self.predictor = Predictor(
@@ -85,19 +86,32 @@ class Pipeline(Service):
             feed.cpu,
             clock,
             learned,
-            agent.learner(REFRESH),
-            peers=peers,
-            on_page_prefetched=self._read_prefetched_page,
+            peers=edge.peers,
+            on_prefetched=self._track_prefetched,
             on_remote_request=self._record_remote,
+        )
+        self.expiring = ExpiringObjects(
+            settings, store.slab, fetcher, self.scheduler, learned, agent.learner(REFRESH)
+        )
+        self.checks = CheckService(
+            edge,
+            settings,
+            fetcher=fetcher,
+            parser=parser,
+            predictor=self.predictor,
+            scheduler=self.scheduler,
+            expiring=self.expiring,
+            stale=stale,
+            invalidate=invalidate,
         )
         self.speculation = SpeculationRules(
             store.slab, fetcher, self.predictor, feed.cpu, clock, self._catch_up
         )
+        self.speculation.view_listeners.append(self.checks.record_accesses)
         self.early_hints = EarlyHints(
             store.slab, fetcher, parser, learned, settings.patterns.exclude or ()
         )
         self._navigation = self.predictor.navigation
-        self._purged = PurgedPages(self._navigation)
         self._feed = feed
         self._cpu = feed.cpu
         self._slab = store.slab
@@ -109,7 +123,7 @@ class Pipeline(Service):
     async def _lifespan(self) -> AsyncIterator[None]:
         """Read access records, and save the counts at the end. Requests in flight continue."""
         model, file = self.predictor.model, self.predictor.file
-        async with model, file, self.scheduler, self.speculation:
+        async with model, file, self.scheduler, self.speculation, self.checks:
             async with run_tasks(self._run, self._save):
                 yield
             self._feed.unsubscribe(self._records)
@@ -118,12 +132,12 @@ class Pipeline(Service):
         """Record a purge that has taken effect."""
         self._navigation.prefetch.reconsider_all()
         self.speculation.forget_pages()
-        self._purged.record_purge(purge, self._now_s())
-        self._feed.activity.notify()
+        self.checks.record_purge(purge)
 
     def describe(self) -> Prediction:
         """Return the counters, budgets and state of all stages as JSON data."""
         state = self.scheduler.describe()
+        state["refresh"] = self.expiring.describe()
         state["hints"] = {"early": self._learned.count_early_hints(), **self.speculation.counts}
         state["cpu"] = self._cpu.describe()
         state["parsing"] = self.parser.describe()
@@ -181,7 +195,9 @@ class Pipeline(Service):
         await self._load_counts()
         self._discard_unread()
         self._forget_pages(prefixes)
-        return {"forgotten": await self.predictor.file.erase(prefixes)}
+        count = await self.predictor.file.erase(prefixes)
+        await run_in_slices(self.checks.forget(prefixes), self._cpu)
+        return {"forgotten": count}
 
     def forget_links(self, hosts: Collection[str]) -> None:
         """Forget what was parsed from the pages of host patterns that have left their site."""
@@ -219,14 +235,16 @@ class Pipeline(Service):
 
     async def _run(self) -> None:
         await self._load_counts()
+        await run_in_slices(self.checks.restore_pages(), self._cpu)
         watcher = Watcher(self._feed.activity, self._tick_s)
         is_parsing = False
         while True:
-            is_busy = is_parsing or self._purged.is_pending
-            await watcher.wait(is_busy=is_busy, due_in_s=self.scheduler.due_in_s)
+            is_busy = is_parsing or self.scheduler.is_pending
+            await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
+            await run_in_slices(self.checks.tick(), self._cpu)
             is_parsing = not await self.parser.wait_until_idle(PARSE_WAIT_S)
             await run_in_slices(self._finish_tick(), self._cpu)
 
@@ -242,6 +260,7 @@ class Pipeline(Service):
     def _count_block(self, block: bytes) -> bytes:
         with self._cpu:
             self.scheduler.record_accesses(block)
+            self.checks.record_accesses(block)
             self.speculation.record_prefetches(block)
         return block if self.predictor.is_enabled else b""
 
@@ -275,8 +294,7 @@ class Pipeline(Service):
         yield from self._offer_candidates()  # Those from the links that were just parsed.
         yield from self._offer_references(self._now_s())
         yield from self.predictor.maintain(self._now_s())
-        yield from self._purged.match(self._now_s())
-        self._offer_purged_page(self._now_s())
+        yield from self.checks.use_views()
         self.scheduler.start_ready()
 
     def _offer_candidates(self) -> Iterator[None]:
@@ -310,15 +328,17 @@ class Pipeline(Service):
             self.scheduler.consider_subresource(key, headers)
             yield
 
-    def _offer_purged_page(self, now_s: float) -> None:
-        if self.scheduler.has_short_queue and (purged := self._purged.pop_due(now_s)):
-            page, p = purged
-            headers = self.predictor.objects.variants.get_headers(page.variant)
-            self.scheduler.consider(Offer(page.key, p, page.size_bytes, 0, "purged", headers))
-
     def _record_object(self, url: Url, header_lines: bytes) -> None:
         self.predictor.documents.classify(url, header_lines)
         self.predictor.documents.sequences.record_request(url.key, self._now_s())
+
+    def _track_prefetched(self, job: PrefetchJob, handle: int) -> None:
+        """Track a prefetched object until it is known whether a client has used it."""
+        if not self.expiring.policy.adopt(handle, job.record, job.outcomes, self._now_s()):
+            job.outcomes.record_end(job.record)
+            self.scheduler.budget.settle(job.record)
+        elif job.offer.source in ("next", "model"):
+            self._read_prefetched_page(job.offer.key, handle)
 
     def _read_prefetched_page(self, key: bytes, handle: int) -> None:
         """Queue the subresources of a prefetched page, which its visitor will need too."""

@@ -60,7 +60,11 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
     OverloadFeature: lambda node: OverloadFeature(node.edge),
     ImageFeature: lambda node: ImageFeature(node.edge),
     ObjectFeature: lambda node: ObjectFeature(node.edge, node.control),
-    PredictionFeature: lambda node: PredictionFeature(node.edge),
+    PredictionFeature: lambda node: PredictionFeature(
+        # Purging starts later, because it reports to this feature.
+        node.edge,
+        lambda site: node.features[PurgeFeature].invalidate_pages(site),  # noqa: PLW0108
+    ),
     TrainingFeature: lambda node: TrainingFeature(
         node.config, node.edge, node.control, node.members, node.features[PredictionFeature]
     ),

@@ -1,8 +1,8 @@
 """Stage 5 of prediction: what a node does with its predictions.
 
-`scheduler` prefetches candidates from the origin, and refreshes the objects that `refresh_ahead`
-selects. Both pay from `prefetch_budget`, wait in `prefetch_queue`, and reach the engine through
-`fetcher`. In a cluster, `owner_relay` passes each candidate to the node that owns its key.
+`scheduler` prefetches candidates from the origin. They are paid from `prefetch_budget`, wait in
+`prefetch_queue`, and reach the engine through `fetcher`. In a cluster, `owner_relay` passes each
+candidate to the node that owns its key.
 
 `speculation_rules` and `early_hints` pass predictions to browsers. `warming` fetches the URLs that
 an operator names.

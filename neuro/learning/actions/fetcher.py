@@ -128,6 +128,13 @@ class PrefetchFetcher:
             return None
         return self._pin_hit(found)
 
+    def find_usable_handle(self, key: bytes, headers: Headers) -> int:
+        """Return the handle of a response that is fresh or that a budget applies to, or else 0."""
+        request = make_anonymous_request(key)
+        if self._find_site(request) is None or not (found := peek(self._engine, request, headers)):
+            return 0
+        return found.handle if found.serves or found.may_use_budget else 0
+
     def has_keyed_variants(self, authority: bytes) -> bool:
         """Whether a site's cache key includes cookies or headers. True for an unknown site."""
         site = self.get_sites().find(authority)

@@ -141,6 +141,18 @@ class PrefetchQueue:
         self._requests.change(rate, rate)
         self._bytes.change(bytes_per_min / 60, bytes_per_min)
 
+    def reserve_request(self, now_s: float) -> float:
+        """Count a check toward the hard limits and return 0, or else the seconds to wait."""
+        self._advance_clock(now_s)
+        if self._requests.level < 1 or self._bytes.level <= 0:
+            return 1 / max(1, self._requests.per_s * (self._bytes.level > 0))
+        self._requests.level -= 1
+        return 0
+
+    def charge_bytes(self, size_bytes: int) -> None:
+        """Count the body of a check toward the hard limits."""
+        self._bytes.level -= size_bytes
+
     def record_client_requests(self, count: int, now_s: float) -> None:
         """Count client requests, whose rate determines the default limit."""
         self._client_requests += count

@@ -1,4 +1,4 @@
-"""Origin prefetch and refresh-ahead on one node.
+"""Origin prefetch on one node.
 
 The scheduler passes candidates through the budget and the queue, sends the background requests and
 records their results. Hits are counted in bulk in native code.
@@ -19,8 +19,6 @@ from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.learning.actions.owner_relay import Offer, OwnerRelay
 from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
 from neuro.learning.actions.prefetch_queue import PrefetchQueue, PrefetchRequest
-from neuro.learning.actions.refresh_ahead import RefreshAhead
-from neuro.learning.actions.refresh_candidates import RefreshCandidates
 from neuro.learning.sessions import object_reader
 from neuro.util.service import Service
 from neuro.util.tasks import run_in_slices
@@ -37,8 +35,6 @@ if TYPE_CHECKING:
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.actions.owner_relay import RemoteRequest
     from neuro.learning.actions.prefetch_budget import PrefetchRecord
-    from neuro.learning.actions.refresh_ahead import DueRefresh
-    from neuro.learning.ppo.learner import Learner
     from neuro.learning.status.prediction import Prediction
     from neuro.peers.service import PeerService
     from neuro.util.clock import Clock
@@ -58,17 +54,18 @@ NEXT_DEADLINE_S: Final = 10.0
 """Maximum queue time of a predicted request, after which the client has moved on."""
 RECONSIDER_S: Final = 2.0
 """Time for which a candidate is not considered again after it was queued or passed on."""
-BACKLOG_MAX: Final = 8
-"""Queue length from which purged pages are held back, so that they do not miss their deadline."""
+PURGED_DEADLINE_S: Final = 120.0
 SUBRESOURCE_PRIOR: Final = 0.9
 SUBRESOURCE_PRIOR_WEIGHT: Final = 20
 """Weight, in observations, of the prior that browsers load a page's subresources."""
+_CHANGED_START: Final = 0.25
+_CHANGED_WEIGHT: Final = 0.02
 _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
 
 
 class PrefetchScheduler(Service):
-    """Admits, queues and sends a node's prefetches and refresh-ahead revalidations."""
+    """Admits, queues and sends a node's prefetches."""
 
     def __init__(
         self,
@@ -78,52 +75,41 @@ class PrefetchScheduler(Service):
         cpu: CpuBudget,
         clock: Clock,
         learned: LearnedValues,
-        learner: Learner,
         *,
         peers: PeerService | None,
-        on_page_prefetched: Callable[[bytes, int], None],
+        on_prefetched: Callable[[PrefetchJob, int], None],
         on_remote_request: Callable[[RemoteRequest], None],
     ) -> None:
         """Create the scheduler.
 
         Args:
-            on_page_prefetched: Receives the key and handle of each predicted object once fetched.
+            on_prefetched: Receives each job that has stored an object, with the object's handle. It
+                must settle the job's record.
             on_remote_request: Receives each request that a peer has learned from.
         """
-        objects_max, time_scale = (
-            settings.table_bytes // TRACKED_OBJECT_BYTES,
-            settings.config.time_scale,
-        )
+        self.objects_max = objects_max = settings.table_bytes // TRACKED_OBJECT_BYTES
+        self.changed_share = _CHANGED_START
+        """Moving average of the fraction of revalidations that transferred the body again."""
         self.outcomes = {source: Outcomes() for source in SOURCES}
-        self._on_page_prefetched = on_page_prefetched
+        self._on_prefetched = on_prefetched
         self._learned = learned
         self._slab = store.slab
         self._fetcher = fetcher
         self._cpu = cpu
         self._clock = clock
-        self._hit_counters = native.RequestCountTable(4 * objects_max)
+        self.hit_counters = native.RequestCountTable(4 * objects_max)
         self._demand_fetches = 0
-        self.relay = OwnerRelay(store.slab, self._hit_counters, cpu, peers, on_remote_request)
-        self._objects = RefreshCandidates(store, self._hit_counters, self.relay)
-        self._budget = PrefetchBudget()
-        self._refresh_ahead = RefreshAhead(
-            self._objects,
-            self._budget,
-            learner,
-            time_scale=time_scale,
-            objects_max=objects_max,
-            is_covered=fetcher.can_serve_stale_after_expiry,
-            on_hit_count=learned.set_hit_count,
-        )
-        self._queue = PrefetchQueue(time_scale)
+        self.relay = OwnerRelay(store.slab, self.hit_counters, cpu, peers, on_remote_request)
+        self.budget = PrefetchBudget()
+        self.queue = PrefetchQueue(settings.config.time_scale)
         self._jobs: dict[bytes, Job] = {}
         self._is_stopped = False
         self.apply_settings(settings.parameters)
 
     def apply_settings(self, limits: PrefetchParameters) -> None:
         """Apply new prefetch budgets and rate limits."""
-        self._budget.configure(limits)
-        self._queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
+        self.budget.configure(limits)
+        self.queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self.relay:
@@ -131,60 +117,50 @@ class PrefetchScheduler(Service):
             self._is_stopped = True  # Requests in flight are not canceled.
 
     def describe(self) -> Prediction:
-        """Return the budgets, the threshold, refresh-ahead and the queue as JSON data."""
-        extra, growth, wasted = self._budget.fills
+        """Return the budgets, the threshold and the queue as JSON data."""
+        extra, growth, wasted = self.budget.fills
         return {
             "enabled": True,
-            "threshold": round(self._budget.threshold, 3),
+            "threshold": round(self.budget.threshold, 3),
             "hits_lost": self.hits_lost,
             "budgets": {
                 "extra_requests": round(extra, 3),
                 "origin_growth": round(growth, 3),
                 "wasted_bytes": round(wasted, 3),
             },
-            "refresh": {
-                "followed": len(self._refresh_ahead),
-                "changed_share": round(self._objects.changed_share, 3),
-                **self._refresh_ahead.outcomes.describe(),
-                "probabilities": self._refresh_ahead.table.rows(),
-            },
-            "queue": self._queue.describe(self._now_s()),
+            "queue": self.queue.describe(self._now_s()),
         }
 
     @property
     def hits_lost(self) -> int:
         """Number of misses that would have been hits if an object had not been fetched early."""
-        return self._budget.hits_lost
+        return self.budget.hits_lost
 
     @property
     def probability_min(self) -> float:
         """The probability below which no node would admit a candidate, however small it is."""
-        return self._budget.compute_probability_min(is_for_peers=self.relay.has_peers)
+        return self.budget.compute_probability_min(is_for_peers=self.relay.has_peers)
 
     @property
-    def has_short_queue(self) -> bool:
-        """Whether a candidate would be sent soon."""
-        return len(self._queue) < BACKLOG_MAX
+    def is_pending(self) -> bool:
+        """Whether `tick` has work even without new requests."""
+        return bool(self._jobs) or self.relay.is_pending
 
-    @property
-    def due_in_s(self) -> float:
-        """Time until `tick` has work even without new requests; may be infinite."""
-        if self._jobs or self.relay.is_pending:
-            return 0
-        return max(0, self._refresh_ahead.next_due_s - self._now_s())
+    def record_revalidation(self, *, is_changed: bool) -> None:
+        """Update the estimate of how often a revalidation finds that the object has changed."""
+        self.changed_share += (is_changed - self.changed_share) * _CHANGED_WEIGHT
 
     def record_accesses(self, block: bytes) -> None:
         """Count the requests in a block of access records, for refresh-ahead and the budgets."""
         has_spare, _, share = self._cpu.get_allowance()
         # In overload, only the most requested objects are tracked.
-        requests_min = self._hit_counters.requests_min = min(round(1 / share), 1 << 16)
-        self._refresh_ahead.hits_min = requests_min if requests_min > 1 else 0
+        self.hit_counters.requests_min = min(round(1 / share), 1 << 16)
         objects_max = CLIENT_OBJECTS_MAX if has_spare else SCARCE_CLIENT_OBJECTS_MAX
-        self._hit_counters.count(block, native.ClientQuota(objects_max))
+        self.hit_counters.count(block, native.ClientQuota(objects_max))
         self.relay.record_accesses(block)
 
     async def tick(self) -> None:
-        """Refill the budgets, admit the offers of peers and due refreshes, and start requests."""
+        """Refill the budgets, admit the offers of peers and start requests."""
         await run_in_slices(self._tick_in_steps(), self._cpu)
 
     def _tick_in_steps(self) -> Iterator[None]:
@@ -192,16 +168,6 @@ class PrefetchScheduler(Service):
         self._refill_budget()
         for offer in self.relay.pop_offers():
             self._consider_own(offer)
-            yield
-        for handle in self._hit_counters.take_new():
-            self._refresh_ahead.track(handle, self._now_s())
-            yield
-        now_s = self._now_s()
-        while self._refresh_ahead.next_due_s <= now_s:
-            due = self._refresh_ahead.examine_next(self._now_s())
-            if due is not None and due.tracked.record is not None:
-                job = RefreshJob(due, self._refresh_ahead, self._objects)
-                self._enqueue(job, due.key, due.tracked.record.p, due.deadline_s)
             yield
         self.start_ready()
 
@@ -213,7 +179,7 @@ class PrefetchScheduler(Service):
         Returns:
             The Unix time until which the same candidate need not be offered again, or 0.
         """
-        if not self._budget.meets_lowest_threshold(offer.p, offer.size_bytes):
+        if not self.budget.meets_lowest_threshold(offer.p, offer.size_bytes):
             return 0
         if (owner := self.relay.find_owner(offer.key)) is None:
             return self._consider_own(offer)
@@ -228,23 +194,24 @@ class PrefetchScheduler(Service):
         p = (used + SUBRESOURCE_PRIOR * SUBRESOURCE_PRIOR_WEIGHT) / (
             used + wasted + SUBRESOURCE_PRIOR_WEIGHT
         )
-        self.consider(Offer(key, p, round(self._budget.mean_bytes), 0, "subresources", headers))
+        self.consider(Offer(key, p, round(self.budget.mean_bytes), 0, "subresources", headers))
 
     def _consider_own(self, offer: Offer) -> float:
         """Queue a prefetch of one of this node's keys if it meets the threshold."""
         outcomes, is_page = self.outcomes.get(offer.source), object_reader.is_page(offer.key)
-        if not outcomes or not self._budget.meets_threshold(
+        if not outcomes or not self.budget.meets_threshold(
             offer.p, offer.size_bytes, "prefetch", is_page=is_page
         ):
             return 0
         until_s, transfer_bytes = self._inspect(offer)
         if until_s:
             return until_s
-        record = self._budget.try_charge(offer.p, transfer_bytes, 0, "prefetch", is_page=is_page)
+        record = self.budget.try_charge(offer.p, transfer_bytes, 0, "prefetch", is_page=is_page)
         if record is None:
             return 0
-        job, now_s = PrefetchJob(offer, record, self._budget, outcomes), self._now_s()
-        self._enqueue(job, offer.key, offer.p, now_s + NEXT_DEADLINE_S, offer.client)
+        job, now_s = PrefetchJob(offer, record, self.budget, outcomes), self._now_s()
+        wait_s = PURGED_DEADLINE_S if offer.source == "purged" else NEXT_DEADLINE_S
+        self.enqueue(job, offer.key, offer.p, now_s + wait_s, offer.client)
         return 0
 
     def _inspect(self, offer: Offer) -> tuple[float, int]:
@@ -255,7 +222,7 @@ class PrefetchScheduler(Service):
         if (stored := self._slab.acquire(offer.key, touch=False)) is not None:
             expires_s = 0 if stored.flags & native.VARIANTS else stored.expires
             if stored.etag or stored.last_modified:  # The origin may return 304.
-                size_bytes = round(size_bytes * self._objects.changed_share)
+                size_bytes = round(size_bytes * self.changed_share)
             stored.release()
             if expires_s > now_s:
                 return expires_s, size_bytes
@@ -264,22 +231,23 @@ class PrefetchScheduler(Service):
     # ------------------------------------------------------------- requests
 
     def _refill_budget(self) -> None:
-        requests, size_bytes = self.relay.balance(*self._hit_counters.take_totals())
+        requests, size_bytes = self.relay.balance(*self.hit_counters.take_totals())
         before, self._demand_fetches = self._demand_fetches, self._learned.count_demand_fetches()
         misses = self._demand_fetches - before
-        self._queue.record_client_requests(requests, self._now_s())
-        self._budget.record_requests(requests, size_bytes, misses, self._now_s())
+        self.queue.record_client_requests(requests, self._now_s())
+        self.budget.record_requests(requests, size_bytes, misses, self._now_s())
 
     def _now_s(self) -> float:
         return self._clock.wall_ms() / _MS_PER_S
 
-    def _enqueue(self, job: Job, key: bytes, p: float, deadline_s: float, client: int = 0) -> None:
+    def enqueue(self, job: Job, key: bytes, p: float, deadline_s: float, client: int = 0) -> None:
+        """Queue an admitted request by its probability of use, or cancel it."""
         origin = self._fetcher.find_origin(key)
         if origin is None or key in self._jobs or self.relay.find_owner(key):
             job.cancel()
             return
         self._jobs[key] = job
-        rejected = self._queue.offer(
+        rejected = self.queue.offer(
             PrefetchRequest(key, origin, p, deadline_s, client), self._now_s()
         )
         if rejected is not None:
@@ -287,7 +255,7 @@ class PrefetchScheduler(Service):
 
     def start_ready(self) -> None:
         """Start the queued requests that the limits allow now."""
-        begun, dropped = self._queue.pop_ready(self._now_s())
+        begun, dropped = self.queue.pop_ready(self._now_s())
         for request in dropped:
             self._jobs.pop(request.key).cancel()
         for request in begun:
@@ -301,13 +269,13 @@ class PrefetchScheduler(Service):
             self._end(request, result := done.result())
             # Requests start in groups, because each group costs a pass over the queue.
             was_sent = result.outcome != FetchOutcome.SKIPPED
-            if was_sent and not self._is_stopped and self._queue.has_room(request.origin):
+            if was_sent and not self._is_stopped and self.queue.has_room(request.origin):
                 self.start_ready()
 
     def _end(self, request: PrefetchRequest, result: FetchResult) -> None:
         job, now_s = self._jobs.pop(request.key), self._now_s()
         if result.outcome == FetchOutcome.SKIPPED:
-            self._queue.cancel(request)
+            self.queue.cancel(request)
             job.cancel()
             return
         has_failed = result.outcome == FetchOutcome.FAILED
@@ -316,7 +284,7 @@ class PrefetchScheduler(Service):
             _log.info(
                 "prefetch failed", extra={"reason": reason if result.status else "no response"}
             )
-        self._queue.end(
+        self.queue.end(
             request,
             now_s,
             status=result.status,
@@ -326,18 +294,7 @@ class PrefetchScheduler(Service):
         )
         job.end(result, now_s)
         if isinstance(job, PrefetchJob) and not has_failed:
-            self._track_prefetched(job, result.handle, now_s)
-
-    def _track_prefetched(self, job: PrefetchJob, handle: int, now_s: float) -> None:
-        """Track a prefetched object until it is known whether a client has used it."""
-        if not self._refresh_ahead.adopt(handle, job.record, job.outcomes, now_s):
-            job.outcomes.record_end(job.record)
-            self._budget.settle(job.record)
-        elif job.offer.source in ("next", "model"):
-            self._on_page_prefetched(job.offer.key, handle)
-
-
-# Jobs for the two kinds of background request.
+            self._on_prefetched(job, result.handle)
 
 
 class Job(Protocol):
@@ -354,40 +311,6 @@ class Job(Protocol):
     def end(self, result: FetchResult, now_s: float, /) -> None:
         """Record the result of a request that was sent."""
         ...
-
-
-class RefreshJob:
-    """Background revalidation of a popular object that is about to expire."""
-
-    def __init__(
-        self, due: DueRefresh, refresh_ahead: RefreshAhead, objects: RefreshCandidates
-    ) -> None:
-        self._due = due
-        self._refresh_ahead = refresh_ahead
-        self._objects = objects
-
-    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
-        """Start revalidating the object."""
-        return fetcher.revalidate(self._due.key)
-
-    def cancel(self) -> None:
-        """Refund the refresh's budget and let the object expire normally."""
-        self._refresh_ahead.record_cancelled(self._due)
-
-    def end(self, result: FetchResult, now_s: float) -> None:
-        """Record whether the refresh extended the object, replaced it or failed."""
-        if result.outcome == FetchOutcome.FAILED:
-            self._refresh_ahead.record_failed(self._due)
-            return
-        is_changed = result.outcome == FetchOutcome.STORED
-        self._objects.record_revalidation(is_changed=is_changed)
-        self._refresh_ahead.record_latency(self._due.key, result.first_byte_us / _US_PER_S)
-        outcomes, record = self._refresh_ahead.outcomes, self._due.tracked.record
-        outcomes.record_response(record, result.body_bytes, was_waited_for=bool(result.was_awaited))
-        if result.handle != self._due.handle:  # A 304 with new headers also replaces the object.
-            self._refresh_ahead.track(result.handle, now_s)
-        else:
-            self._refresh_ahead.record_refreshed(self._due, now_s)
 
 
 class PrefetchJob:

@@ -2,5 +2,5 @@
 
 `neuro.native.Navigation` derives candidates from the counts and from links. `page_reader` supplies
 those links and the subresources, which `neuro.parsing` finds. `sequences` predicts the next segment
-or numbered page, and `purged_pages` selects the pages to fetch again after a purge.
+or numbered page.
 """

@@ -10,7 +10,8 @@ and object, and the PPO agent (`neuro.learning`), which observes `change_history
 revalidation scores both, and the better one decides. Neither overrides the following rule.
 
 An improbable change or a purge suggests a deployment or an edit. Older objects of that kind are
-then revalidated before serving, until several turn out unchanged.
+then revalidated before serving, until several turn out unchanged. For the pages of a site with
+background checks, `neuro.learning.checks.site_plan` applies that rule and estimates the risk.
 
 Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 """
@@ -27,6 +28,7 @@ from neuro.learning.stale.change_history import (
     DURATION,
     KINDS,
     PAGE,
+    PAGE_AGE_S_MAX,
     ChangeHistory,
     ChangeTables,
 )
@@ -38,8 +40,6 @@ if TYPE_CHECKING:
 
 PROJECTED_ONE_IN: Final = 1_000
 """Budget (1 in N responses) whose effect is projected when none is configured."""
-STALE_S_MAX: Final = 86_400
-"""Maximum time past expiry for which an object is served, however rarely it changes."""
 RISK_SHARES: Final = 40
 """Risk accepted per response with a full bucket, as a multiple of the allowed fraction. Most
 responses risk far less.
@@ -211,11 +211,13 @@ class StalenessBudget:
     def set_limit(self, one_in: int) -> None:
         """Allow 1 in `one_in` responses to be outdated; 0 deactivates the budget.
 
-        A new value resets the tokens and counters, but keeps the learned change rates.
+        A new value starts with `CAPACITY_MIN` tokens and resets the counters, but keeps the learned
+        change rates.
         """
         if one_in != self.one_in * self.is_active:
             self.one_in, self.is_active = one_in or PROJECTED_ONE_IN, one_in > 0
-            self._level = self._recent_income = self._peer_level = self._peer_income = 0.0
+            self._level = CAPACITY_MIN * self.is_active
+            self._recent_income = self._peer_level = self._peer_income = 0.0
             self.peer_balances.clear()
             self.tally = Tally()
 
@@ -396,10 +398,13 @@ class StalenessBudget:
 
     def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:
         """Return the cost of an outdated response in waits; infinite if no policy may risk one."""
-        if level < 1 or now_s - cached.expires_s > STALE_S_MAX:
+        # Only pages have form tokens. The TTL of other objects does not count toward the limit.
+        age_s = now_s - (cached.born_s if cached.kind == PAGE else cached.expires_s)
+        if level < 1 or age_s > PAGE_AGE_S_MAX:
             return inf
         suspicion = self._suspicions[cached.kind]
-        if cached.born_s <= (suspicion.since_s if suspicion.weight else suspicion.deployed_s):
+        suspected_s = suspicion.since_s if suspicion.weight else suspicion.deployed_s
+        if cached.born_s <= suspected_s if cached.risk is None else cached.risk >= 1:
             return inf
         return max(1.0, self._capacity / level) / self.risk_max
 
@@ -407,6 +412,8 @@ class StalenessBudget:
         return self._kinds[cached.kind][0 if own is None else 1 + (own.changes > 0)]
 
     def _find_risk(self, cached: CachedCopy, now_s: float) -> float:
+        if cached.risk is not None:
+            return cached.risk
         own = self._node.histories.get(cached.url_hash)
         if not self._site.watched_s or (own is not None and own.in_a_row >= _VOLATILE):
             return float("inf")

@@ -29,6 +29,8 @@ DURATION: Final = Decision(
     baseline="Threshold on the change rate",
 )
 """Whether to serve an expired object stale. It succeeds if the object is unchanged."""
+PAGE_AGE_S_MAX: Final = 10 * 3_600
+"""Age from which a page is not served stale. WordPress form tokens can expire after 12 hours."""
 PATTERNS_MAX: Final = 4_096
 OBJECTS_MAX: Final = 32_768
 """URL patterns and objects with counts, per node (about 2 MB)."""
@@ -60,6 +62,8 @@ class CachedCopy(NamedTuple):
     pattern: bytes = b""
     """The result of `url_pattern`."""
     size_bytes: int = 0
+    risk: float | None = None
+    """The probability of a change, if the site's checks estimate it. 1 forbids serving stale."""
 
 
 def url_pattern(target: bytes) -> bytes:
@@ -123,7 +127,7 @@ class ChangeHistory:
                 log1p(max(0.0, now_s - counts.changed_s) / age_s) / 3 if has_changed else 0.0,
                 counts.unlikely_change_s > born_s,
             )
-        return features, max(-3.0, -log(rate * age_s))
+        return features, max(-3.0, -log(cached.risk or rate * age_s))
 
     def record(self, cached: CachedCopy, now_s: float, prior: float, *, is_changed: bool) -> None:
         """Count a revalidation. `prior` is from `describe`, before its result was known."""

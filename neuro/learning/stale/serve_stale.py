@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
+    from neuro.learning.checks.site_plan import SitePlan
     from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.status.policy import Stale
     from neuro.native import Object, Slab
@@ -128,6 +129,8 @@ class StaleRegistry:
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
+        self.plans: dict[str, SitePlan] = {}
+        """The plans of the sites that have background checks, by title."""
         self.slab = slab
         self.fetch_listeners: list[Callable[[FetchedObject], None]] = []
         self.pool = BudgetPool(feed.cpu, lambda: self.now_s, peers)
@@ -250,9 +253,9 @@ class StaleRegistry:
     def _decide(self, query: Query, *, may_wait: bool = True) -> None:
         with self._feed.cpu:
             key, now_s = query.payload[1:], self.now_s
-            is_bot = query.payload.startswith(b"1")  # noqa: F841
+            is_bot = query.payload.startswith(b"1")
             site = self.find_site(query.request.key) if self._is_sampled(key) else None
-            if site is None or (covered := site.find_coverage(key, now_s)) is None:
+            if site is None or (covered := site.find_coverage(key, now_s, is_bot=is_bot)) is None:
                 query.reply()
             elif covered[0].can_pay:
                 site.charge(key, *covered, is_for_peer=query.request.is_from_node)
@@ -428,7 +431,9 @@ class SiteStaleness:
         finally:
             pinned.release()
 
-    def find_coverage(self, key: bytes, at_s: float) -> tuple[StalenessBudget, int] | None:
+    def find_coverage(
+        self, key: bytes, at_s: float, *, is_bot: bool = False
+    ) -> tuple[StalenessBudget, int] | None:
         """Return the budget that would pay for serving an object stale, and its birth time."""
         budget = self.find_budget(key) if self.is_active else None
         if budget is None or not budget.is_active:
@@ -438,14 +443,30 @@ class SiteStaleness:
         try:
             if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
                 return None
-            if pinned.flags & SOFT_PURGED:
-                return None
             born_s, cached = pinned.born, _read_cached_copy(pinned)
+            is_purged = bool(pinned.flags & SOFT_PURGED)
         finally:
             pinned.release()
+        if is_bot and self.has_checks and cached.kind == PAGE:
+            return None  # The budget is kept for people.
+        cached = self._add_risk(key, cached, at_s, is_purged=is_purged)
         if (pending := self._find_pending(key, born_s)) is not None and pending.is_withheld:
             return None
         return (budget, born_s) if budget.may_serve_stale(cached, at_s) else None
+
+    def applies_to(self, pinned: Object) -> bool:
+        """Whether an active budget could serve an object once it has expired."""
+        budget = self.find_budget(pinned.key)
+        return budget is not None and budget.is_active and self._is_eligible(pinned)
+
+    def _add_risk(
+        self, key: bytes, cached: CachedCopy, at_s: float, *, is_purged: bool
+    ) -> CachedCopy:
+        """Add the estimate of the site's checks. Only they can clear a soft-purged page."""
+        if (plan := self._registry.plans.get(self._title)) is None:
+            return cached._replace(risk=1.0) if is_purged else cached
+        risk = plan.estimate_risk(primary_of(key), cached.born_s, at_s, is_invalidated=is_purged)
+        return cached._replace(risk=risk)
 
     def _is_eligible(self, pinned: Object) -> bool:
         times, digest = (pinned.born, pinned.expires), self._policy.rules_digest
@@ -473,10 +494,11 @@ class SiteStaleness:
             del self._registry.pending_stale[hash(key)]
         if is_changed and budget.is_active and (pending is not None or not report.handle):
             self._track(key, born_s, budget).is_withheld = True
+        cached = _make_cached_copy(
+            key, report.content_type, born_s, report.expires_s, report.size_bytes
+        )
         budget.learn(
-            _make_cached_copy(
-                key, report.content_type, born_s, report.expires_s, report.size_bytes
-            ),
+            self._add_risk(key, cached, self._registry.now_s, is_purged=bool(report.is_purged)),
             # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
             self._registry.clock.wall_s(),
             is_changed=is_changed,

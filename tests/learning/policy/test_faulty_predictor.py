@@ -10,7 +10,7 @@ from bisect import bisect
 from itertools import accumulate
 
 from neuro.engine.settings import PrefetchParameters
-from neuro.learning.actions.refresh_ahead import RefreshTable
+from neuro.learning.checks.expiry import RefreshTable
 from tests.learning.prefetch.predictors.simulated_site import Site
 
 OBJECTS = 400

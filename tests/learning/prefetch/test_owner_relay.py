@@ -94,7 +94,7 @@ async def test_crawler_refills_the_budget_but_leaves_no_copy(origin: ScriptedOri
             page = find_target(cluster, b"/%d-%%d" % is_stored)
             origin.gives(page, b"page", HOUR)
             assert (b"stored" in (await cluster[2].edge.get(page, agent)).cache_status) == is_stored
-        buckets = [cluster[n].edge.service.prediction.scheduler._budget._requests for n in (1, 2)]
+        buckets = [cluster[n].edge.service.prediction.scheduler.budget._requests for n in (1, 2)]
         await wait_for(lambda: round(sum(each.income / each.share for each in buckets)) == 2)
 
 

@@ -67,7 +67,7 @@ async def test_burst_of_hits_is_learned_in_slices(edge: Any, meter: Meter) -> No
 
 
 async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Meter) -> None:
-    refresh_ahead = edge.service.prediction.scheduler._refresh_ahead
+    refresh_ahead = edge.service.prediction.expiring.policy
     for connection in send_while_blocking(edge.service.port, b"/page?%d", AGENT):
         connection.close()
     await poll_until(lambda: len(refresh_ahead) == COUNT)

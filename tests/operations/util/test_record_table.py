@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from neuro.learning.actions.prefetch_queue import PrefetchQueue
-from neuro.learning.actions.refresh_history import RequestHistory
+from neuro.learning.checks.request_history import RequestHistory
 from neuro.learning.stale.budget import StalenessState
 from neuro.util.record_table import WAYS, RecordTable
 

@@ -13,8 +13,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from neuro.learning.actions.prefetch_budget import Outcomes, PrefetchBudget
-from neuro.learning.actions.refresh_ahead import RefreshAhead
-from neuro.learning.actions.refresh_history import ObjectState
+from neuro.learning.checks.expiry import ExpiryPolicy
+from neuro.learning.checks.request_history import ObjectState
 from neuro.learning.stale.budget import StalenessBudget, StalenessState
 from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.learning.actions.prefetch_budget import PrefetchRecord
-    from neuro.learning.actions.refresh_ahead import DueRefresh
+    from neuro.learning.checks.expiry import DueRefresh
     from neuro.learning.stale.change_history import CachedCopy
     from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
 
@@ -88,7 +88,7 @@ class SimulatedCache:
         self.prefetch_budget = PrefetchBudget()
         self.staleness = StalenessState()
         self.budget = StalenessBudget(self.staleness)
-        self.refresh_ahead = RefreshAhead(self, self.prefetch_budget, is_covered=self._is_covered)
+        self.refresh_ahead = ExpiryPolicy(self, self.prefetch_budget, is_covered=self._is_covered)
         self.predicted = Outcomes()
         self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
         self._stored: dict[int, _Stored] = {}

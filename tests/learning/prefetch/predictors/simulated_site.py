@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 from neuro.learning.actions.prefetch_budget import Budgets, PrefetchBudget
-from neuro.learning.actions.refresh_ahead import DueRefresh, RefreshAhead
-from neuro.learning.actions.refresh_history import ObjectState
+from neuro.learning.checks.expiry import DueRefresh, ExpiryPolicy
+from neuro.learning.checks.request_history import ObjectState
 
 TTL_S = 60.0
 
@@ -16,7 +16,7 @@ class Site:
 
     def __init__(self, budgets: Budgets | None = None, *, grace_s: float = 0) -> None:
         self.price = PrefetchBudget(budgets)
-        self.lifetimes = RefreshAhead(self, self.price)
+        self.lifetimes = ExpiryPolicy(self, self.price)
         self.stored: dict[int, ObjectState] = {}
         self.handles: dict[bytes, int] = {}
         self.counts: dict[int, int] = {}

@@ -8,14 +8,14 @@ import random
 import pytest
 
 from neuro.learning.actions.prefetch_budget import Budgets, Outcomes
-from neuro.learning.actions.refresh_ahead import (
+from neuro.learning.checks.expiry import (
     OBJECTS_MAX,
     SEEN_MAX,
     RefreshTable,
     TrackedObject,
     cell_of,
 )
-from neuro.learning.actions.refresh_history import ObjectState
+from neuro.learning.checks.request_history import ObjectState
 from tests.learning.prefetch.predictors.simulated_site import TTL_S, Site
 
 

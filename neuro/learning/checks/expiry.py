@@ -1,9 +1,9 @@
-"""Refresh-ahead: selects popular objects to revalidate shortly before they expire.
+"""Selects the popular objects to check shortly before they expire (refresh-ahead).
 
 For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
 of observed rates gives the probability of another request. The baseline policy refreshes the object
 if those odds reach the price that `prefetch_budget` sets. The PPO agent corrects the odds from the
-object's `refresh_history`. If the requests are periodic, it gets a second decision for the expired
+object's `request_history`. If the requests are periodic, it gets a second decision for the expired
 object, shortly before the next one is due. The caller counts hits and performs the fetches.
 
 A limited number of objects is tracked, with second-chance (CLOCK) eviction.
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 from neuro.learning.actions.prefetch_budget import Outcomes
-from neuro.learning.actions.refresh_history import REFRESH, REPEATS_MAX, RequestHistory
+from neuro.learning.checks.request_history import REFRESH, REPEATS_MAX, RequestHistory
 from neuro.learning.ppo.learner import Learner
 from neuro.util.record_table import RecordTable
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.learning.actions.prefetch_budget import PrefetchBudget, PrefetchRecord
-    from neuro.learning.actions.refresh_history import ObjectState
+    from neuro.learning.checks.request_history import ObjectState
     from neuro.learning.ppo.learner import Choice
 
 OBJECTS_MAX: Final = 16_384
@@ -94,7 +94,7 @@ class Objects(Protocol):
         ...
 
     def forget(self, handle: int) -> None:
-        """Stop counting an object's hits. Its next request leads to `RefreshAhead.track` again."""
+        """Stop counting an object's hits. Its next request leads to `ExpiryPolicy.track` again."""
         ...
 
 
@@ -143,8 +143,13 @@ class DueRefresh:
     deadline_s: float
     """Time after which the refresh is no longer worth starting."""
 
+    @property
+    def p(self) -> float:
+        """The probability that the refresh avoids a wait."""
+        return self.tracked.record.p if self.tracked.record else 0.0
 
-class RefreshAhead:
+
+class ExpiryPolicy:
     """Tracker of popular cached objects that decides which to refresh before they expire."""
 
     def __init__(

@@ -1,0 +1,163 @@
+"""Background checks from outside: first requests, edits and purges, on one node and three."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.node_process import ServedNode, request, served, wait_until
+from tests.support.purge_client import TOKEN, purge
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.support.sharing import run_sharing_cluster
+
+CONFIG = """
+[[site]]
+hosts = ["site.test"]
+origins = ["%s"]
+checks = { origin_percent = 5, edit_paths = ["/admin/*"] }
+stale = [{ outdated_max = "1/1000" }]
+"""
+PATHS = [f"/post-{letter}/" for letter in "abcdefghijkl"]
+BROWSER = {"Host": "site.test", "User-Agent": "Mozilla/5.0", "Accept": "text/html"}
+
+
+class Blog(RecordingOrigin):
+    """A site with a sitemap, whose pages link to a listed page and to an action."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.texts = dict.fromkeys(PATHS, "old")
+        self.checked: list[str] = []
+        self.has_had_concurrent_checks = False
+        self.default, self._checking = self._respond, threading.Lock()
+
+    def _respond(self, request: RecordedRequest) -> None:
+        path = request.target.decode()
+        if request.method == b"POST":
+            request.respond(b"", b"Location: /admin/", status=b"302 Found")
+        elif path == "/sitemap.xml":
+            urls = "".join(
+                f"<url><loc>http://site.test{each}</loc></url>" for each in [*self.texts]
+            )
+            request.respond(f"<urlset>{urls}</urlset>".encode(), b"Content-Type: text/xml")
+        elif (text := self.texts.get(path)) is None:
+            request.respond(b"gone", status=b"404 Not Found")
+        else:
+            if request.get(b"neurocache-purpose"):
+                self.has_had_concurrent_checks |= self._checking.locked()
+                with self._checking:
+                    time.sleep(0.005)
+                self.checked.append(path)
+            body = f'{text} <a href="/unsubscribe/">a</a><a href="{PATHS[1]}">b</a>'.encode()
+            caching = b"Cache-Control: max-age=3600, stale-while-revalidate=3600"
+            request.respond(body, b"Content-Type: text/html", caching)
+
+
+@pytest.fixture
+def blog() -> Iterator[Blog]:
+    with contextlib.closing(Blog()) as running:
+        yield running
+
+
+@contextlib.contextmanager
+def run_nodes(directory: Path, blog: Blog, count: int = 1) -> Iterator[Sequence[ServedNode]]:
+    (config := directory / "site.toml").write_text(CONFIG % blog.url)
+    if count > 1:
+        with run_sharing_cluster(
+            directory, blog, node_args=lambda _: [f"--config={config}"]
+        ) as cluster:
+            yield [*cluster.nodes.values()]
+        return
+    (token := directory / "purge.token").write_text(TOKEN)
+    with served(directory, f"--config={config}", f"--set=admin.purge_token_file={token}") as node:
+        yield [node]
+
+
+def view(node: ServedNode, path: str) -> str:
+    return request(node.edge, "GET", path, headers=BROWSER)[2].decode().split()[0]
+
+
+def save(node: ServedNode, path: str = "/admin/save") -> None:
+    assert request(node.edge, "POST", path, b"", BROWSER | {"Cookie": "session=1"})[0] == 302
+
+
+def read_checks(node: ServedNode) -> Any:
+    return node.get_private_json("/api/v1/page-views?site=site.test")["sites"][0]["checks"]
+
+
+def wait_until_checked(blog: Blog) -> None:
+    wait_until(lambda: blog.texts.keys() <= {*blog.checked}, "all pages are checked")
+
+
+@pytest.mark.slow
+def test_listed_pages_are_cached_before_their_first_view_and_after_a_purge(
+    tmp_path: Path, blog: Blog
+) -> None:
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_checked(blog)
+        assert {view(node, path) for path in PATHS} == {"old"}
+        assert all(each.get(b"neurocache-purpose") for each in blog.requests)
+        blog.checked.clear()
+        purge(node, hosts=["site.test"])
+        wait_until_checked(blog)
+    assert blog.request_counts.keys() == {"/robots.txt", "/sitemap.xml", *PATHS}
+    assert not blog.has_had_concurrent_checks
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.extended)])
+def test_no_node_serves_an_old_page_after_a_save(tmp_path: Path, blog: Blog, count: int) -> None:
+    with run_nodes(tmp_path, blog, count) as nodes:
+        wait_until_checked(blog)
+        for version in ("old", "second", "third"):
+            blog.texts[PATHS[-1]] = version
+            save(nodes[0])
+            assert {view(node, PATHS[-1]) for node in nodes} == {version}
+        blog.texts = dict.fromkeys([*PATHS[1:], "/published/"], "menu")
+        blog.checked.clear()
+        save(nodes[-1])
+        assert {view(node, PATHS[0]) for node in nodes} == {"gone"}
+        wait_until_checked(blog)
+        assert {view(node, path) for node in nodes for path in blog.texts} == {"menu"}
+
+
+@pytest.mark.slow
+def test_edit_at_an_unknown_path_is_found_and_remembered(tmp_path: Path, blog: Blog) -> None:
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_checked(blog)
+        assert view(node, PATHS[-1]) == "old"
+        blog.texts[PATHS[-1]] = "a-second-version"
+        save(node, "/wiki.php")
+        wait_until(lambda: read_checks(node)["edits"], "the change is found")
+        node.replace_worker()
+        assert view(node, PATHS[0]) == "old"
+        blog.texts[PATHS[0]] = "third"
+        save(node, "/wiki.php")
+        assert view(node, PATHS[0]) == "third"
+
+
+@pytest.mark.slow
+def test_429_pauses_the_checks(tmp_path: Path, blog: Blog) -> None:
+    busy = build_response(b"", b"Retry-After: 600", status=b"429 Too Many Requests")
+    blog.responses = dict.fromkeys(map(str.encode, PATHS), busy)
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until(lambda: read_checks(node)["state"] == "paused", "paused")
+        save(node)
+        assert read_checks(node)["state"] == "paused"
+    assert sum(blog.request_counts[path] for path in PATHS) == 1
+
+
+@pytest.mark.extended
+def test_of_a_huge_sitemap_only_the_links_of_viewed_pages_are_fetched(
+    tmp_path: Path, blog: Blog
+) -> None:
+    blog.texts |= {f"/archive/{number}/": "old" for number in range(20_000)}
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until(lambda: view(node, PATHS[0]) and PATHS[1] in blog.checked, "fetched", poll_s=0.2)
+    assert blog.request_counts.keys() == {"/robots.txt", "/sitemap.xml", *PATHS[:2]}

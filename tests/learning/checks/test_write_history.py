@@ -1,0 +1,75 @@
+"""Which write requests invalidate a site, and the file that remembers it."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from neuro.engine.write_requests import WriteRequest
+from neuro.learning.checks.change_risk import ChangeCounts
+from neuro.learning.checks.saved_plans import FILE_NAME, SavedPlan, load_plans, save_plans
+from neuro.learning.checks.site_plan import Page
+from neuro.learning.checks.write_history import Reaction, WriteHistory
+
+SAVE = WriteRequest(
+    b"POST", b"/admin/post/1", 302, b"/admin/", 1, is_edit_path=True, is_announced=False
+)
+OTHER = replace(SAVE, target=b"/cart/add", is_edit_path=False)
+
+
+def count_invalidations(history: WriteHistory, request: WriteRequest, interval_s: float) -> int:
+    reactions = [history.record_request(request, 1_000 + n * interval_s) for n in range(1_000)]
+    return reactions.count(Reaction.INVALIDATE)
+
+
+@pytest.mark.parametrize(
+    ("write", "interval_s", "count"),
+    [
+        pytest.param(OTHER, 0.1, 0, id="cart"),
+        pytest.param(SAVE, 0.1, 10, id="flood"),
+        pytest.param(SAVE, 60, 15, id="autosave"),
+        pytest.param(replace(SAVE, location=b"/wp-login.php?to=a"), 60, 0, id="not logged in"),
+    ],
+)
+def test_requests_without_an_effect_stop_counting(
+    write: WriteRequest, interval_s: float, count: int
+) -> None:
+    history = WriteHistory()
+    assert count_invalidations(history, write, interval_s) == count
+    editor = replace(SAVE, header_names=2)
+    assert history.record_request(editor, 1_000 + 1_000 * interval_s) == Reaction.INVALIDATE
+
+
+def test_invented_urls_neither_count_nor_displace_an_editor() -> None:
+    history = WriteHistory()
+    history.record_request(SAVE, 0)
+    history.record_change(1)
+    forged = [replace(SAVE, target=b"/admin/%d.php" % number) for number in range(1_000)]
+    assert [history.record_request(each, 2) for each in forged].count(Reaction.INVALIDATE) < 20
+    assert count_invalidations(history, SAVE, 60) == 1_000
+
+
+def test_unknown_path_is_trusted_after_a_change_and_a_restart(tmp_path: Path) -> None:
+    history, restored = WriteHistory(), WriteHistory()
+    assert history.record_request(OTHER, 100) == Reaction.CHECK_ALL
+    history.record_change(101)
+    save_plans(tmp_path, {"site": SavedPlan(1.0, 1.0, b"", history.export(), {})})
+    restored.restore(load_plans(tmp_path)["site"].writes)
+    assert count_invalidations(restored, OTHER, 60) == 3
+
+
+def test_saved_pages_have_no_urls_and_a_damaged_file_is_ignored(tmp_path: Path) -> None:
+    plan, counts = SavedPlan(1.0, 1.0, b"", [(1, True, 2)], {}), ChangeCounts(1, 2, 3, 4)
+    plan.add_page(Page(b"http://a.test/page", ChangeCounts(), counts, demand=5))
+    save_plans(tmp_path, {"site": plan})
+    assert load_plans(tmp_path)["site"].pop_page(b"http://a.test/page") == (5, counts)
+    content, rng = (tmp_path / FILE_NAME).read_bytes(), random.Random(1)
+    assert b"page" not in content
+    for at in [*range(len(content))] * 5:
+        (tmp_path / FILE_NAME).write_bytes(content[:at] + rng.randbytes(1) + content[at + 1 :])
+        for loaded in load_plans(tmp_path).values():
+            WriteHistory().restore(loaded.writes)
+            assert loaded.pop_page(b"http://a.test/page")[0] >= 0
