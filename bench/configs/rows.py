@@ -156,6 +156,13 @@ _ROWS: Final = (
         nginx_http=_WANTS_GZIP,
         prefix="/django",
     ),
+    _make_recipe_row(
+        "website",
+        f"{_APPLICATION}$cookie_django_language$wants_gzip; proxy_ignore_headers Vary;",
+        nginx_http=_WANTS_GZIP,
+        prefix="/django",
+    ),
+    _make_recipe_row("ghost", f"{_APPLICATION};"),
     _make_recipe_row("nextjs", f"{_APPLICATION};"),
     _make_recipe_row("php", f"{_APPLICATION};"),
     # nginx cannot revalidate on every request, so it does not cache.

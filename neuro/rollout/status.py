@@ -85,7 +85,7 @@ class RecipeRow(TypedDict):
 
     name: str
     description: str
-    purges: Annotated[bool, "Whether the application needs `admin.purge_from` to send purges"]
+    purges: Annotated[bool, "Whether the site's origins may purge its URLs without a token"]
     starter: Annotated[dict[str, Any], "Sample tables that the site must have itself"]
     text: Annotated[str, "The recipe's TOML file"]
 
@@ -111,6 +111,7 @@ class OriginTestResponse(TypedDict):
     cache_control: str
     location: str
     sets_cookie: bool
+    recipe: Annotated[str, "The recipe that suits the response, or empty"]
 
 
 class OriginTest(TypedDict):

@@ -18,7 +18,7 @@ from tests.applications.browser.permitted import PERMITTED, Difference, repeated
 from tests.applications.browser.proxies import run_proxy
 from tests.applications.browser.shop import PAGES, Shop
 from tests.applications.browser.visitor import Observation, Route, perform
-from tests.applications.browser.visits import DOMAINS, DOWNLOAD_SITES, SITES, Visit
+from tests.applications.browser.visits import DOMAINS, DOWNLOAD_SITES, RECIPE_SITES, SITES, Visit
 from tests.applications.differential.deployment import Deployment
 from tests.applications.differential.sites import write_files
 from tests.operations.web.browser import find_key_digest, open_browser
@@ -115,7 +115,7 @@ async def open_comparison(
     with Shop(directory / "tls.pem") as shop, contextlib.ExitStack() as stack:
         stack.callback(shop.shutdown)
         origin = f"http://127.0.0.1:{shop.server_port}"
-        tables = [site.build_table(origin) for site in (*SITES, *DOWNLOAD_SITES)]
+        tables = [site.build_table(origin) for site in (*SITES, *RECIPE_SITES, *DOWNLOAD_SITES)]
         cluster = Deployment(directory / "node.toml", tables, trusted_proxies=["127.0.0.1"])
 
         def list_own_args(node: int) -> list[str]:
@@ -143,7 +143,7 @@ def _name_node(node: int) -> str:
 
 
 def _warm(cluster: Deployment) -> None:
-    for site in SITES:
+    for site in (*SITES, *RECIPE_SITES):
         headers = {"Host": site.get_host("https"), "Accept-Encoding": "gzip, deflate, br, zstd"}
         if site.challenge != "off":
             headers["Cookie"] = cluster.fetch_pass(headers["Host"])

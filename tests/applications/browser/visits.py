@@ -32,18 +32,19 @@ _AUDIO_RULES = [
 
 
 class Site(NamedTuple):
-    """The Django recipe with one choice for each feature."""
+    """A recipe with one choice for each feature."""
 
     delivery: str = "plain"
     challenge: str = "off"
     downloads: str = ""
     """If set, the site has `redirect_downloads`, and this distinguishes its host."""
+    recipe: str = "django"
 
     def get_host(self, scheme: str) -> str:
-        return f"{self.delivery}-{self.challenge}{self.downloads}.{DOMAINS[scheme]}"
+        return f"{self.recipe}-{self.delivery}-{self.challenge}{self.downloads}.{DOMAINS[scheme]}"
 
     def build_table(self, origin: str) -> dict[str, Any]:
-        table: dict[str, Any] = tomllib.loads(f"[[site]]\n{RECIPES['django'].rules}")["site"][0]
+        table: dict[str, Any] = tomllib.loads(f"[[site]]\n{RECIPES[self.recipe].rules}")["site"][0]
         table |= {"hosts": list(map(self.get_host, DOMAINS)), "origins": [origin]}
         # A cookie in the key adds `Vary: Cookie`, which changes what browsers reuse.
         table["key"] |= {"cookies": [] if self.delivery == "rules" else ["theme"], "scheme": False}
@@ -57,6 +58,7 @@ class Site(NamedTuple):
 
 
 SITES = tuple(itertools.starmap(Site, itertools.product(DELIVERY, CHALLENGES)))
+RECIPE_SITES = (Site("predictive", recipe="website"), Site("predictive", recipe="ghost"))
 DOWNLOAD_SITES = (Site("rules", downloads="-open"), Site("rules", downloads="-policy"))
 
 
@@ -123,10 +125,13 @@ SCENARIOS = (
     _script("campaign redirect", _PREDICTIVE, "open /sale?gclid=7"),
     _script("web app manifest", _ALL, "open /about, manifest"),
     _script("web app manifest over HTTP", _ALL, "open /about, manifest", scheme="http"),
+    *(_script(f"cart and login with {site.recipe}", site,
+              f"{_CART}, post /do/add, click /cart, hover /about, post /do/login, click /about, click /account")
+      for site in RECIPE_SITES),
     *PROXY_SCENARIOS,
 )
 # fmt: on
-"""Visits that have found a bug. Every run starts with them."""
+"""Visits that have found a bug, or that cover another recipe. Every run starts with them."""
 DOWNLOADS = 2 * (
     _script(
         "audio",

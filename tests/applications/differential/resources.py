@@ -47,6 +47,7 @@ POLICIES = {
     "fresh": Policy(_FRESH),
     "public": Policy(f"public, {_FRESH}, immutable"),
     "heuristic": Policy(""),
+    "expired": Policy("public, max-age=0"),
     "short": Policy("max-age=1"),
     "background": Policy("max-age=1, stale-while-revalidate=3600"),
     "revalidated": Policy("no-cache"),

@@ -81,6 +81,8 @@ class Site:
         forwarded = {"for": "127.0.0.1", "host": self.host, "proto": scheme}
         edited = edited.adding({f"x-forwarded-{name}": value for name, value in forwarded.items()})
         for rule in self.select("request_headers", request):
+            if _matches(split_target(request.target)[0], rule.get("unless", {}).get("path", ())):
+                continue
             edited = edited.without(*map(str.lower, rule.get("remove", ())))
             for name, value in rule.get("set", {}).items():
                 edited = edited.adding({name.lower(): value.replace("$remote_addr", "127.0.0.1")})

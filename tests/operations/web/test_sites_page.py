@@ -18,6 +18,7 @@ from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import request
 from tests.support.ports import reserve_port
 from tests.support.program import find_single_binary
+from tests.support.recording_origin import RecordingOrigin
 from tests.support.revisions import (
     HOST,
     call_config_api,
@@ -107,6 +108,8 @@ async def add_site(page: Page, cluster: Cluster) -> None:
         await page.get_by_label("Origin", exact=True).fill(origin)
         await press(page, "Test origin")
         await page.get_by_text(re.compile(result)).wait_for()
+    await use_suggested_recipe(page)
+    await page.get_by_label("Origin", exact=True).fill(cluster.origin.url)
     await page.get_by_role("radio", name=re.compile("^php")).check()
     await expect(page.get_by_label("Rules of the recipe")).to_contain_text("[[site.bypass]]")
     assert not await web.find_accessibility_violations(page)
@@ -115,6 +118,17 @@ async def add_site(page: Page, cluster: Cluster) -> None:
     await press(page, "Apply")
     await page.get_by_role("heading", name=HOST, exact=True).wait_for()
     wait_for_revision(cluster, 1)
+
+
+async def use_suggested_recipe(page: Page) -> None:
+    generator = b'<meta name="generator" content="MediaWiki 1.39">'
+    with RecordingOrigin() as wiki:
+        wiki.responses[b"/"] = lambda sent: sent.respond(b"", b"Location: /A", status=b"301 Moved")
+        wiki.default = lambda sent: sent.respond(generator, b"Content-Type: text/html")
+        await page.get_by_label("Origin", exact=True).fill(wiki.url)
+        await press(page, "Test origin")
+        await press(page, "Use this recipe")
+    await expect(page.get_by_role("radio", name=re.compile("^mediawiki"))).to_be_checked()
 
 
 async def get_hit(page: Page) -> None:

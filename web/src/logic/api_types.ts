@@ -49,8 +49,8 @@ export interface Advice {
 /** A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table. */
 export interface AdviceFix {
   /** The setting to add */
-  rule: "remove_cookies" | "public_paths";
-  /** Cookie names or path patterns */
+  rule: "remove_cookies" | "public_paths" | "recipe";
+  /** Cookie names, path patterns or one recipe */
   values: string[];
   /** The rule as TOML */
   lines: string[];
@@ -71,8 +71,8 @@ export interface AdviceRequest {
   /** Name of the site */
   site: string;
   /** The setting to add */
-  rule: "remove_cookies" | "public_paths";
-  /** Cookie names or path patterns */
+  rule: "remove_cookies" | "public_paths" | "recipe";
+  /** Cookie names, path patterns or one recipe */
   values: string[];
 }
 
@@ -995,6 +995,8 @@ export interface OriginTestResponse {
   cache_control: string;
   location: string;
   sets_cookie: boolean;
+  /** The recipe that suits the response, or empty */
+  recipe: string;
 }
 
 /** Results of one kind of prefetch since the node started. */
@@ -1273,7 +1275,7 @@ export interface RecentPurge {
 export interface RecipeRow {
   name: string;
   description: string;
-  /** Whether the application needs `admin.purge_from` to send purges */
+  /** Whether the site's origins may purge its URLs without a token */
   purges: boolean;
   /** Sample tables that the site must have itself */
   starter: Record<string, unknown>;

@@ -27,6 +27,7 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
   const isDirectory = url.startsWith("file:");
   const test = useOriginTest(url, hosts[0] ?? "*");
   const findRecipe = (name: string) => recipes.find((each) => each.name === name);
+  const chooseRecipe = (recipe: string) => change({ recipe, starter: findRecipe(recipe)?.starter ?? {} });
   const starterKeys = Object.keys(findRecipe(draft.recipe)?.starter ?? {});
   const origins = [isDirectory && draft.hasFallback ? { url, fallback: "/index.html" } : url];
   const site = fromForm(schema, { hosts, origins, recipe: draft.recipe || undefined, ...draft.starter }, {});
@@ -58,7 +59,13 @@ export function AddSite({ schema, recipes, directories }: { schema: Schema; reci
           )}
           {test.view}
           <h3>Recipe</h3>
-          <RecipeChoice recipes={recipes} value={draft.recipe} onChange={(recipe) => change({ recipe, starter: findRecipe(recipe)?.starter ?? {} })} />
+          {test.recipe && test.recipe !== draft.recipe && (
+            <p className="notice">
+              The origin's response suggests the recipe <b>{test.recipe}</b>.{" "}
+              <button type="button" onClick={() => chooseRecipe(test.recipe)}>Use this recipe</button>
+            </p>
+          )}
+          <RecipeChoice recipes={recipes} value={draft.recipe} onChange={chooseRecipe} />
           {starterKeys.length > 0 && (
             <Suspense>
               <p>This recipe needs the following settings. Replace the sample values with yours.</p>
@@ -90,7 +97,8 @@ function useOriginTest(origin: string, host: string) {
     const result = await callApi<OriginTest>("config/origin-test", request).catch((error: Error) => ({ error: error.message, response: null }));
     setLast((old) => (old === request ? { ...request, result } : old));
   };
-  return { run, view: last?.origin === origin && last.host === host && <TestResult result={last.result} /> };
+  const current = last?.origin === origin && last.host === host ? last : null;
+  return { run, recipe: current?.result?.response?.recipe ?? "", view: current && <TestResult result={current.result} /> };
 }
 
 function TestResult({ result }: { result: OriginTest | undefined }) {
