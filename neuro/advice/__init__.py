@@ -3,10 +3,10 @@
 1. zig/src/fetch/drivers/advice_sampling.zig samples responses that will not become hits.
 2. `samples` reduces each one to names and keyed hashes, and compares those of the same URL.
 3. `collector` keeps a node's recent samples, and exports them as `evidence`, without hashes.
+   `recipe_trial` adds whether a recipe would have cached them.
 4. `fixes` finds the rules that the observations of all nodes support, and `findings` words them.
 
 Clients supply the evidence, so a cookie login must not depend on it: an invented session gets the
-same page as an anonymous client. Both rules in `fixes` therefore keep cookies from the origin, and
-cache only what an anonymous request could already store. The evidence serves to avoid rules that
-would break a login or a preference.
+same page as an anonymous client. The rules in `fixes` therefore cache only responses to anonymous
+requests. The evidence serves to avoid rules that would break a login or a preference.
 """

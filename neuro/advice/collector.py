@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from neuro.advice.evidence import KINDS, Evidence
 from neuro.advice.findings import describe_removed_cookie, is_mostly_uncached
 from neuro.advice.fixes import find_configured_cookies
+from neuro.advice.recipe_trial import try_recipes
 from neuro.advice.samples import Sample, classify_type, compare_samples, decode_sample
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
@@ -125,7 +126,8 @@ class AdviceCollector:
             for title in self._windows.keys() | self._origin_cookies.keys()
             if parameters.get("site", "") in ("", title)
         }
-        yield await asyncio.to_thread(_encode_reply, snapshots)
+        sites = {title: window.site for title, window in self._windows.items()}
+        yield await asyncio.to_thread(_encode_reply, snapshots, sites, self._clock.wall_s())
 
     def _take_snapshot(self, title: str) -> tuple[Evidence, list[Sample]]:
         """Copy a site's state, so that another thread can compare its samples."""
@@ -233,12 +235,15 @@ class AdviceCollector:
                 window.entries[-1].hits.update(hits)
 
 
-def _encode_reply(snapshots: Mapping[str, tuple[Evidence, list[Sample]]]) -> str:
-    sites = {}
+def _encode_reply(
+    snapshots: Mapping[str, tuple[Evidence, list[Sample]]], sites: Mapping[str, Site], now_s: int
+) -> str:
+    reply = {}
     for title, (evidence, samples) in snapshots.items():
-        evidence.observations = list(compare_samples(samples))
-        sites[title] = asdict(evidence)
-    return json.dumps([sites, None])
+        if samples:
+            evidence.observations = list(compare_samples(try_recipes(sites[title], samples, now_s)))
+        reply[title] = asdict(evidence)
+    return json.dumps([reply, None])
 
 
 def _is_current(window: _Window, site: Site | None) -> bool:

@@ -54,6 +54,8 @@ class Observation:
     is_code: bool
     """Whether the response is a stylesheet or a script."""
     comparison: Comparison = ""
+    recipe: str = ""
+    """A recipe with which a dry run has cached the response."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -35,23 +35,32 @@ _CAUSES: Final = {
     "unstable": "their content changes with every request, as with a CSRF token or a timestamp",
     "set-cookie": "the origin sets a cookie on them: {names}",
     "cookie": "their requests have cookies that count as a login: {names}",
-    "no-ttl": "the origin gives them no TTL",
+    "no-ttl": "the origin gives them no TTL, or a TTL of 0",
     "vary": "the origin's `Vary` header keeps clients from sharing them: {names}",
     "other": "of these reasons: {names}",
 }
 _SET_TTL: Final = (
-    "Set the site's `recipe` to that of your application, or make the origin send "
-    "`Cache-Control: max-age` with responses that are the same for all clients."
+    "Set the site's `recipe` to that of your application or to `website`, or make the origin "
+    "send `Cache-Control: max-age` with responses that are the same for all clients."
 )
 _ACTIONS: Final = {
     "private": "They cannot be shared. Only the application can change that, for anonymous users.",
     "unstable": "They cannot be shared, unless the application loads the changing part separately.",
     "set-cookie": "They cannot be shared, unless the application sets cookies only when needed.",
-    "no-ttl": _SET_TTL,
     "vary": "Make the origin list fewer headers, or use the application's recipe.",
     "other": "`neurocache ctl explain URL` has the details.",
 }
 """Actions for the causes that never get a rule."""
+_USE_RECIPE: Final = (
+    "Use the recipe `{name}`. In a dry run, it cached all {count} of these sampled responses. "
+    "Requests with a session cookie bypass the cache. Confirm only if anonymous visitors get the "
+    "same pages, whatever their address."
+)
+_OVERRIDE_TTL: Final = (
+    "If they are the same for all anonymous clients, make the origin send a positive "
+    '`Cache-Control: max-age`, or add a TTL rule with `mode = "override"` before any others. '
+    "Unlike the default mode, it also replaces `max-age=0` and `no-cache`."
+)
 _REMOVE_COOKIES: Final = (
     "Remove {names} from all requests to the origin. Scripts in the browser are not affected. Any "
     "client can invent a cookie, so confirm only if you know these names and the application does "
@@ -139,12 +148,35 @@ def _find_causes(kind: str, evidence: Evidence) -> Iterator[_Finding]:
             is_unstable = seen.comparison == "unstable" and seen.cause != "private"
             groups["unstable" if is_unstable else seen.cause].append(seen)
     for cause, group in groups.items():
-        if cause != "cookie":
+        if cause == "no-ttl":
+            yield from _advise_on_ttl(group, evidence)
+        elif cause != "cookie":
             yield _Finding(cause, group, _ACTIONS[cause])
         elif kind == "pages":
             yield from _advise_on_pages(group, evidence)
         else:
             yield from _advise_on_assets(group, evidence)
+
+
+def _advise_on_ttl(group: Sequence[Observation], evidence: Evidence) -> Iterator[_Finding]:
+    """Offer a recipe for exactly the responses that it has cached in a dry run."""
+    by_recipe = defaultdict[str, list["Observation"]](list)
+    for seen in group:
+        by_recipe["" if evidence.veto else seen.recipe].append(seen)
+    yield _Finding("no-ttl", by_recipe.pop("", []), _OVERRIDE_TTL)
+    unstable = [seen for seen in select_compared(evidence.observations, "unstable") if seen.recipe]
+    for name, cached in by_recipe.items():
+        action = _USE_RECIPE.format(name=name, count=len(cached))
+        if unstable:
+            action += (
+                f" It would also cache {_format_paths(unstable)}, whose content differed between "
+                "requests. If that content is personal, add a bypass rule first."
+            )
+        yield _Finding("no-ttl", cached, action, _make_fix("recipe", [name]))
+
+
+def _make_fix(rule: AdviceRule, values: list[str]) -> AdviceFix:
+    return {"rule": rule, "values": values, "lines": fixes.format_rule(rule, values)}
 
 
 def _advise_on_pages(pages: Sequence[Observation], evidence: Evidence) -> Iterator[_Finding]:
@@ -202,8 +234,7 @@ def _offer(
         return _Finding("cookie", group, f"No rule is offered, because {evidence.veto}.")
     if sum(seen.has_ttl for seen in group) < len(group) / 2:
         action += f" This rule alone may save nothing, because a TTL is also needed. {_SET_TTL}"
-    fix: AdviceFix = {"rule": rule, "values": values, "lines": fixes.format_rule(rule, values)}
-    return _Finding("cookie", group, action, fix)
+    return _Finding("cookie", group, action, _make_fix(rule, values))
 
 
 def _describe_missing_step(group: Sequence[Observation]) -> str:

@@ -1,7 +1,8 @@
 """The rules that the advice can offer, and the evidence that each of them needs.
 
-Both rules remove cookies from the origin request. Never add one that ignores a cookie, strips
-`Set-Cookie` or sets a TTL: forged or incomplete evidence would then share a user's page.
+Two rules remove cookies from the origin request, and a recipe lets sessions bypass the cache. Never
+add one that ignores a sampled cookie, strips `Set-Cookie` or gives sessions a TTL: forged or
+incomplete evidence would then share a user's page.
 """
 
 from __future__ import annotations
@@ -180,15 +181,17 @@ def _keep_costliest(groups: AssetsByPath) -> AssetsByPath:
 
 def format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
     """Return a rule as lines of TOML."""
-    setting = f"{rule} = {json.dumps(values)}"
+    setting = f"{rule} = {json.dumps(values[0] if rule == 'recipe' else values)}"
     if rule == "remove_cookies":
         return ["[[site.request_headers]]", setting]
     return ["# In the site's own table, above its first [site.*] or [[site.*]] header:", setting]
 
 
 def add_rule(site: dict[str, Any], rule: AdviceRule, values: Sequence[str]) -> dict[str, Any]:
-    """Return a copy of a `[[site]]` table with a rule for these cookie names or paths."""
+    """Return a copy of a `[[site]]` table with a rule for these cookies, paths or recipe."""
     site = copy.deepcopy(site)
+    if rule == "recipe":
+        return site | {"recipe": values[0]}
     if rule == "remove_cookies":
         _extend(site, "request_headers", [{"remove_cookies": list(values)}])
         return site

@@ -19,7 +19,7 @@ class AdviceRequest(RequestModel):
     site: str = Field(max_length=NAME_LENGTH_MAX, description="Name of the site")
     rule: AdviceRule = Field(description="The setting to add")
     values: list[str] = Field(
-        min_length=1, max_length=PATHS_MAX, description="Cookie names or path patterns"
+        min_length=1, max_length=PATHS_MAX, description="Cookie names, path patterns or one recipe"
     )
 
 

@@ -15,6 +15,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.advice.evidence import Cause, Comparison, Kind, Observation
+from neuro.config.sites.recipe_detection import GENERAL_RECIPE, suggest_recipe
 from neuro.engine.abi_constants import PackedReader
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.caching import response_directives
@@ -33,6 +34,10 @@ VALUE_BYTES_MAX: Final = 15
 """A longer cookie value can hold 64 random bits in hexadecimal, and thus be a session ID."""
 _HASH_KEY: Final = secrets.token_bytes(16)
 _PATH_BYTES_MAX: Final = 200
+_CACHING_HEADERS: Final = (
+    b"age cache-control cdn-cache-control content-type expires pragma surrogate-control vary"
+).split()
+_CACHING_HEADER_BYTES_MAX: Final = 512
 _PLAIN_PATH: Final = re.compile(rb"(/[\w~@-][\w.~@-]*)*/?")
 _FILE_ETAG: Final = re.compile(rb'(W/)?"[0-9a-f]{1,16}(-[0-9a-f]{1,16}){1,2}(-gzip|-br)?"')
 """The size and modification time, as nginx and Apache send them for a file."""
@@ -64,6 +69,9 @@ class Sample(NamedTuple):
     baseline: Content | None
     """The cached response for anonymous clients, if there is one."""
     baseline_born_s: int
+    suggested_recipe: str = ""
+    """For a response without a TTL: the recipe to try, with the header lines that decide it."""
+    caching_headers: bytes = b""
 
 
 def classify_type(response: Headers) -> Kind:
@@ -123,7 +131,15 @@ def decode_sample(
     )
     variant = _hash((event.key, selecting, keyed))
     baseline = Content(200, baseline_hash) if baseline_hash else None
-    return Sample(observation, variant, _hash(session), content, baseline, baseline_born_s)
+    trial = _prepare_trial(response) if kind and cause == "no-ttl" else ("", b"")
+    return Sample(observation, variant, _hash(session), content, baseline, baseline_born_s, *trial)
+
+
+def _prepare_trial(response: Headers) -> tuple[str, bytes]:
+    kept = (b"%b: %b\r\n" % line for line in response if line[0].lower() in _CACHING_HEADERS)
+    if len(lines := b"".join(kept)) > _CACHING_HEADER_BYTES_MAX:
+        return "", b""
+    return suggest_recipe(200, response) or GENERAL_RECIPE, lines
 
 
 def _find_safe_path(event: RequestEvent, excluded_urls: tuple[str, ...]) -> tuple[str, str]:

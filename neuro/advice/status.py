@@ -8,14 +8,14 @@ from typing_extensions import TypedDict
 
 from neuro.telemetry.schemas.request_history import HistoryGap
 
-AdviceRule = Literal["remove_cookies", "public_paths"]
+AdviceRule = Literal["remove_cookies", "public_paths", "recipe"]
 
 
 class AdviceFix(TypedDict):
     """A rule that an operator can confirm. `/api/v1/advice/site` adds it to the site's table."""
 
     rule: Annotated[AdviceRule, "The setting to add"]
-    values: Annotated[list[str], "Cookie names or path patterns"]
+    values: Annotated[list[str], "Cookie names, path patterns or one recipe"]
     lines: Annotated[list[str], "The rule as TOML"]
 
 

@@ -44,11 +44,13 @@ SITES = {
     **dict.fromkeys(("theme", "attack", "assets", "cached", "flood", "web", "language"), RECIPE),
     **dict.fromkeys(("browser", "files", "edit", "size", "secret", "mixed"), RECIPE),
     "scoped": 'bypass = [{signed_in = true, path = ["/img/*"]}, {signed_in = true}]\n',
-    **dict.fromkeys(("ttl", "plain", *CAUSES.values()), ""),
+    **dict.fromkeys(("ttl", "live", "plain", *CAUSES.values()), ""),
     **{f"veto{n}": RECIPE + VETO_RULES for n in range(len(VETOES))},
     "own": 'bypass = [{signed_in = true, unless = {path = ["/x"]}}]\nttl = [{ttl = "5m"}]\n',
 }
 HEADERS = {
+    "/zero": [b"Cache-Control: public, max-age=0"],
+    "/live": [b"Cache-Control: no-cache"],
     "/private": [b"Cache-Control: private"],
     "/login": [b"Set-Cookie: shop=alice; HttpOnly", b"Set-Cookie: skin=dark"],
     "/vary": [b"Cache-Control: max-age=600", b"Vary: Cookie"],
@@ -180,11 +182,22 @@ def test_pages_that_cannot_be_shared_get_a_cause(node: ServedNode, path: str, ca
     assert wait_for_advice(node, f"'cause': '{cause}'", cause)["fix"] is None
 
 
-def test_missing_ttl_is_reported_without_a_rule(node: ServedNode) -> None:
-    visit(node, "ttl", PAGES)
+def test_missing_ttl_gets_a_recipe_that_caches_the_pages(node: ServedNode) -> None:
+    pages = ("/a", "/long", "/zero")
+    assert visit(node, "ttl", pages) == 0
     advice = wait_for_advice(node, "24 of 24", "ttl")
-    assert advice["text"].endswith("are not cached because the origin gives them no TTL.")
-    assert advice["fix"] is None and "`recipe`" in advice["action"] and advice["origin_s"] > 0
+    assert advice["text"].endswith(
+        "are not cached because the origin gives them no TTL, or a TTL of 0."
+    )
+    assert advice["fix"]["lines"][-1] == 'recipe = "website"' and advice["origin_s"] > 0
+    follow(node, "ttl", advice["fix"])
+    wait_until(lambda: visit(node, "ttl", pages, count=1) == 1, "hits")
+    assert visit(node, "ttl", pages, "shop=alice", 1) == 0
+
+
+def test_recipe_that_fails_the_dry_run_is_not_offered(node: ServedNode) -> None:
+    visit(node, "live", ["/live"], count=22)
+    assert wait_for_advice(node, "override", "live")["fix"] is None
 
 
 def test_rule_that_also_needs_a_ttl_says_so(node: ServedNode) -> None:
