@@ -21,7 +21,13 @@ from neuro.origins.bucket import CredentialsWatcher
 from neuro.origins.client import UpstreamResponse, serialize_request
 from neuro.origins.connection_slots import ConnectionSlots
 from neuro.origins.fair_queue import SlotHolder
-from neuro.origins.resolver import Resolver, is_ip_address, look_up, pack_socket_path
+from neuro.origins.resolver import (
+    Resolver,
+    is_ip_address,
+    look_up,
+    pack_socket_path,
+    unpack_addresses,
+)
 from neuro.origins.stats import UpstreamStats
 
 if TYPE_CHECKING:
@@ -218,6 +224,17 @@ class OriginPool:
     def _release_directory(self) -> None:
         if self._file_server is not None:
             self._upstreams.file_servers.release(self._file_server, self._unpublish)
+
+    async def list_addresses(self, timeout_s: float) -> list[str]:
+        """Return the IP addresses of the origin's host: none for a directory or an unknown name."""
+        if not self.settings.uses_tcp:
+            return [] if self.settings.socket is None else ["127.0.0.1"]
+        try:
+            if self._resolver is None:
+                return unpack_addresses(self._pack_fixed_address())
+            return unpack_addresses(await self._resolver.resolve(timeout_s))
+        except OSError:
+            return []
 
     def _unpublish(self) -> None:
         self.origin.publish(b"", 0)

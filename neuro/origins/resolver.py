@@ -61,6 +61,16 @@ def _pack_address(family: int, address: tuple[Any, ...]) -> bytes:
     return packed.ljust(ADDRESS_BYTES, b"\0")
 
 
+def unpack_addresses(packed: bytes) -> list[str]:
+    """Return the IP addresses in a result of `look_up`."""
+    addresses = []
+    for start in range(0, len(packed), ADDRESS_BYTES):
+        (family,) = struct.unpack_from("=H", packed, start)
+        first, end = (4, 8) if family == socket.AF_INET else (8, 24)
+        addresses.append(socket.inet_ntop(family, packed[start + first : start + end]))
+    return addresses
+
+
 class Resolver:
     """The addresses of one host name and port, shared by all pools that connect to them."""
 

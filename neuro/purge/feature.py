@@ -16,6 +16,7 @@ from neuro.purge.lag_monitor import PurgeLagMonitor
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.purge.purger import Purger
 from neuro.purge.status import PurgeStats
+from neuro.telemetry.alerts import make_alerts
 from neuro.util.service import run_tasks
 from neuro.util.tasks import wait_until
 
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from neuro.purge.history import PurgeListener
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
+    from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
 
 
@@ -71,7 +73,9 @@ class PurgeFeature(Feature):
             lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
         )
         self._edits = EditInvalidation(self.purger, edge.queries)
-        self._method = PurgeMethod(self.purger, edge.settings.purge_tokens, edge.clock)
+        self._method = PurgeMethod(
+            self.purger, edge.settings.purge_tokens, edge.clock, edge.get_sites
+        )
         edge.router.register("purge", self._method.handle)
         if control is not None:
             self._join(config, control)
@@ -140,6 +144,9 @@ class PurgeFeature(Feature):
                 "revalidating": int(self.is_lagging()),
             }
             yield PurgeStats, stats
+
+    def list_alerts(self, _status: object) -> list[Alert]:
+        return make_alerts("", self._method.rejections.list_alerts())
 
     def find_unready_reasons(self) -> list[str]:
         return ["purges_failing"] if self._has_cache and self.purger.is_disk_failing else []

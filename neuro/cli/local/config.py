@@ -137,7 +137,6 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
 
 def render_recipe(name: str, chosen: Mapping[str, object]) -> str:
     """Render a file with the site of a recipe and the `chosen` options."""
-    recipe = RECIPES[name]
     site = {"origin.url": json.dumps(_SAMPLES["origin.url"])}
     sections: dict[str, list[str]] = {}
     for option in OPTIONS:
@@ -146,8 +145,6 @@ def render_recipe(name: str, chosen: Mapping[str, object]) -> str:
         elif option.path in chosen:
             line = f"{option.key} = {_format_value(option, chosen[option.path])}\n"
             sections.setdefault(option.section, []).append(line)
-        elif option.path == "admin.purge_from" and recipe.purges:
-            sections.setdefault(option.section, []).append(_PURGE_FROM)
     tables = [f"[{section}]\n{''.join(lines)}" for section, lines in sections.items()]
     keys = "".join(f"{_SITE_KEYS[path].format(value)}\n" for path, value in site.items())
     return "\n".join([*tables, f'[[site]]\nhosts = ["*"]\n{keys}{render_recipe_use(name)}'])
@@ -160,11 +157,6 @@ _SITE_KEYS: Final = {
     "origin.tls_server_name": "tls_server_name = {}",
 }
 """Options of the default site, and their equivalents in a `[[site]]` table."""
-_PURGE_FROM: Final = """\
-# Address of the application. If a proxy on this host forwards client requests, every client
-# matches it until that proxy is listed in `edge.trusted_proxies` and sets X-Forwarded-For.
-purge_from = ["127.0.0.1"]
-"""
 _SAMPLES: Final = {"origin.url": "http://127.0.0.1:9000", "log.access_file": "access.log"}
 """Example values for options that have no default."""
 

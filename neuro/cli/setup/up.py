@@ -108,8 +108,6 @@ def up(
             home = Home.find(ctx.args, port)
             _set_up(home, host, render_sites(read_flags(args)[0], rules), backup)
         _start(home)
-    if recipe is not None and RECIPES[recipe].purges and "admin.purge_from" not in home.given:
-        print_warnings(["to accept the application's PURGE requests, set `admin.purge_from`"])
 
 
 def _choose_rules(recipe: str | None, *, has_new_sites: bool) -> str:

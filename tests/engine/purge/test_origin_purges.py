@@ -1,0 +1,72 @@
+"""Tests of the purges that a recipe accepts from its origin, and of the alerts about the others."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from neuro.origins.resolver import look_up, unpack_addresses
+from neuro.purge.rejections import SENDERS_MAX, SHOWN_MS, RejectedPurges, Sender
+from tests.support.node_process import request, served, wait_until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+SITES = """site = [
+    { hosts = ["own.test"], origins = ["http://127.0.0.2:1"], recipe = "website" },
+    { hosts = ["named.test"], origins = ["http://localhost:1"], recipe = "ghost" },
+    { hosts = ["plain.test"], origins = ["http://127.0.0.2:1"] },
+]"""
+ORIGIN, OUTSIDER = "127.0.0.2", "127.0.0.3"
+CASES: tuple[tuple[str, str, dict[str, str], int], ...] = (
+    (ORIGIN, "own.test", {}, 200),
+    (ORIGIN, "own.test", {"NeuroCache-Purge": "prefix"}, 200),
+    (ORIGIN, "own.test:8080", {"NeuroCache-Purge": "host"}, 200),
+    ("127.0.0.1", "named.test", {}, 200),
+    (ORIGIN, "own.test", {"NeuroCache-Purge": "all"}, 403),
+    (ORIGIN, "own.test", {"NeuroCache-Purge": "tag", "Surrogate-Key": "a"}, 403),
+    (ORIGIN, "own.test", {"X-Purge-Regex": "a"}, 400),
+    (ORIGIN, "plain.test", {}, 403),
+    (ORIGIN, "named.test", {}, 403),
+    (ORIGIN, "own.test", {"X-Real-IP": "192.0.2.1"}, 403),
+    (ORIGIN, "own.test", {"Origin": "http://evil.example"}, 403),
+    (OUTSIDER, "own.test", {"X-Forwarded-For": ORIGIN}, 403),
+)
+
+
+def test_origin_purges_only_its_own_site_and_rejections_raise_alerts(tmp_path: Path) -> None:
+    (tmp_path / "neurocache.toml").write_text(SITES)
+    with served(tmp_path, "--no-cluster") as node:
+        for client, host, headers, status in CASES:
+            sent = headers | {"Host": host}
+            assert request(node.edge, "PURGE", "/", headers=sent, client=client)[0] == status, sent
+
+        def read_alerts(level: str) -> str:
+            alerts = node.get_private_json("/api/v1/status")["alerts"]
+            return "\n".join(alert["text"] for alert in alerts if alert["level"] == level)
+
+        wait_until(lambda: OUTSIDER in read_alerts("notice"), "the last alert")
+        warnings = read_alerts("warning")
+        for text in ("`plain.test`", f"purge_from={ORIGIN}", "not tags", "x-purge-regex"):
+            assert text in warnings
+        assert OUTSIDER not in warnings and "`named.test`" not in warnings
+
+
+def test_scanners_neither_keep_an_alert_active_nor_hide_one() -> None:
+    now_ms = 0
+    clock: Any = SimpleNamespace(monotonic_ms=lambda: now_ms)
+    rejections, application = RejectedPurges(clock), Sender(ORIGIN, "a")
+    for expected in (SENDERS_MAX, 0, 0):
+        for number in range(100):
+            rejections.record(Sender(f"192.0.2.{number}", "a"), 403, "fix", is_known=False)
+        assert len(list(rejections.list_alerts())) == expected
+        now_ms += SHOWN_MS
+    rejections.record(application, 403, "fix", is_known=True)
+    assert [level for level, *_ in rejections.list_alerts()] == ["warning"]
+    rejections.forget(application, 403)
+    assert not list(rejections.list_alerts())
+
+
+def test_addresses_of_both_families_are_unpacked() -> None:
+    addresses = ["192.0.2.1", "2001:db8::1"]
+    assert unpack_addresses(b"".join(look_up(each, 80) for each in addresses)) == addresses
