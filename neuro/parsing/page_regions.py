@@ -2,11 +2,12 @@
 
 A *region* is all markup with the same path of elements, such as `body/aside.random/li/a`. An
 element's text and its comments are regions of their own. Every byte belongs to a region, so markup
-that this tokenizer misreads still differs somewhere. It takes about 4 ms per 50 kB.
+that this tokenizer misreads still differs somewhere. It takes linear time.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter, defaultdict
 from typing import Final, NamedTuple
@@ -27,6 +28,7 @@ _TOKEN: Final = re.compile(
 _LABEL: Final = re.compile(rb"""\s(?:name|class|id)=["']?([a-zA-Z_-]{1,40})(?![a-zA-Z0-9])""")
 _FIELD_NAME: Final = re.compile(rb"""\sname=["']?([\w-]{1,40})""", re.IGNORECASE)
 _HIDDEN: Final = re.compile(rb"""\stype=["']?hidden\b""", re.IGNORECASE)
+_SCRIPT_TEXT: Final = re.compile(rb"/script[^/]*/#text")
 _VOID: Final = frozenset(b"area base br col embed hr img input link meta source track wbr".split())
 _OPTIONAL_END: Final = frozenset(b"dd dt li option p td th tr".split())
 _RAW_TEXT: Final = {
@@ -137,14 +139,24 @@ def _group(tokens: list[tuple[_Region, bytes]]) -> defaultdict[_Region, list[byt
     return groups
 
 
+def _strip_common_ends(old: bytes, new: bytes) -> tuple[bytes, bytes]:
+    for _ in range(2):
+        length = len(os.path.commonprefix([old, new]))  # noqa: RUF071 (these are not paths)
+        old, new = old[length:][::-1], new[length:][::-1]
+    return old, new
+
+
 def _describe(region: _Region, *versions: list[bytes]) -> Difference:
     old, new = (
         [text for text in each if not (text.isspace() or text.startswith(b"</"))]
         for each in versions
     )
     if len(old) == len(new):
-        changed = [max(pair, key=len) for pair in zip(old, new, strict=True) if pair[0] != pair[1]]
-        sides = [changed]
+        pairs = [pair for pair in zip(old, new, strict=True) if pair[0] != pair[1]]
+        # MediaWiki has a request ID in a script that can exceed a tenth of a short page.
+        if _SCRIPT_TEXT.search(region.name):
+            pairs = [_strip_common_ends(*pair) for pair in pairs]
+        sides = [[max(pair, key=len) for pair in pairs]]
     else:
         sides = [[*(Counter(a) - Counter(b)).elements()] for a, b in ((old, new), (new, old))]
     return Difference(

@@ -19,7 +19,7 @@ FILES_MAX: Final = 256
 ENTRIES_MAX: Final = 100_000
 """Entries that are read from one file: twice the protocol's limit."""
 BLOCK_URLS: Final = 256
-"""URLs that the node processes without yielding, in about 5 ms."""
+"""URLs that the node processes without yielding, in about 10 ms."""
 BLOCK_BYTES_MAX: Final = BLOCK_URLS * (URL_LENGTH_MAX + 16)
 _BLOCKS_BYTES_MAX: Final = 3 << 19  # Leaves space for one more block in the worker's result.
 _URL: Final = re.compile(

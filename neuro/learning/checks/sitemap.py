@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from urllib.parse import urljoin
 from weakref import WeakKeyDictionary
 
+import msgpack
+
 import neuro
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
 from neuro.engine.http.headers import Headers
@@ -127,6 +129,8 @@ class _Known:
     foreign_base: bytes = b""
     files: dict[Url, _File] = field(default_factory=dict)
     blocks: list[bytes] = field(default_factory=list)
+    keys: dict[bytes, bytes] = field(default_factory=dict)
+    """The compressed entries of `Sitemap.pages` for each block, which are slow to compute."""
     sitemap: Sitemap = Sitemap("missing", "")
     """The pages of `blocks`."""
 
@@ -150,7 +154,7 @@ class SitemapReader:
         if (root := split_url(base)) is None:
             return Sitemap("unavailable", "The site has no valid host name.")
         bases = self._known.setdefault(site.rules, {})
-        known = bases[base] = bases.pop(base, None) or _Known()
+        known = bases[base] = bases.pop(base, _Known())
         if len(bases) > BASES_MAX:
             del bases[next(iter(bases))]
         try:
@@ -350,19 +354,32 @@ class _Read:
             self._spent_s += monotonic() - started_s
 
     async def _collect_pages(self, blocks: list[bytes]) -> Sitemap:
-        pages, listed_base = ListedPages(min(URLS_MAX, BLOCK_URLS * len(blocks))), b""
+        pages = ListedPages(min(URLS_MAX, BLOCK_URLS * len(blocks)))
+        bases = (
+            url.base
+            for block in blocks[:1]
+            for url, _ in decode_block(block)
+            if url.host in self._hosts
+        )
+        listed_base, earlier, self._known.keys = next(bases, b""), self._known.keys, {}
         for block in blocks:
-            for url, lastmod in decode_block(block):
+            keys = self._known.keys[block] = earlier.get(block) or self._make_keys(block)
+            for key, lastmod in msgpack.unpackb(zlib.decompress(keys)):
                 if len(pages) == URLS_MAX or pages.key_bytes > KEY_BYTES_MAX:
                     detail = f"Only the first {len(pages):,} pages of the sitemap are used."
                     return Sitemap("truncated", detail, pages, listed_base)
-                if url.host in self._hosts:
-                    listed_base = listed_base or url.base
-                    scheme, _, authority = _move(url, self._root).base.partition(b"://")
-                    pages.add(self._rules.table.make_key(scheme, authority, url.target), lastmod)
+                pages.add(key, lastmod)
             await asyncio.sleep(0)
         detail = f"The sitemap lists {len(pages):,} page{'s' * (len(pages) != 1)}."
         return Sitemap("found", detail, pages, listed_base)
+
+    def _make_keys(self, block: bytes) -> bytes:
+        entries = []
+        for url, lastmod in decode_block(block):
+            if url.host in self._hosts:
+                scheme, _, authority = _move(url, self._root).base.partition(b"://")
+                entries.append((self._rules.table.make_key(scheme, authority, url.target), lastmod))
+        return zlib.compress(msgpack.packb(entries), 1)
 
 
 def decode_listing(value: Any) -> Listing:

@@ -212,7 +212,8 @@ class StaleRegistry:
 
         A purge suggests that related pages have changed too. A tag purge affects every site.
         """
-        self._comparer.record_purge()
+        if purge.actor != INVALIDATION_ACTOR:  # Any client can cause those.
+            self._comparer.record_purge()
         if purge.actor == EDIT_ACTOR:
             return  # It has marked every document that the edit may have changed.
         is_anywhere = False

@@ -11,7 +11,9 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome
 from neuro.engine.http.headers import Headers
 from neuro.learning.stale.fetch_report import Finding
-from tests.learning.checks.checked_edge import BASE, BROWSER, PAGE, run_checked_edge
+from tests.learning.checks.checked_edge import BASE, BROWSER, PAGE, CheckedEdge, run_checked_edge
+from tests.support.edge import run_edge
+from tests.support.peer_cluster import run_cluster
 
 if TYPE_CHECKING:
     from tests.support.scripted_origin import ScriptedOrigin
@@ -119,6 +121,17 @@ async def test_unrequested_pages_displace_nothing_and_are_evicted_first(
                 await edge.get(path, BROWSER)
         assert all(map(edge.has, requested))
         assert not all(map(edge.has, stored))
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_only_the_owner_checks_at_the_origin(origin: ScriptedOrigin) -> None:
+    async with run_cluster(run_edge, origin.url, count=2) as group:
+        for count, body in enumerate((OLD, NEW), 1):
+            origin.gives(b"/a", body, *PAGE)
+            for node in group.ranked(b"/a"):
+                assert (await CheckedEdge(node.edge).check(b"/a")).outcome == FetchOutcome.STORED
+                assert (await node.edge.get(b"/a", BROWSER)).body == body
+            assert origin.counts[b"/a"] == count
 
 
 async def test_reports_of_checks_are_not_rate_limited(origin: ScriptedOrigin) -> None:

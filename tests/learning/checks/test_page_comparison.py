@@ -17,7 +17,9 @@ from neuro.config.sites.rules import StaleRule
 from neuro.learning.stale import page_comparer, volatile_regions
 from neuro.learning.stale.fetch_report import Finding
 from neuro.parsing.page_regions import PAGE_BYTES_MAX, Comparison, compare_pages
-from tests.learning.checks.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
+from neuro.purge.feature import PurgeFeature
+from tests.learning.checks.checked_edge import PAGE, CheckedEdge, run_checked_edge
+from tests.support.explain import explain
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -84,7 +86,7 @@ async def test_volatile_regions_are_known_before_the_first_edit_and_after_a_rest
         await edge.get(PATHS[0], b"Accept-Encoding: gzip")
         await edge.next_fetched()
         assert (await edge.compare(PATHS[0])).finding == Finding.UNCHANGED
-        ignored = edge.service.learning.stale_budget.list_ignored_regions(BASE + PATHS[0])
+        ignored = explain(edge, PATHS[0])["ignored_regions"]
     assert {"body/#comment", "body/form/input[ak_js]", "body/aside.tip/a"} < set(ignored)
 
 
@@ -110,12 +112,14 @@ async def test_large_volatile_region_is_a_change(origin: ScriptedOrigin, size_by
             assert (fetched.finding, fetched.needs_second_rendering) == (Finding.CHANGED, False)
 
 
-async def test_renderings_around_a_purge_are_not_a_pair(origin: ScriptedOrigin) -> None:
+async def test_renderings_around_an_edit_are_not_a_pair(origin: ScriptedOrigin) -> None:
     blog = Blog(origin, b"")
     async with run_checked_edge(origin.url) as edge:
         assert (await edge.compare(PATHS[0])).needs_second_rendering
         blog.edit(b"Home", b"Start")
-        edge.service.learning.comparer.record_purge()
+        site = edge.fetcher.get_sites().find(b"site.test")
+        assert site is not None
+        await edge.service.features[PurgeFeature].invalidate_pages(site)
         assert (await edge.compare(PATHS[0])).finding == Finding.CHANGED
 
 
@@ -144,6 +148,12 @@ def test_region_is_tested_daily_and_expires() -> None:
     assert site.list_ignored(found, 1, includes_visible=True)
     assert not site.list_ignored(found, 1, includes_visible=False)
     assert not site.list_ignored(found, volatile_regions.EXPIRY_S, includes_visible=True)
+
+
+def test_only_the_differing_part_of_a_script_counts_toward_its_size() -> None:
+    template = b'<script>config = {"id": "%b", "page": 1}</script>'
+    (difference,) = compare(template % b"abc", template % b"de").differences
+    assert (difference.name, difference.size_bytes) == ("script/#text", 3)
 
 
 def test_moved_elements_are_a_change() -> None:

@@ -17,7 +17,7 @@ from neuro.engine import cpu_budget
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
-from neuro.learning.stale.serve_stale import FetchReport
+from neuro.learning.stale.fetch_report import FetchReport
 from tests.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
 from tests.operations.telemetry.samples import POLICY
 from tests.support.edge import Edge, run_edge
