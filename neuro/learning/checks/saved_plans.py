@@ -84,7 +84,7 @@ def _validate(plan: SavedPlan) -> SavedPlan:
     numbers = [plan.mean_s, *(each for row in plan.pages.values() for each in _PAGE.unpack(row))]
     if not isfinite(plan.level_s + sum(numbers)) or min(numbers) < 0:
         raise ValueError("a number is negative or not finite")
-    if not isinstance(plan.base, bytes) or any(
+    if type(plan.base) is not bytes or any(
         [*map(type, row)] != [int, bool, int] for row in plan.writes
     ):
         raise ValueError("a field has the wrong type")

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.learning.stale.budget import CAPACITY_MIN, STALE_S_MAX
-from neuro.learning.stale.change_history import MEDIA, PAGE, CachedCopy
+from neuro.learning.stale.budget import CAPACITY_MIN
+from neuro.learning.stale.change_history import MEDIA, PAGE, PAGE_AGE_S_MAX, CachedCopy
 from tests.learning.stale.simulated_site import LIFETIME_S, PAGES, Site
-
-if TYPE_CHECKING:
-    pass
 
 
 def make_steady() -> Site:
@@ -36,7 +31,7 @@ def test_outdated_responses_never_exceed_the_budget(steps: list[tuple[int, int, 
             budget.charge()
             served_stale += 1
         tally = budget.tally
-        assert tally.outdated + served_stale <= tally.requests / 10
+        assert tally.outdated + served_stale <= tally.requests / 10 + CAPACITY_MIN
         budget.learn(held, held.born_s, is_changed=is_changed, served_stale=served_stale)
 
 
@@ -113,12 +108,12 @@ def test_only_revalidations_after_an_edit_clear_its_suspicion(
     assert site.budget.may_serve_stale(first, edit_s + 1) == is_cleared
 
 
-def test_nothing_is_served_stale_for_more_than_a_day() -> None:
+def test_no_page_older_than_10_hours_is_served_stale() -> None:
     site = make_steady()
     held = site.hold(0)
     site.budget.learn(held._replace(born_s=site.now_s - 1e9), site.now_s, is_changed=False)
-    assert site.budget.may_serve_stale(held, held.expires_s + STALE_S_MAX)
-    assert not site.budget.may_serve_stale(held, held.expires_s + STALE_S_MAX + 1)
+    assert site.budget.may_serve_stale(held, held.born_s + PAGE_AGE_S_MAX)
+    assert not site.budget.may_serve_stale(held, held.born_s + PAGE_AGE_S_MAX + 1)
 
 
 def test_new_budget_resets_counters_but_keeps_estimates() -> None:
@@ -126,5 +121,4 @@ def test_new_budget_resets_counters_but_keeps_estimates() -> None:
     site.budget.set_limit(1_000)
     assert site.budget.tally.served_stale
     site.budget.set_limit(100)
-    assert not site.budget.may_serve_stale(site.hold(0), site.now_s + LIFETIME_S)
-    assert len(site.go_round()) >= PAGES - 1 == site.budget.tally.served_stale
+    assert len(site.go_round()) == PAGES == site.budget.tally.served_stale

@@ -20,6 +20,7 @@ def make_budgets() -> list[StalenessBudget]:
     node = StalenessState()
     for budget in (budgets := [StalenessBudget(node) for _ in range(3)]):
         budget.set_limit(ONE_IN)
+        budget.deposit(-CAPACITY_MIN)  # The initial tokens are spent.
     return budgets
 
 

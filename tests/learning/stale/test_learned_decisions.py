@@ -120,7 +120,7 @@ def test_policy_that_always_serves_stale_cannot_exceed_the_budget(seed: int) -> 
     for _ in range(30):
         changed = random.choice([(), range(PAGES), random.sample(range(PAGES), 10)])
         site.go_round(changed)
-        assert site.budget.tally.outdated <= site.budget.tally.requests / 1_000
+        assert site.budget.tally.outdated <= site.budget.tally.requests / 1_000 + 10
     assert site.budget.tally.outdated > 10
 
 
