@@ -101,6 +101,7 @@ class Run:
     native_us: int
     load_us: int
     origin_requests: int
+    origin_ms: int
     purges: int
     failed_purges: int
     log_bytes: int
@@ -188,6 +189,7 @@ def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
         "native_us": native_ns // 1000,
         "load_us": sum(us for pid, us in read_process_tree(os.getpid()).items() if pid not in tree),
         "origin_requests": count_origin(cache.origin_port),
+        "origin_ms": int(read_text(cache.origin_port, "/time")),
         "log_bytes": log.stat().st_size if log.exists() else 0,
         **editor.counts,
     }

@@ -1,7 +1,8 @@
 """The origin of the comparison. It has latency but unlimited capacity, and does not compress.
 
-`GET /count` returns the number of requests for the site. `GET /edit/PATH` changes a page and
-returns its new version. `X-Resource` names the path of a response, and whether it is private.
+`GET /count` returns the number of requests for the site, and `GET /time` the sum of their latencies
+in milliseconds. `GET /edit/PATH` changes a page and returns its new version.
+`X-Resource` names the path of a response, and whether it is private.
 `X-Version` is its version. The load generator compares that with the file VERSIONS, which has the
 current version of each page as a 32-bit integer.
 
@@ -30,6 +31,8 @@ _MEDIA_TYPES: Final = {
     "css": "text/css",
     "js": "text/javascript",
     "woff2": "font/woff2",
+    "txt": "text/plain",
+    "xml": "application/xml",
     "jpg": "image/jpeg",
 }
 _NUMBER: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 12\r\n\r\n%12d"
@@ -45,7 +48,8 @@ class Origin:
             file.truncate(4 * PAGE_COUNT)
             self._versions = memoryview(mmap.mmap(file.fileno(), 0)).cast("I")
         self._latencies, self._changes = random.Random(seed), random.Random(f"changes {seed}")
-        self._count = 0
+        self._sitemaps = self._site.make_sitemaps()
+        self._count, self._time_s = 0, 0.0
 
     async def change_pages(self) -> None:
         """Keep changing pages without a purge, each at Poisson times."""
@@ -63,12 +67,15 @@ class Origin:
         page = self._site.find_page(path.removeprefix("/edit"))
         if path == "/count":
             transport.write(_NUMBER % self._count)
+        elif path == "/time":
+            transport.write(_NUMBER % (1_000 * self._time_s))
         elif page is not None and path.startswith("/edit/"):
             self._versions[page] += 1
             transport.write(_NUMBER % self._versions[page])
         else:
             self._count += 1
             latency_s = self._site.sample_latency_s(page, self._latencies)
+            self._time_s += latency_s
             asyncio.get_running_loop().call_later(
                 latency_s, self._send, transport, head, path, page
             )
@@ -91,7 +98,7 @@ class Origin:
         if tag in head:
             return [f"HTTP/1.1 304 Not Modified\r\n{headers}\r\n".encode()]
         try:
-            body = self._site.make_body(path, version)
+            body = self._sitemaps.get(path) or self._site.make_body(path, version)
         except KeyError:
             return [b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"]
         headers += f"Content-Type: {_MEDIA_TYPES[extension]}\r\nContent-Length: {len(body)}\r\n"

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx"
 RUNS_MIN, SECONDS_MIN = 3, 30
 WAIT_RATIO_MAX: Final = 0.7
+STALE_NGINX: Final = "nginx-stale"
+STALE_WAIT_RATIO_MAX, STALE_ORIGIN_TIME_RATIO_MAX = 0.75, 1.3
 ORIGIN_RATIO_MAX: Final = 1.2
 OUTDATED_PERCENT_MAX: Final = 0.1
 MEMORY_MIB_MAX: Final = 200
@@ -31,7 +33,7 @@ _README_ROWS: Final = {
     OURS: "NeuroCache",
     PLAIN: "The same without learning",
     NGINX: "nginx",
-    "nginx-stale": "nginx with stale serving",
+    STALE_NGINX: "nginx with stale serving",
 }
 _COLORS: Final = dict(
     zip(CACHES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
@@ -59,6 +61,7 @@ OUTDATED_VIEWS: Final = Metric(
 ORIGIN: Final = Metric(
     "Origin requests per 100", lambda run: 100 * run.origin_requests / run.requests, 1
 )
+ORIGIN_TIME: Final = Metric("Origin time per page view (ms)", lambda run: run.origin_ms / run.views)
 CPU: Final = Metric("CPU time per request (µs)", lambda run: run.cpu_us / run.requests)
 MEMORY: Final = Metric(
     "Memory beyond the cache (MiB)", lambda run: (run.memory_bytes - run.cache_bytes) / 2**20
@@ -76,6 +79,7 @@ CACHE_SIZE: Final = Metric("Real cache size (MiB)", lambda run: run.cache_bytes 
 _HEADLINES: Final = (WAIT, OUTDATED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY, BYTES)
 _COSTS: Final = (
     *_HEADLINES,
+    ORIGIN_TIME,
     Metric("Median waiting time (ms)", lambda run: run.p50_ms, 1),
     P99,
 )
@@ -167,6 +171,13 @@ def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
     if runs[0].rate:
         if (wait := compare(WAIT)) > WAIT_RATIO_MAX:
             yield f"the waiting time is {wait:.2f} times nginx's"
+        for name, metric, limit in (
+            ("waiting time", WAIT, STALE_WAIT_RATIO_MAX),
+            ("origin time", ORIGIN_TIME, STALE_ORIGIN_TIME_RATIO_MAX),
+        ):
+            medians = metric.compute_medians(runs)
+            if STALE_NGINX in medians and (ratio := medians[OURS] / medians[STALE_NGINX]) > limit:
+                yield f"the {name} is {ratio:.2f} times that of nginx with stale serving"
         return
     if (python := PYTHON.compute_medians(runs)[PLAIN]) > PYTHON_PERCENT_MAX:
         yield f"Python uses {python:.1f}% of the CPU time without learning"

@@ -44,6 +44,7 @@ THEME_BYTES: Final = {
 _IMAGE_MEDIAN_BYTES: Final = {"lead.jpg": 30_000, "figure.jpg": 15_000, "thumbnail.jpg": 5_000}
 _PAGE_MEDIAN_BYTES: Final = 40_000
 _CLICK_WEIGHTS: Final = [1 / rank for rank in range(1, 7)]
+_SITEMAP_PAGES: Final = 10_000
 _THUMBNAILS: Final = 3
 _POOL_BYTES: Final = 2 << 20
 _WORDS: Final = (
@@ -107,6 +108,16 @@ class Site:
             f"{UPLOADS}{self.slugs[owner]}/{name}": self._get_image_bytes(owner, name)
             for owner, name in images
         }
+
+    def make_sitemaps(self) -> dict[str, bytes]:
+        """Return robots.txt and the sitemaps by path. Their order does not reveal popularity."""
+        slugs, files = sorted(self.slugs), {}
+        for start in range(0, PAGE_COUNT, _SITEMAP_PAGES):
+            urls = (f"https://{HOST}/{slug}/" for slug in slugs[start : start + _SITEMAP_PAGES])
+            entries = "".join(f"<url><loc>{url}</loc></url>" for url in urls)
+            files[f"/sitemap-{start}.xml"] = f"<urlset>{entries}</urlset>".encode()
+        robots = "".join(f"Sitemap: https://{HOST}{path}\n" for path in files)
+        return files | {"/robots.txt": robots.encode()}
 
     def make_body(self, path: str, version: int = 0) -> bytes:
         """Return the body for a path. Only pages have versions.

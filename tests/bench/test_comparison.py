@@ -21,6 +21,7 @@ NGINX = measure.Run(
     views=10_000, prefetched_views=0, waited_s=1_000, lock_wait_s=0, round_trips=1, outdated=100,
     errors=0, sent_bytes=10**10, connections=100, http3_connections=50, resumed=50, p50_ms=1,
     p99_ms=10, cpu_us=30_000_000, native_us=27_000_000, load_us=1, origin_requests=10_000, purges=30,
+    origin_ms=1_000,
     failed_purges=0, log_bytes=1, cache_bytes=100 << 20, memory_bytes=300 << 20,
 )  # fmt: skip
 OURS = replace(NGINX, server="neurocache", waited_s=700, origin_requests=12_000, p99_ms=12.5)
