@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -72,7 +73,9 @@ async def test_objects_are_examined_for_refresh_in_slices(edge: Any, meter: Mete
         connection.close()
     await poll_until(lambda: len(refresh_ahead) == COUNT)
     meter.watch(refresh_ahead, "examine_next")
-    edge.service.prediction.scheduler._now_s = lambda: time.time() + 3_600
+    edge.service.learning.stale_budget.clock = SimpleNamespace(
+        wall_ms=lambda: 1_000 * (time.time() + 3_600)
+    )
     edge.service.access.wake()
     assert await meter.find_longest_run(COUNT) == 1
 
