@@ -3,7 +3,8 @@
 zig/src/fetch/learning/write_requests.zig sends it, within rate limits, if the status is below 400:
 
 - for an unsafe request with a session cookie or `Authorization`;
-- for such a GET to an edit path, if it has a CSRF token and is redirected like a form;
+- for an anonymous one to an edit path, but without `is_edit_path`;
+- for a session's GET to an edit path, if it has a CSRF token and is redirected like a form;
 - for any unsafe request whose response has `X-Cache-Invalidate: /*`.
 
 The client gets its response after the reply, or after 8 seconds.

@@ -117,6 +117,8 @@ class PredictionFeature(Feature):
     def on_purge_begun(self, purge: Purge) -> None:
         """Reduce stale serving for the purged sites."""
         self.stale_budget.record_purge(purge)
+        if self.pipeline is not None:
+            self.pipeline.checks.begin_purge()
 
     def on_purge_ended(self, purge: Purge) -> None:
         """Queue checks of the purged pages."""

@@ -72,13 +72,15 @@ class EditInvalidation(Service):
     async def _purge_pages(self, title: str) -> None:
         """Purge until no caller waits and the cluster has the last purge."""
         selectors = [Selector(SelectorKind.TAG, make_pages_tag(title))]
-        is_replicated = False
+        is_replicated, retry_s = False, RETRY_S
         try:
             while not is_replicated or self._next_purges[title].is_requested.is_set():
                 purge = self._next_purges[title]
-                await _wait(purge.is_requested, RETRY_S)
+                await _wait(purge.is_requested, retry_s)
                 self._next_purges[title] = _NextPurge()
                 is_replicated = await self._try_purge(selectors, EDIT_ACTOR)
+                # A purge that was only slow has taken effect too, so retries become rare.
+                retry_s = RETRY_S if purge.is_requested.is_set() else 2 * retry_s
                 if not is_replicated and purge.is_requested.is_set():
                     await self._purge_locally(selectors, EDIT_ACTOR)
                 purge.is_done.set()

@@ -13,6 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from neuro.learning.checks.origin_budget import RETRY_AFTER_S_MAX
+from neuro.learning.checks.queue import Reason
 from neuro.learning.checks.write_history import EFFECT_S, Reaction
 
 if TYPE_CHECKING:
@@ -76,14 +77,16 @@ class EditDetector:
 
     def record_write(self, request: WriteRequest, query: Query, now_s: float) -> None:
         """React to a write request, and release its response."""
-        reaction = self._checker.writes.record_request(request, now_s)
+        reaction = self._checker.writes.record_request(
+            request, now_s, has_surplus=self._plan.budget.has_surplus
+        )
         if reaction == Reaction.INVALIDATE:
+            self._notices["flood"].is_wanted = False
             self._start_invalidation().add_done_callback(lambda _: query.reply())
             return
         query.reply()
-        if reaction in _NOTICES:
-            self._notices[_NOTICES[reaction]].is_wanted = True
-            self.tick(now_s)
+        self._notices[_NOTICES[reaction]].is_wanted = True
+        self.tick(now_s)
 
     def record_invalidation(self, now_s: float) -> None:
         """Record that an edit has invalidated the pages on this node."""
@@ -118,7 +121,7 @@ class EditDetector:
             case "sample", _:
                 self._sample.is_wanted = True
             case (("check_all" | "flood"), _):
-                self._check_all.is_wanted = True
+                self._sample.is_wanted = self._check_all.is_wanted = True
                 plan.is_flooded |= notice == "flood"
             case "changed", _:
                 self._checker.writes.record_change(now_s)
@@ -133,7 +136,8 @@ class EditDetector:
         for name, throttle in self._notices.items():
             if throttle.take(now_s):
                 self._coordination.notify(self._checker.title, name)
-        if self._sample.take(now_s) | (in_all_pages := self._check_all.take(now_s)):
+        in_all_pages = not plan.queue.count(Reason.UNCONFIRMED_EDIT) and self._check_all.take(now_s)
+        if self._sample.take(now_s) or in_all_pages:
             plan.look_for_edit(in_all_pages=in_all_pages)
         self._invalidation.is_wanted |= plan.needs_invalidation
         if self._invalidation.take(now_s):

@@ -64,8 +64,12 @@ class PageIndex:
         if not handle or (pinned := self._slab.pin(handle)) is None:
             return None
         try:
+            # Unlike `pin`, a lookup applies the purges that have not been swept yet.
+            if (current := self._slab.acquire(pinned.key, touch=False)) is not None:
+                current.release()
             if (
-                pinned.state != "live"
+                current is None
+                or pinned.state != "live"
                 or pinned.flags & SOFT_PURGED
                 or pinned.status != HTTPStatus.OK
                 or pinned.expires <= pinned.born

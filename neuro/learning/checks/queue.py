@@ -26,10 +26,10 @@ class Reason(IntEnum):
     """An edit or a purge has invalidated its copy."""
     LINK = 3
     """It is listed but not cached, and a page that is being viewed links to it."""
-    UNCONFIRMED_EDIT = 4
-    """A write request that invalidated nothing may have changed it."""
-    FIRST = 5
+    FIRST = 4
     """It has no copy."""
+    UNCONFIRMED_EDIT = 5
+    """A write request that invalidated nothing may have changed it."""
     AGE = 6
     """Its copy is old enough to have changed."""
 

@@ -24,7 +24,7 @@ from neuro.learning.checks.pages import PageIndex
 from neuro.learning.checks.purge_matching import PurgeMatcher
 from neuro.learning.checks.queue import Check, Reason
 from neuro.learning.checks.saved_plans import load_plans, save_plans
-from neuro.learning.checks.site_checker import CheckParts, SiteChecker
+from neuro.learning.checks.site_checker import CheckParts, PurgeCounts, SiteChecker
 from neuro.learning.checks.site_plan import SAMPLE_PAGES
 from neuro.learning.checks.sitemap import SitemapReader
 from neuro.learning.stale.fetch_report import Finding
@@ -93,6 +93,7 @@ class CheckService(Service):
             self._index,
             Coordination(edge.peers, self._receive, settings.config.time_scale),
             SitemapReader(fetcher, parser),
+            PurgeCounts(),
             edge.access.cpu,
             lambda: stale.now_s,
         )
@@ -226,8 +227,13 @@ class CheckService(Service):
             site.edits.record_write(WriteRequest.from_query(query), query, self._stale.now_s)
             self._is_pending = True
 
+    def begin_purge(self) -> None:
+        """Record the start of a purge, which `record_purge` must follow."""
+        self._parts.purges.begun += 1
+
     def record_purge(self, purge: Purge) -> None:
         """Record a purge that has taken effect."""
+        self._parts.purges.ended += 1
         now_s = self._stale.now_s
         if (title := purge.find_edited_site()) is not None:
             if site := self._sites.get(title):

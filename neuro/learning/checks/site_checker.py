@@ -10,7 +10,7 @@ import contextlib
 from collections import Counter
 from dataclasses import dataclass
 from http import HTTPStatus
-from math import ceil, inf
+from math import ceil
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,7 +21,7 @@ from neuro.learning.checks.saved_plans import SavedPlan
 from neuro.learning.checks.site_plan import INTERVAL_S_MAX, INTERVAL_S_MIN, SitePlan
 from neuro.learning.checks.sitemap import Turn
 from neuro.learning.checks.write_history import WriteHistory
-from neuro.util.tasks import keep_running, run_in_slices
+from neuro.util.tasks import keep_running, run_in_slices, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Generator
@@ -44,11 +44,20 @@ SITEMAP_SHARE: Final = 0.1
 """Share of the budget above which a sitemap is read less often."""
 RETRY_S: Final = 60.0
 """Time until a page is checked again after a failure."""
+_PURGE_WAIT_S: Final = 2.0
 _POLL_S: Final = 0.05
 _ATTEMPTS_MAX: Final = 20
 _BASES_MAX: Final = 16
 _BASE_VIEWS_MAX: Final = 1_024
 _US_PER_S: Final = 1_000_000
+
+
+@dataclass(slots=True)
+class PurgeCounts:
+    """A node's purges. The engine may not store a response whose fetch overlaps one."""
+
+    begun: int = 0
+    ended: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +70,7 @@ class CheckParts:
     index: PageIndex
     coordination: Coordination
     sitemaps: SitemapReader
+    purges: PurgeCounts
     cpu: CpuBudget
     now_s: Callable[[], float]
 
@@ -81,7 +91,8 @@ class SiteChecker:
         self.tasks: dict[object, asyncio.Task[None]] = {}
         self._sitemap: Sitemap | None = None
         self._sitemap_s, self._sitemap_retry_s, self._sitemap_edit_count = 0.0, SITEMAP_RETRY_S, 0
-        self._base, self._based_s = saved.base, -inf
+        self._base, self._keeps_base_until_s, self._base_delay_s = saved.base, 0.0, SITEMAP_RETRY_S
+        self._read_base = b""  # The base of the current listing.
         self._base_views = Counter[bytes]()
         self._full_until_s = 0.0
         self._is_closed = False
@@ -109,10 +120,15 @@ class SiteChecker:
         """Count a page view, to find the scheme and authority that most visitors use."""
         base, views = key[: key.index(b"/", len(b"https://"))], self._base_views
         views[base] += 1
-        if len(views) > _BASES_MAX or views[base] > _BASE_VIEWS_MAX:
+        if views[base] > 2 * views[self._base] and monotonic() >= self._keeps_base_until_s:
+            self._base, self._sitemap_s = base, 0.0
+            # Clients choose the host, and each change can cause a fetch of all pages.
+            self._keeps_base_until_s = monotonic() + self._base_delay_s
+            self._base_delay_s = min(INTERVAL_S_MAX, 4 * self._base_delay_s)
+        if views[base] > _BASE_VIEWS_MAX:
             self._base_views = +Counter({each: count // 2 for each, count in views.items()})
-        if views[base] > 2 * views[self._base] and abs(monotonic() - self._based_s) > RETRY_S:
-            self._base, self._based_s, self._sitemap_s = base, monotonic(), 0.0
+        elif len(views) > _BASES_MAX:
+            del views[min(views, key=views.__getitem__)]
 
     def wake(self) -> None:
         """Start the work that is due."""
@@ -211,7 +227,10 @@ class SiteChecker:
         if self._base not in (b"", base):
             self._sitemap_s = 0.0
             return
-        self._sitemap = sitemap
+        if sitemap.state == "foreign" and self._read_base not in (b"", base):
+            self._base, self._sitemap_s = self._read_base, 0.0
+            return
+        self._sitemap, self._read_base = sitemap, base if sitemap.pages else b""
         if sitemap.state == "unavailable":
             self._sitemap_s = min(self._sitemap_s, parts.now_s() + self._sitemap_retry_s)
             self._sitemap_retry_s = min(SITEMAP_S, 2 * self._sitemap_retry_s)
@@ -228,7 +247,7 @@ class SiteChecker:
     def _choose_base(self) -> bytes:
         """Return the visitors' scheme and authority. A site with only wildcards needs a visitor."""
         if not self._is_served(self._base):
-            self._base = b""
+            self._base = self._read_base = b""
         host = next((each.encode() for each in self.site.rules.hosts if "*" not in each), b"")
         if self._base or not host:
             return self._base
@@ -269,19 +288,26 @@ class SiteChecker:
             await asyncio.sleep(0)
 
     async def _check_page(self, check: Check, page: Page) -> None:
+        purges, index = self._parts.purges, self._parts.index
         for _ in range(_ATTEMPTS_MAX):
             with self._parts.cpu:
                 if not self._is_needed(check):
                     return
-            edit_count = self.plan.risk.edit_count
+            ended_count = purges.ended
             result = await self._send(check)
-            is_overtaken = edit_count < self.plan.risk.edit_count and not result.is_withdrawn
+            is_overtaken = (
+                purges.begun > ended_count
+                and result.status in (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
+                and not result.is_withdrawn
+                and (result.outcome == FetchOutcome.FAILED or not index.read_copy(result.handle))
+            )
             if result.outcome != FetchOutcome.SKIPPED and not is_overtaken:
                 with self._parts.cpu:
                     self._record_result(check, page, result)
                 return
-            await asyncio.sleep(_POLL_S)  # A client's fetch or an edit has intervened.
-        self.plan.record_no_copy(page, self._parts.now_s() + RETRY_S)
+            await asyncio.sleep(_POLL_S)  # A client's fetch or a purge has intervened.
+            await wait_until(lambda: purges.begun == purges.ended, _PURGE_WAIT_S)
+        page.due_s = 0.0  # The next review queues it again.
 
     def _is_needed(self, check: Check) -> bool:
         """Compare the plan with the cache, and return whether a check should be sent."""

@@ -347,7 +347,7 @@ class SitePlan:
             return True
         if self.is_partial:
             return self.budget.recent_s > 0
-        if reason == Reason.AGE:
+        if reason >= Reason.UNCONFIRMED_EDIT:
             return self.budget.has_surplus
         return self.budget.level_s > self.budget.capacity_s * COMPLETE_SHARE
 
@@ -355,9 +355,7 @@ class SitePlan:
         """Whether a page's check is still useful after the fetches since it was queued."""
         if (page := self.pages.get(check.key)) is None or now_s < page.retry_s:
             return False
-        if check.reason == Reason.UNCONFIRMED_EDIT:
-            return self.budget.has_surplus
-        if check.reason == Reason.SAMPLE:
+        if check.reason in (Reason.SAMPLE, Reason.UNCONFIRMED_EDIT):
             return True
         reason = self._find_reason(page, now_s)
         if reason is not None and check.reason != Reason.LINK and reason > check.reason:

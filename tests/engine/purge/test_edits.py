@@ -71,7 +71,7 @@ async def test_only_accepted_requests_of_editors_are_reported(
     serve(origin, b"/cart", b"ok", b"a: 2", b"A: 3", b"Location: /")
     serve(origin, b"/admin/denied", b"", status=403)
     serve(origin, b"/ghost", b"", b"X-Cache-Invalidate: /a, /*")
-    await checked.request(b"POST", b"/admin/save")
+    await checked.request(b"POST", b"/cart")
     await checked.request(b"POST", b"/admin/denied", SESSION)
     await checked.get(b"/admin/save", SESSION)
     assert not seen
@@ -79,11 +79,13 @@ async def test_only_accepted_requests_of_editors_are_reported(
     await checked.request(b"PUT", b"/cart", b"Authorization: Basic YTpi")
     await checked.request(b"DELETE", b"/ghost")
     await checked.get(b"/admin/save?_wpnonce=1", SESSION)
+    await checked.request(b"POST", b"/admin/save")
     assert [(w.method, w.status, w.location, w.is_edit_path, w.is_announced) for w in seen] == [
         (b"POST", 302, b"/done", True, False),
         (b"PUT", 200, b"/", False, False),
         (b"DELETE", 200, b"", False, True),
         (b"GET", 302, b"/done", True, False),
+        (b"POST", 302, b"/done", False, False),
     ]
     assert seen[0].header_names == seen[1].header_names != seen[2].header_names
 

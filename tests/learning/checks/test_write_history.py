@@ -49,7 +49,17 @@ def test_invented_urls_neither_count_nor_displace_an_editor() -> None:
     history.record_change(1)
     forged = [replace(SAVE, target=b"/admin/%d.php" % number) for number in range(1_000)]
     assert [history.record_request(each, 2) for each in forged].count(Reaction.INVALIDATE) < 20
-    assert count_invalidations(history, SAVE, 60) == 1_000
+    assert history.record_request(replace(SAVE, status=201), 2) == Reaction.INVALIDATE
+    assert history.record_request(forged[0], 2) == Reaction.CHECK_ALL, "it must clear no page"
+    assert history.record_request(SAVE, 2) == Reaction.INVALIDATE
+
+
+@pytest.mark.parametrize("interval_s", [21, 60])
+def test_slow_requests_of_a_proven_kind_stop_counting_too(interval_s: float) -> None:
+    history = WriteHistory()
+    history.record_request(SAVE, 1)
+    history.record_change(2)
+    assert 15 < count_invalidations(history, SAVE, interval_s) < 100
 
 
 def test_unknown_path_is_trusted_after_a_change_and_a_restart(tmp_path: Path) -> None:

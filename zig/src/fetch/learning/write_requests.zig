@@ -45,10 +45,14 @@ pub fn describe(
         if (!admit(input, .announced_paths, 0)) return null;
         return .{ .topic = "announced-paths", .payload = paths };
     }
-    if (!settings.has_checks or !(is_announced or input.request.message.isPersonal())) return null;
+    if (!settings.has_checks) return null;
 
     const path, const query = http_headers.partition(input.snapshot.request.target, '?');
-    const is_edit_path = wildcard.matchesAny(settings.edit_paths, .exact, path);
+    const has_session = input.request.message.isPersonal();
+    const is_listed = wildcard.matchesAny(settings.edit_paths, .exact, path);
+    if (!(is_announced or has_session or is_listed)) return null;
+    // Wikis accept anonymous edits. They count like a session's requests to any other path.
+    const is_edit_path = is_listed and has_session;
     if (is_safe and !(is_edit_path and isActionLink(query orelse "", status))) return null;
     const names = try hashNames(scratch, response);
     const location = response.first("location") orelse "";
