@@ -18,7 +18,7 @@ from neuro.purge.feature import PurgeFeature
 from tests.support.edge import Edge, run_edge
 from tests.support.explain import explain
 from tests.support.site_toml import FRESH, TEXT, read_site
-from tests.support.waiting import wait_for
+from tests.support.waiting import DEADLINE_S, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -43,9 +43,18 @@ def serve(
 
 
 @pytest.fixture
-async def checked(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
-    """An edge whose site has checks, and whose staleness budget never pays."""
+async def predicting(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
+    """An edge that reports write requests."""
     async with run_edge(origin.url, rules=read_site(SITE), prediction=PredictionSettings()) as edge:
+        yield edge
+
+
+@pytest.fixture
+async def checked(origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Edge]:
+    """An edge that tags documents, but neither sends background requests nor serves by budget."""
+    for name in ("CLUSTER_WAIT_S", "CALL_WAIT_S"):
+        monkeypatch.setattr(edit_invalidation, name, DEADLINE_S)
+    async with run_edge(origin.url, rules=read_site(SITE)) as edge:
         edge.service.queries.register("serve-stale", lambda query: query.reply())
         yield edge
 
@@ -57,7 +66,7 @@ async def invalidate(edge: Edge) -> None:
 
 
 async def test_only_accepted_requests_of_editors_are_reported(
-    checked: Edge, origin: ScriptedOrigin
+    predicting: Edge, origin: ScriptedOrigin
 ) -> None:
     seen: list[WriteRequest] = []
 
@@ -65,21 +74,21 @@ async def test_only_accepted_requests_of_editors_are_reported(
         seen.append(WriteRequest.from_query(query))
         query.reply()
 
-    checked.service.queries.register(write_requests.TOPIC, record)
+    predicting.service.queries.register(write_requests.TOPIC, record)
     for target in (b"/admin/save", b"/admin/save?_wpnonce=1"):
         serve(origin, target, b"", b"Location: /done", b"A: 1", status=302)
     serve(origin, b"/cart", b"ok", b"a: 2", b"A: 3", b"Location: /")
     serve(origin, b"/admin/denied", b"", status=403)
     serve(origin, b"/ghost", b"", b"X-Cache-Invalidate: /a, /*")
-    await checked.request(b"POST", b"/cart")
-    await checked.request(b"POST", b"/admin/denied", SESSION)
-    await checked.get(b"/admin/save", SESSION)
+    await predicting.request(b"POST", b"/cart")
+    await predicting.request(b"POST", b"/admin/denied", SESSION)
+    await predicting.get(b"/admin/save", SESSION)
     assert not seen
-    await checked.request(b"POST", b"/admin/save", SESSION, body=b"text")
-    await checked.request(b"PUT", b"/cart", b"Authorization: Basic YTpi")
-    await checked.request(b"DELETE", b"/ghost")
-    await checked.get(b"/admin/save?_wpnonce=1", SESSION)
-    await checked.request(b"POST", b"/admin/save")
+    await predicting.request(b"POST", b"/admin/save", SESSION, body=b"text")
+    await predicting.request(b"PUT", b"/cart", b"Authorization: Basic YTpi")
+    await predicting.request(b"DELETE", b"/ghost")
+    await predicting.get(b"/admin/save?_wpnonce=1", SESSION)
+    await predicting.request(b"POST", b"/admin/save")
     assert [(w.method, w.status, w.location, w.is_edit_path, w.is_announced) for w in seen] == [
         (b"POST", 302, b"/done", True, False),
         (b"PUT", 200, b"/", False, False),
@@ -90,14 +99,14 @@ async def test_only_accepted_requests_of_editors_are_reported(
     assert seen[0].header_names == seen[1].header_names != seen[2].header_names
 
 
-async def test_response_waits_for_the_reply(checked: Edge, origin: ScriptedOrigin) -> None:
+async def test_response_waits_for_the_reply(predicting: Edge, origin: ScriptedOrigin) -> None:
     queries = asyncio.Queue["Query"]()
-    checked.service.queries.register(write_requests.TOPIC, queries.put_nowait)
+    predicting.service.queries.register(write_requests.TOPIC, queries.put_nowait)
     serve(origin, b"/save", b"x" * 1_000_000)
     serve(origin, b"/other", b"")
-    saving = asyncio.create_task(checked.request(b"POST", b"/save", SESSION))
+    saving = asyncio.create_task(predicting.request(b"POST", b"/save", SESSION))
     query = await queries.get()
-    await checked.get(b"/other")
+    await predicting.get(b"/other")
     assert not saving.done()
     query.reply()
     assert len((await saving).body) == 1_000_000
