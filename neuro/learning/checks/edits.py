@@ -8,13 +8,14 @@ every node. Other write requests only cause checks, and a change that they find 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from neuro.engine.http.headers import Headers
 from neuro.learning.checks.origin_budget import RETRY_AFTER_S_MAX
 from neuro.learning.checks.queue import Reason
-from neuro.learning.checks.write_history import EFFECT_S, Reaction
+from neuro.learning.checks.write_history import EFFECT_S, Reaction, is_from_edit_page
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -77,6 +78,9 @@ class EditDetector:
 
     def record_write(self, request: WriteRequest, query: Query, now_s: float) -> None:
         """React to a write request, and release its response."""
+        edit_paths = self._checker.site.rules.config.checks.edit_paths
+        if is_from_edit_page(request.target, Headers(query.request.headers), edit_paths):
+            request = replace(request, is_edit_path=True)
         reaction = self._checker.writes.record_request(
             request, now_s, has_surplus=self._plan.budget.has_surplus
         )

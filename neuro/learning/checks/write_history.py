@@ -15,12 +15,16 @@ import re
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum, auto
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from neuro.learning.stale.change_history import url_pattern
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.engine.http.headers import Headers
     from neuro.engine.write_requests import WriteRequest
 
 SIGNATURES_MAX: Final = 256
@@ -168,6 +172,22 @@ class WriteHistory:
             signatures[name] = _Signature(_RateLimit(BURST))
         signatures.move_to_end(name)
         return signatures[name]
+
+
+def is_from_edit_page(target: bytes, headers: Headers, edit_paths: Iterable[str]) -> bool:
+    """Whether a page at an edit path has sent a request to a script in its own subdirectory.
+
+    WordPress's Quick Edit and Customizer save through `admin-ajax.php`, which visitors use too.
+    Requests that ask for JSON are excluded, because every open admin page polls that way.
+    """
+    referer = (headers.get(b"referer") or b"")[:_TARGET_BYTES_MAX].partition(b"?")[0]
+    page = b"/" + referer.partition(b"://")[2].partition(b"/")[2]
+    directory = target.partition(b"?")[0].rpartition(b"/")[0]
+    return (
+        page.rpartition(b"/")[0] == directory != b""
+        and not (headers.get(b"accept") or b"").startswith(b"application/json")
+        and any(fnmatchcase(page.decode("latin-1"), pattern) for pattern in edit_paths)
+    )
 
 
 def _compute_signature(request: WriteRequest) -> int:

@@ -98,6 +98,22 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
         assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
 
 
+@pytest.mark.parametrize("target", [b"/feed/", b"/?feed=rss2"])
+async def test_wordpress_feed_is_revalidated_without_its_etag(
+    origin: ScriptedOrigin, target: bytes
+) -> None:
+    @origin.on(target.partition(b"?")[0])
+    async def _(request: OriginRequest) -> None:
+        await request.respond(request.get(b"if-none-match") or b"none", b'ETag: "1"')
+
+    async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
+        await edge.get(target)
+        await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
+        edge.service.queries.register("serve-stale", lambda query: query.reply())
+        reply = await edge.get(target)
+        assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
+
+
 def test_website_recipe_names_the_header_of_directories() -> None:
     header = f"max-age=0, s-maxage={TTL_S}, must-revalidate"
     assert any(header in rule.cache_control for rule in read_site('recipe = "website"').ttl)

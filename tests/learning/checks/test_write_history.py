@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from neuro.engine.http.headers import Headers
 from neuro.engine.write_requests import WriteRequest
 from neuro.learning.checks.change_risk import ChangeCounts
 from neuro.learning.checks.saved_plans import FILE_NAME, SavedPlan, load_plans, save_plans
 from neuro.learning.checks.site_plan import Page
-from neuro.learning.checks.write_history import Reaction, WriteHistory
+from neuro.learning.checks.write_history import Reaction, WriteHistory, is_from_edit_page
 
 SAVE = WriteRequest(
     b"POST", b"/admin/post/1", 302, b"/admin/", 1, is_edit_path=True, is_announced=False
@@ -41,6 +42,23 @@ def test_requests_without_an_effect_stop_counting(
     assert count_invalidations(history, write, interval_s) == count
     editor = replace(SAVE, header_names=2)
     assert history.record_request(editor, 1_000 + 1_000 * interval_s) == Reaction.INVALIDATE
+
+
+@pytest.mark.parametrize(
+    ("page", "target", "accept", "is_edit"),
+    [
+        (b"/admin/edit.php?a=/b", b"/admin/ajax.php?c=/d", b"*/*", True),
+        (b"/admin/edit.php", b"/admin/ajax.php", b"application/json, */*", False),
+        (b"/admin/edit.php", b"/cart/add", b"*/*", False),
+        (b"/admin/help.php", b"/admin/ajax.php", b"*/*", False),
+        (b"/edit.php", b"/cart.php", b"*/*", False),
+    ],
+)
+def test_edit_page_may_save_through_a_shared_script(
+    page: bytes, target: bytes, accept: bytes, is_edit: bool
+) -> None:
+    headers = Headers([(b"Referer", b"https://site.test" + page), (b"Accept", accept)])
+    assert is_from_edit_page(target, headers, ["*/edit.php"]) == is_edit
 
 
 def test_invented_urls_neither_count_nor_displace_an_editor() -> None:
