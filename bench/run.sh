@@ -35,6 +35,9 @@ live) # replay an access log against 1 node, 3 nodes and nginx (20 minutes); BEN
     make --no-print-directory program
     $python -m bench.live.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
+freshness) # simulate background checks and nginx with a crawler on access logs (5 minutes); BENCH_ARGS="--traces DIR"
+    $python -m bench.freshness.run ${BENCH_ARGS:-}
+    ;;
 prediction) # simulate refresh-ahead, prefetch and both on public logs (4 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.run ${BENCH_ARGS:-}
     ;;

@@ -8,6 +8,8 @@ import re
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.learning.train.simulation.log_clients import SCANNER, looks_like_html
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
@@ -17,11 +19,6 @@ _LINE: Final = re.compile(
     r'(\S+) \S+ \S+ \[([^]]+)\] "GET (\S+) [^"]*" (?:200|304) \S+ "([^"]*)" "(Mozilla[^"]*)"'
 )
 _BOT: Final = re.compile(r"bot|crawl|spider|slurp|http|feed", re.IGNORECASE)
-_PAGE: Final = re.compile(r"(/[^./]*|\.x?html?|\.php)$")
-_NOT_A_VIEW: Final = re.compile(r"wp-admin|wp-login|wp-json|/feed|cgi-bin|xmlrpc|relatedposts=")
-"""Jetpack's script requests `?relatedposts=1` after a post, which would be easy to predict."""
-_SCANNER: Final = re.compile(r"/robots\.txt|th1s_1s_a_4o4|document\.location")
-"""URLs that reveal a crawler with the User-Agent of a browser."""
 
 Session = list[int]
 """The numbers of the pages of one visit. Each page after the first is a click."""
@@ -54,7 +51,7 @@ def find_page_views(lines: Iterable[LogLine]) -> list[PageView]:
     views: list[PageView] = []
     latest: dict[str, PageView] = {}
     for client, at_s, url, is_from_site in lines:
-        if not _PAGE.search(url.partition("?")[0]) or _NOT_A_VIEW.search(url):
+        if not looks_like_html(url):
             continue
         session = len(views)
         if (last := latest.get(client)) is not None and at_s - last.at_s <= GAP_S:
@@ -89,7 +86,7 @@ def _read_combined(lines: Iterable[str]) -> list[LogLine]:
     assets = [row for row in rows if ".css" in row[2] or ".js" in row[2]]
     hosts = {_host_of(row[3]) for row in assets if ".css" in row[2]} - {""}
     browsers = {row[0] + row[4] for row in assets if not _BOT.search(row[4])}
-    browsers -= {row[0] + row[4] for row in rows if _SCANNER.search(row[2])}
+    browsers -= {row[0] + row[4] for row in rows if SCANNER.search(row[2])}
     return [
         LogLine(
             address + agent,

@@ -62,7 +62,7 @@ def estimate(
     ] = False,
     output: Output,
 ) -> None:
-    """Estimate from access logs what prefetching and a staleness budget would gain.
+    """Estimate from access logs what prefetching, a staleness budget and a recipe would gain.
 
     Simulates the latest 200,000 requests with each mechanism, and with stale-while-revalidate for
     comparison. Needs no running node.
@@ -91,20 +91,21 @@ def estimate(
 def _describe(report: dict[str, Any]) -> Iterator[str]:
     requests, pages = report["requests"], report["page_views"]
     yield (
-        f"{requests:,} requests with {pages:,} page views in {report['duration_s'] / 3_600:,.1f} h"
-        f", from {report['lines']:,} lines ({report['bad_lines']:,} unparsable)\n"
+        f"{requests:,} requests with {pages:,} page views by people in "
+        f"{report['duration_s'] / 3_600:,.1f} h,\n"
+        f"from {report['lines']:,} lines ({report['bad_lines']:,} unparsable)\n"
     )
     yield f"{'':27}{'page views':>16}{'outdated':>12}{'origin':>11}"
-    yield f"{'':27}{'without a wait':>16}{'responses':>12}{'requests':>11}"
+    yield f"{'':27}{'without a wait':>16}{'page views':>12}{'requests':>11}"
     for row in report["rows"]:
         growth = row["origin_requests"] / report["rows"][0]["origin_requests"] - 1
         yield (
             f"{row['title']:27}{1 - row['page_waits'] / pages:16.1%}"
-            f"{row['outdated'] / requests:12.2%}{row['origin_requests']:11,}"
+            f"{row['outdated'] / pages:12.2%}{row['origin_requests']:11,}"
             + (f" ({growth:+.0%})" if round(growth, 2) else "")
         )
-    yield "\nThe simulation takes every successful GET as cacheable, and a new response size as a"
-    yield f"change of content ({report['changes']:,} changes)."
+    yield "\nThe simulation takes every successful GET as cacheable, and a lasting new size as a"
+    yield f"change of content ({report['changes']:,} changes). The recipe assumes a sitemap."
     for model in report["models"]:
         yield f"\n{model['title']} would {'' if model['is_better'] else 'not '}be activated:"
         yield textwrap.indent(textwrap.fill(model["summary"], 78), "  ")

@@ -6,12 +6,11 @@ link never permits a request, because it may be an action such as `/unsubscribe/
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from neuro.learning.checks.pages import PageIndex
     from neuro.learning.checks.saved_plans import SavedPlan
     from neuro.learning.checks.site_plan import Page, SitePlan
 
@@ -24,10 +23,21 @@ KEY_BYTES_MAX: Final = 1_024
 _MODIFIED_MIN: Final = 20
 
 
+class Index(Protocol):
+    """The part of `neuro.learning.checks.pages.PageIndex` that a simulation replaces."""
+
+    @property
+    def free_count(self) -> int: ...
+
+    def add(self, site: str, page: Page) -> None: ...
+
+    def remove(self, page: Page) -> None: ...
+
+
 class Listing:
     """The sitemap's entries of one site, and the admission of pages to its plan."""
 
-    def __init__(self, title: str, plan: SitePlan, index: PageIndex, saved: SavedPlan) -> None:
+    def __init__(self, title: str, plan: SitePlan, index: Index, saved: SavedPlan) -> None:
         self.entries: Mapping[bytes, int] = {}
         """A hash of `lastmod` by cache key."""
         self._title, self._plan, self._index, self._saved = title, plan, index, saved

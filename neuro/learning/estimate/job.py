@@ -11,7 +11,6 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from neuro.learning.stale.change_history import PAGE
 from neuro.learning.train import gpt_job
 from neuro.learning.train.job_reporting import NotEnoughData, ProgressReporter, run_job
 from neuro.learning.train.simulation.log_scenario import make_scenario, read_accesses
@@ -34,6 +33,7 @@ class Configuration(NamedTuple):
     disabled: tuple[str, ...] = ()
     has_budget: bool = False
     grace_s: int = 0
+    has_checks: bool = False
 
 
 CONFIGURATIONS: Final = (
@@ -42,7 +42,7 @@ CONFIGURATIONS: Final = (
     Configuration("prefetch", "prefetch", (_REFRESH,)),
     Configuration("default", "both (the default)"),
     Configuration("budget", "staleness budget", _NEITHER, has_budget=True),
-    Configuration("recipe", "all three (a recipe)", has_budget=True),
+    Configuration("recipe", "a recipe, with checks", has_budget=True, has_checks=True),
     Configuration("swr_1m", "stale-while-revalidate 1m", _NEITHER, grace_s=60),
     Configuration("swr_1h", "stale-while-revalidate 1h", _NEITHER, grace_s=3_600),
     Configuration("swr_1d", "stale-while-revalidate 1d", _NEITHER, grace_s=86_400),
@@ -66,15 +66,15 @@ def estimate(options: argparse.Namespace) -> dict[str, Any]:
     """Read the logs and simulate each configuration.
 
     Raises:
-        NotEnoughData: The logs have too few requests, or none for a page.
+        NotEnoughData: The logs have too few requests, or no page view by a person.
     """
     progress = ProgressReporter()
-    accesses, counts = read_accesses(options.logs, progress)
+    accesses, clients, counts = read_accesses(options.logs, progress)
     del accesses[: len(accesses) % WINDOW]
-    scenario = make_scenario(accesses, options.ttl_s, options.asset_ttl_s, options.one_in)
-    requests, objects = scenario.traffic.requests, scenario.traffic.objects
-    if not (page_views := sum(objects[each.object_index].kind == PAGE for each in requests)):
-        raise NotEnoughData("not enough data: the logs have no request for a page")
+    scenario = make_scenario(accesses, clients, options.ttl_s, options.asset_ttl_s, options.one_in)
+    requests = scenario.traffic.requests
+    if not (page_views := sum(each.is_view for each in requests)):
+        raise NotEnoughData("not enough data: the logs have no page view by a person")
     rows = []
     for done, configuration in enumerate(CONFIGURATIONS):
         progress.step("simulate", done / len(CONFIGURATIONS), configuration.title)
@@ -92,7 +92,9 @@ def estimate(options: argparse.Namespace) -> dict[str, Any]:
 
 def _simulate(scenario: Scenario, configuration: Configuration) -> dict[str, Any]:
     simulation = Simulation(
-        scenario, Features(stale=configuration.has_budget), configuration.disabled
+        scenario,
+        Features(stale=configuration.has_budget, checks=configuration.has_checks),
+        configuration.disabled,
     )
     simulation.cache.grace_s = configuration.grace_s
     for _ in range(scenario.window_count):
@@ -101,8 +103,8 @@ def _simulate(scenario: Scenario, configuration: Configuration) -> dict[str, Any
     return {
         "name": configuration.name,
         "title": configuration.title,
-        "page_waits": counters.page_waits,
-        "outdated": counters.outdated,
+        "page_waits": counters.view_waits,
+        "outdated": counters.outdated_views,
         "origin_requests": counters.fetches,
     }
 

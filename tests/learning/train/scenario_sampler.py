@@ -104,7 +104,7 @@ def _join(parts: list[Scenario]) -> Scenario:
         one_in = parts[0].conditions[0].one_in
         conditions[len(trace.requests) // WINDOW] = part.conditions[0]._replace(one_in=one_in)
         trace.objects.extend(part.traffic.objects)
-        for at_s, object_index, has_session_cookie, candidates in requests:
+        for at_s, object_index, has_session_cookie, candidates, *_ in requests:
             moved = tuple((number + first, probability) for number, probability in candidates)
             trace.requests.append(
                 Request(at_s + later_s, object_index + first, has_session_cookie, moved)

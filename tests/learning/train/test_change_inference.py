@@ -7,16 +7,23 @@ import pytest
 from neuro.learning.train.simulation.change_inference import infer_changes
 from neuro.learning.train.simulation.prediction_annotated_trace import Access
 
+EDIT_S = 99
+
 
 @pytest.mark.parametrize(
-    ("url", "sizes", "changes"),
+    ("url", "sizes", "changed_after"),
     [
-        ("/page", [100, 0, 101, 101], [1.0]),
-        ("/page", [100, 400, 100, 400], []),  # Two content codings.
-        ("/a.png", [100, 90, 100], []),  # An aborted download.
-        ("/a.png", [100, 90, 90], [0.5]),
+        ("/page", [0, 900, 950, 950], {1}),
+        ("/page", [900, 903, 898, 910], set()),  # A random token.
+        ("/page", [100, 400, 100, 400], set()),  # Two content codings.
+        ("/page", [900, 950, 900, 950], {EDIT_S}),  # Rotating content.
+        ("/page", [900, 950, 990, 850, 800], {EDIT_S}),
+        ("/a.png", [900, 900, 800], set()),  # An aborted download.
+        ("/a.png", [900, 800, 800], {0}),
     ],
 )
-def test_changes_are_inferred_from_sizes(url: str, sizes: list[int], changes: list[float]) -> None:
+def test_changes_are_inferred_from_sizes(
+    url: str, sizes: list[int], changed_after: set[int]
+) -> None:
     accesses = [Access(at, "", url, size, url == "/page") for at, size in enumerate(sizes)]
-    assert infer_changes(accesses).get(url, []) == changes
+    assert {int(at_s) for at_s in infer_changes(accesses, [EDIT_S]).get(url, [])} == changed_after

@@ -48,6 +48,11 @@ class Request(NamedTuple):
     has_session_cookie: bool
     candidates: tuple[tuple[int, float], ...]
     """(object index, probability of a request soon) pairs, likeliest first."""
+    is_bot: bool = False
+    """Whether a node would take the client for a bot."""
+    is_view: bool = False
+    """Whether a person views a page. Only the results depend on it."""
+    client: str = ""
 
 
 class TraceObject(NamedTuple):

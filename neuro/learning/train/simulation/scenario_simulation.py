@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.settings import PrefetchParameters
 from neuro.learning.train.simulation.simulated_cache import SimulatedCache
+from neuro.learning.train.simulation.simulated_checks import CheckedCache, Edit
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,6 +37,8 @@ class Features(NamedTuple):
     """Prefetching and refresh-ahead."""
     stale: bool = True
     """Serving stale, if the conditions include a staleness budget."""
+    checks: bool = False
+    """Background checks, as with a content recipe."""
 
 
 ALL: Final = Features()
@@ -76,6 +79,7 @@ class Scenario:
     changes: Sequence[Changes]
     conditions: dict[int, Conditions]
     """Conditions keyed by the window in which they take effect, starting with 0."""
+    edits: Sequence[Edit] = ()
     _windows: dict[Features, list[Window]] = field(default_factory=dict, init=False)
 
     @property
@@ -98,8 +102,11 @@ class Simulation:
         self, scenario: Scenario, features: Features = ALL, disabled: tuple[str, ...] = ()
     ) -> None:
         """Prepare the run. `disabled` may contain `refresh` and `prefetch`."""
-        self.cache = SimulatedCache(
-            scenario.traffic.objects, scenario.lifetimes_s, scenario.changes
+        traffic, ttls_s, changes = scenario.traffic, scenario.lifetimes_s, scenario.changes
+        self.cache = (
+            CheckedCache(traffic, ttls_s, changes, scenario.edits)
+            if features.checks
+            else SimulatedCache(traffic.objects, ttls_s, changes)
         )
         self._disabled = disabled if features.prefetch else ("refresh", "prefetch")
         self._features = features

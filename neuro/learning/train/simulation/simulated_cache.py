@@ -48,10 +48,17 @@ class CacheCounters:
     """Stale responses whose content had changed at the origin."""
     sent_bytes: int = 0
     page_waits: int = 0
+    page_fetches: int = 0
+    views: int = 0
+    view_waits: int = 0
+    outdated_views: int = 0
+    """People's page views, those that waited, and the outdated ones, also within their TTL."""
 
 
 @dataclass(slots=True, eq=False)
-class _Stored:
+class Stored:
+    """A cached response."""
+
     number: int
     cached: CachedCopy
     handle: int
@@ -91,25 +98,26 @@ class SimulatedCache:
         self.refresh_ahead = ExpiryPolicy(self, self.prefetch_budget, is_covered=self._is_covered)
         self.predicted = Outcomes()
         self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
-        self._stored: dict[int, _Stored] = {}
-        self._handles: dict[int, _Stored] = {}
+        self._stored: dict[int, Stored] = {}
+        self._handles: dict[int, Stored] = {}
         self._fetches: dict[int, Fetch] = {}
         self._completions: list[tuple[float, int]] = []
         self._changed_share = 0.25
-        self._sent_bytes = self._misses = 0
+        self._sent_bytes = self._misses = self._handle_count = 0
+        self._wake_s = inf
 
     def handle_request(self, request: Request) -> None:
         """Simulate a client request and the prefetches that it triggers."""
-        now_s, number, has_session_cookie, candidates = request
+        now_s, number, candidates = request.at_s, request.object_index, request.candidates
         self._catch_up(now_s)
         stored, size_bytes = self._stored.get(number), self._objects[number].size_bytes
         fetches, has_waited = self.counters.fetches, False
         if stored is not None and (
-            now_s < stored.cached.expires_s
-            or (not has_session_cookie and self._serve_stale(stored, now_s))
+            self._is_fresh(stored, now_s)
+            or (self._may_use_budget(request) and self._serve_stale(stored, now_s))
         ):
             self._count(stored, now_s)
-        elif stored is not None and now_s < stored.cached.expires_s + self.grace_s:
+        elif stored and self.grace_s and now_s < stored.cached.expires_s + self.grace_s:
             self.counters.outdated += self._has_changed(stored, now_s)
             if number not in self._fetches:
                 self._fetch(Fetch(number, is_background=True), now_s)
@@ -117,6 +125,11 @@ class SimulatedCache:
             has_waited = True
             self.counters.page_waits += self._objects[number].kind == PAGE
             (self._fetches.get(number) or self._fetch(Fetch(number), now_s)).waited += 1
+        if request.is_view:
+            self.counters.views += 1
+            self.counters.view_waits += has_waited
+            if stored is not None and not has_waited:
+                self.counters.outdated_views += self._has_changed(stored, now_s)
         self.counters.requests += 1
         self.counters.waits += has_waited
         self.counters.sent_bytes += size_bytes
@@ -134,6 +147,8 @@ class SimulatedCache:
         """Return an object's current state, or None if it has been replaced."""
         stored = self._handles.get(handle)
         if stored is None or self._stored.get(stored.number) is not stored:
+            return None
+        if self._is_invalidated(stored):
             return None
         number, cached = stored.number, stored.cached
         return ObjectState(
@@ -165,7 +180,34 @@ class SimulatedCache:
     def forget(self, handle: int) -> None:
         """Do nothing, because the simulation always counts hits."""
 
+    # ------------------------------------- what background checks override
+
+    def _may_use_budget(self, request: Request) -> bool:
+        return not request.has_session_cookie
+
+    def _is_invalidated(self, _stored: Stored, /) -> bool:
+        return False
+
+    def _describe(self, stored: Stored, _now_s: float, /) -> CachedCopy:
+        return stored.cached
+
+    def _refresh(self, due: DueRefresh, now_s: float) -> None:
+        if self.origin.is_busy or int(due.key) in self._fetches:
+            self.refresh_ahead.record_cancelled(due)
+        else:
+            self._fetch(Fetch(int(due.key), due=due), now_s)
+
+    def _wake(self, now_s: float) -> None:
+        """Do the work that is due at `_wake_s`, and set the next time."""
+
     # ------------------------------------------------------------- helpers
+
+    def _is_fresh(self, stored: Stored, now_s: float) -> bool:
+        return now_s < stored.cached.expires_s and not self._is_invalidated(stored)
+
+    def _get_latency_s(self, number: int) -> float:
+        is_page = self._objects[number].kind == PAGE
+        return (self.origin.latency_s if is_page else BASELINE_LATENCY_S) * self.origin.factor
 
     def _estimate_transfer_bytes(self, number: int) -> int:
         return int(self._objects[number].size_bytes * self._changed_share)
@@ -178,21 +220,23 @@ class SimulatedCache:
         )
         self._sent_bytes, self._misses = self.counters.sent_bytes, 0
 
-    def _count(self, stored: _Stored, now_s: float, count: int = 1) -> None:
+    def _count(self, stored: Stored, now_s: float, count: int = 1) -> None:
         stored.hits += count
         stored.requested_s = now_s
         if not stored.is_tracked:
             stored.is_tracked = True
             self.refresh_ahead.track(stored.handle, now_s)
 
-    def _may_serve_stale(self, stored: _Stored, at_s: float) -> bool:
-        return self.budget.is_active and self.budget.may_serve_stale(stored.cached, at_s)
+    def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
+        return self.budget.is_active and self.budget.may_serve_stale(
+            self._describe(stored, at_s), at_s
+        )
 
     def _is_covered(self, key: bytes) -> bool:
         stored = self._stored[int(key)]
         return self._may_serve_stale(stored, 2 * stored.cached.expires_s - stored.cached.born_s)
 
-    def _serve_stale(self, stored: _Stored, now_s: float) -> bool:
+    def _serve_stale(self, stored: Stored, now_s: float) -> bool:
         fetch = self._fetches.get(stored.number)
         if (fetch is not None and not fetch.is_background) or not self._may_serve_stale(
             stored, now_s
@@ -203,7 +247,7 @@ class SimulatedCache:
         self.counters.outdated += self._has_changed(stored, now_s)
         return True
 
-    def _has_changed(self, stored: _Stored, now_s: float) -> bool:
+    def _has_changed(self, stored: Stored, now_s: float) -> bool:
         times = self._changes[stored.number]
         return times is None or bisect(times, stored.cached.born_s) != bisect(times, now_s)
 
@@ -212,7 +256,7 @@ class SimulatedCache:
         stored, item = self._stored.get(number), self._objects[number]
         is_needed = number not in self._fetches and (
             stored is None
-            or (now_s >= stored.cached.expires_s and not self._may_serve_stale(stored, now_s))
+            or (not self._is_fresh(stored, now_s) and not self._may_serve_stale(stored, now_s))
         )
         if is_needed and self.prefetch_budget.meets_threshold(
             probability, item.size_bytes, "prefetch", is_page=item.kind == PAGE
@@ -226,10 +270,9 @@ class SimulatedCache:
 
     def _fetch(self, fetch: Fetch, now_s: float) -> Fetch:
         self.counters.fetches += 1
+        self.counters.page_fetches += self._objects[fetch.number].kind == PAGE
         self._fetches[fetch.number] = fetch
-        heapq.heappush(
-            self._completions, (now_s + BASELINE_LATENCY_S * self.origin.factor, fetch.number)
-        )
+        heapq.heappush(self._completions, (now_s + self._get_latency_s(fetch.number), fetch.number))
         return fetch
 
     def _catch_up(self, now_s: float) -> None:
@@ -237,31 +280,34 @@ class SimulatedCache:
         while True:
             completes_s = self._completions[0][0] if self._completions else inf
             due_s = self.refresh_ahead.next_due_s
-            if min(completes_s, due_s) > now_s:
+            if (next_s := min(completes_s, due_s, self._wake_s)) > now_s:
                 return
-            if completes_s <= due_s:
-                self._complete(self._fetches.pop(heapq.heappop(self._completions)[1]), completes_s)
-                continue
-            for due in self.refresh_ahead.pop_due(due_s):
-                if self.origin.is_busy or int(due.key) in self._fetches:
-                    self.refresh_ahead.record_cancelled(due)
-                else:
-                    self._fetch(Fetch(int(due.key), due=due), due_s)
+            if next_s == completes_s:
+                self._complete(self._fetches.pop(heapq.heappop(self._completions)[1]), next_s)
+            elif next_s == due_s:
+                for due in self.refresh_ahead.pop_due(next_s):
+                    self._refresh(due, next_s)
+            else:
+                self._wake(next_s)
 
-    def _complete(self, fetch: Fetch, now_s: float) -> None:
+    def _complete(self, fetch: Fetch, now_s: float) -> bool:
+        """Store a response, and return whether it is new or has changed."""
         number, item = fetch.number, self._objects[fetch.number]
         is_changed = True
         if (old := self._stored.get(number)) is not None:
             is_changed = self._has_changed(old, now_s)
             self.budget.learn(
-                old.cached,
+                self._describe(old, now_s),
                 now_s,
                 is_changed=is_changed,
                 served_stale=fetch.served_stale,
                 waited=min(1, fetch.waited),
             )
+            if not old.is_tracked:
+                del self._handles[old.handle]
+        self._handle_count += 1
         cached = item.to_cached_copy(number, now_s, self._lifetimes_s[number])
-        stored = self._stored[number] = _Stored(number, cached, len(self._handles) + 1)
+        stored = self._stored[number] = Stored(number, cached, self._handle_count)
         self._handles[stored.handle] = stored
         size_bytes = item.size_bytes * is_changed
         if fetch.due is not None:
@@ -276,3 +322,4 @@ class SimulatedCache:
             self.refresh_ahead.adopt(stored.handle, fetch.record, self.predicted, now_s)
         if fetch.waited:
             self._count(stored, now_s, fetch.waited)
+        return is_changed

@@ -17,6 +17,8 @@ class SimulatedOrigin:
     """Single-server queue model of an origin."""
 
     def __init__(self) -> None:
+        self.latency_s = BASELINE_LATENCY_S
+        """Latency of a page without load."""
         self.factor = 1.0
         """Current latency as a multiple of the baseline."""
 
