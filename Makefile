@@ -166,7 +166,7 @@ test-changed: program test-torch test-programs test-etcd ## run all tests, exten
 test-release: ## run the tests that only a release needs: reproducibility, portability, systemd, source distribution, Raft mutants, benchmark smoke tests
 	@$(RUN_TESTS) release
 
-test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 1.2 GB into build/out; needs micromamba
+test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 2 GB into build/out; needs micromamba
 	@packaging/test_programs.sh applications
 	@NEUROCACHE_REQUIRE_ALL=1 $(PYTHON) -m pytest tests/applications/test_*.py $(PYTEST_ARGS)
 

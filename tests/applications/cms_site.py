@@ -1,4 +1,4 @@
-"""Wagtail or django-oscar with a few pages and the user alice.
+"""Wagtail or django-oscar with some pages and the user alice.
 
 `cms_site.py NAME PORT PASSWORD install` creates the database, and `... serve` serves it.
 The session cookie is renamed to `shop`, so that nothing can recognize it by its name.
@@ -9,8 +9,8 @@ from importlib import import_module
 from typing import Any
 
 NAME, PORT, PASSWORD, STEP = sys.argv[1:]
-CONTRIB = ("auth", "contenttypes", "sessions", "messages", "staticfiles")
-WAGTAIL = ("users", "documents", "images", "search", "admin")
+CONTRIB = ("auth", "contenttypes", "sessions", "messages", "staticfiles", "sitemaps")
+WAGTAIL = ("users", "documents", "images", "search", "admin", "api.v3")
 MIDDLEWARE = [
     "django.middleware.gzip.GZipMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
@@ -28,8 +28,10 @@ urlpatterns: list[Any] = []
 
 def configure() -> None:
     settings: dict[str, Any] = {"WAGTAIL_SITE_NAME": "Test", "WAGTAILADMIN_BASE_URL": "/"}
+    search = {"BACKEND": "wagtail.search.backends.database", "AUTO_UPDATE": False}
+    settings["WAGTAILSEARCH_BACKENDS"] = {"default": search}
     apps = [f"django.contrib.{name}" for name in CONTRIB]
-    apps += [*(f"wagtail.{name}" for name in WAGTAIL), "wagtail", "taggit"]
+    apps += [*(f"wagtail.{name}" for name in WAGTAIL), "wagtail", "taggit", "blog"]
     if NAME == "oscar":
         settings = {k: v for k, v in vars(import_module("oscar.defaults")).items() if k.isupper()}
         engine = "haystack.backends.simple_backend.SimpleEngine"
@@ -63,15 +65,22 @@ def add_urls() -> None:
         urlpatterns.append(urls.path("i18n/", urls.include("django.conf.urls.i18n")))
         urlpatterns.append(urls.path("", urls.include(apps.get_app_config("oscar").urls[0])))
         return
+    sitemap = import_module("wagtail.contrib.sitemaps.views").sitemap
+    urlpatterns.append(urls.path("sitemap.xml", sitemap))
+    urlpatterns.append(urls.path("api/v3/", import_module("wagtail.api.v3.urls").api.urls))
     for prefix, module in (("admin/", ".admin"), ("documents/", ".documents"), ("", "")):
         urlpatterns.append(urls.path(prefix, urls.include(f"wagtail{module}.urls")))
 
 
 def add_wagtail() -> None:
     models = import_module("wagtail.models")
-    for slug in ("a", "b", "c", "new"):
-        models.Site.objects.get().root_page.add_child(instance=models.Page(title=slug, slug=slug))
-    private = models.Collection.get_first_root_node().add_child(name="Private")
+    models.APIToken.objects.create(user_id=1, key_hash=models.APIToken.hash_token(PASSWORD))
+    models.Locale.objects.create(language_code="en")
+    home = models.Page.add_root(title="Root").add_child(title="Home")
+    models.Site.objects.create(hostname="site.test", root_page=home, is_default_site=True)
+    for slug in ("a", "b", "c", "new", *(f"story-{n}" for n in range(95))):
+        home.add_child(instance=import_module("blog.models").Story(title=slug, slug=slug))
+    private = models.Collection.add_root(name="Root").add_child(name="Private")
     models.CollectionViewRestriction.objects.create(collection=private, restriction_type="login")
     file = import_module("django.core.files.base").ContentFile(b"alice", "secret.png")
     documents = import_module("wagtail.documents.models").Document.objects
@@ -85,10 +94,14 @@ def add_oscar() -> None:
 configure()
 call_command = import_module("django.core.management").call_command
 if STEP == "install":
-    call_command("migrate", verbosity=0)
-    (add_oscar if NAME == "oscar" else add_wagtail)()
+    # Creating the tables directly is much faster than running the migrations.
+    labels = import_module("django.apps").apps.app_configs
+    import_module("django.conf").settings.MIGRATION_MODULES = dict.fromkeys(labels)
+    import_module("django.db").connection.cursor().execute("PRAGMA synchronous = OFF")
+    call_command("migrate", run_syncdb=True, verbosity=0)
     users = import_module("django.contrib.auth.models").User.objects
     users.create_superuser("alice", "alice@example.org", PASSWORD)
+    (add_oscar if NAME == "oscar" else add_wagtail)()
 else:
     add_urls()
     call_command("runserver", f"127.0.0.1:{PORT}", "--noreload", "--skip-checks")

@@ -23,6 +23,7 @@ collect_ignore = [
     f"test_{name}.py"
     for name in (
         "caching_advice",
+        "freshness",
         "mediawiki",
         "nextjs",
         "oauth2_proxy",
@@ -32,6 +33,7 @@ collect_ignore = [
         "ssh",
         "video",
         "webdav",
+        "website_privacy",
         "wordpress",
     )
 ]

@@ -7,6 +7,7 @@ configuration except ports and memory.
 from __future__ import annotations
 
 import contextlib
+import getpass
 import os
 import random
 import re
@@ -65,6 +66,7 @@ ServerName localhost
 Listen 127.0.0.1:{port}
 PidFile apache.pid
 ErrorLog apache.log
+CustomLog requests.log "%{{X-Forwarded-Proto}}i %{{NeuroCache-Purpose}}i %r %>s %{{ms}}T"
 DefaultRuntimeDir .
 User nobody
 Group nogroup
@@ -78,34 +80,12 @@ _LIBRARIES = ("lib/*-gnu", *(f"usr/lib/*-gnu/{end}" for end in ("", "blas", "lap
 _EXTENSIONS = "ctype curl dom fileinfo iconv intl mbstring mysqlnd mysqli pdo pdo_sqlite simplexml tokenizer xml xmlreader"
 
 
-class Site:
-    """A ready node. The test starts the application on `port`, with its files in `www`."""
+class Installation:
+    """The files and servers of an application, which listens on `port` and has the public `url`."""
 
-    def __init__(
-        self, name: str, folder: Path, node: ServedNode, port: int, stack: contextlib.ExitStack
-    ) -> None:
-        self.folder, self.node, self.port, self._stack = folder, node, port, stack
+    def __init__(self, folder: Path, port: int, url: str, stack: contextlib.ExitStack) -> None:
+        self.folder, self.port, self.url, self._stack = folder, port, url, stack
         self.www = folder / "www"
-        self.host = f"localhost:{node.edge.port}"
-        self.url = f"https://{self.host}"
-        self._page = (ROOT / f"docs/recipes/{name}.md").read_text() if name else ""
-        self._visitor_count = 0
-        self._client = stack.enter_context(
-            # A bare transport, because a client would store cookies.
-            httpx.HTTPTransport(verify=False)
-        )
-
-    def paste(self, language: str) -> list[str]:
-        """Return the recipe's code blocks in `language`, adapted to this site and node."""
-        page = self._page.replace("example.org", self.host)
-        page = page.replace("127.0.0.1:8080", str(self.node.edge))
-        page = page.replace("/srv/www", str(self.www))
-        return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
-
-    def purge_by_hand(self) -> None:
-        """Run the last command of the recipe, which purges."""
-        _, *args = shlex.split(self.paste("sh")[-1])
-        self.run(*PROGRAM, *args, "--admin", str(self.node.admin))
 
     def write(self, name: str, text: str) -> Path:
         """Write a file in the site's directory."""
@@ -178,10 +158,52 @@ class Site:
         command = (DEBIAN / "usr/sbin/apache2", "-DFOREGROUND", "-d", self.folder, "-f", file)
         return self.start(*command, PHPRC=str(self.folder), PHP_INI_SCAN_DIR="")
 
+    def run_php(self, script: Path, *args: str) -> None:
+        """Run a script with Apache's PHP settings, and give the files that it creates to Apache."""
+        (php,) = DEBIAN.glob("usr/bin/php[0-9]*")
+        self.run(php, script, *args, PHPRC=str(self.folder), PHP_INI_SCAN_DIR="")
+        self.give_files_to_apache()
+
+    def start_mariadb(self, database: str, port: int) -> subprocess.Popen[bytes]:
+        """Start MariaDB with an empty database and without authentication."""
+        (self.folder / "database" / database).mkdir(parents=True)
+        options = ["--no-defaults", "--skip-grant-tables", "--bind-address=127.0.0.1"]
+        options += [f"--user={getpass.getuser()}", f"--basedir={DEBIAN}/usr", "--socket=socket"]
+        options += [f"--datadir={self.folder}/database", "--innodb-flush-log-at-trx-commit=0"]
+        return self.start(DEBIAN / "usr/sbin/mariadbd", *options, f"--port={port}", port=port)
+
     def give_files_to_apache(self) -> None:
         """Make Apache's unprivileged user the owner of all files, if the test runs as root."""
         if os.geteuid() == 0:
             self.run("chown", "-R", "nobody", ".")
+
+
+class Site(Installation):
+    """An installation behind a ready node."""
+
+    def __init__(
+        self, name: str, folder: Path, node: ServedNode, port: int, stack: contextlib.ExitStack
+    ) -> None:
+        self.node, self.host = node, f"localhost:{node.edge.port}"
+        super().__init__(folder, port, f"https://{self.host}", stack)
+        self._page = (ROOT / f"docs/recipes/{name}.md").read_text() if name else ""
+        self._visitor_count = 0
+        self._client = stack.enter_context(
+            # A bare transport, because a client would store cookies.
+            httpx.HTTPTransport(verify=False)
+        )
+
+    def paste(self, language: str) -> list[str]:
+        """Return the recipe's code blocks in `language`, adapted to this site and node."""
+        page = self._page.replace("example.org", self.host)
+        page = page.replace("127.0.0.1:8080", str(self.node.edge))
+        page = page.replace("/srv/www", str(self.www))
+        return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
+
+    def purge_by_hand(self) -> None:
+        """Run the last command of the recipe, which purges."""
+        _, *args = shlex.split(self.paste("sh")[-1])
+        self.run(*PROGRAM, *args, "--admin", str(self.node.admin))
 
     def fetch(self, path: str, method: str = "GET", **extra_headers: str) -> httpx.Response:
         """Send a request as a new client with unique analytics cookies."""
@@ -263,14 +285,19 @@ def stop(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
+def make_folder(name: str, stack: contextlib.ExitStack) -> Path:
+    """Create a directory outside pytest's, which the web server's user cannot read."""
+    home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{name}-")))
+    home.chmod(0o755)
+    (home / "application/www").mkdir(parents=True)
+    return home / "application"
+
+
 @contextlib.contextmanager
 def open_site(name: str) -> Iterator[Site]:
-    """Create a site outside pytest's directory, which the web server's user cannot read."""
+    """Start a node with the configuration of a recipe's page."""
     with contextlib.ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{name}-")))
-        home.chmod(0o755)
-        folder = home / "application"
-        (folder / "www").mkdir(parents=True)
+        folder = make_folder(name, stack)
         port, admin = reserve_ports(2)
         args = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
         origin = f"http://127.0.0.1:{port}"
@@ -292,7 +319,7 @@ def open_site(name: str) -> Iterator[Site]:
             file = folder / "neurocache.toml"
             file.write_text(file.read_text().replace("[node]\n", node_table) + route)
         config = ("--config", f"{folder}/neurocache.toml")
-        node = stack.enter_context(served(home, *config, *args, program=PROGRAM))
+        node = stack.enter_context(served(folder.parent, *config, *args, program=PROGRAM))
         yield Site(name, folder, node, port, stack)
         assert not [line for line in node.log() if line["level"] == "error"]
 

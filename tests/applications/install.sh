@@ -6,7 +6,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 folder=$(realpath --canonicalize-missing "${1:?usage: install.sh FOLDER}")
 packages=(
     apache2-bin libapache2-mod-php php-cli php-mysql php-xml mariadb-server-core
-    wordpress wordpress-theme-twentytwentythree rclone litmus ffmpeg
+    wordpress wordpress-theme-twentytwenty{one,three} rclone litmus ffmpeg
     mediawiki php-curl php-sqlite3 openssh-server coreutils docker-registry skopeo apache2-utils
     dokuwiki
 )
@@ -37,7 +37,22 @@ rm -rf "$folder/python" "$folder/gitea"
     wagtail==8.1.1 'django-oscar[sorl-thumbnail]==4.2.1'
 micromamba create --quiet --yes --no-deps --root-prefix "$folder/conda" --prefix "$folder/gitea" \
     --override-channels --channel conda-forge gitea=1.25.5
-rm -rf "$folder/conda"
+
+echo "test-applications: fetching Ghost"
+rm -rf "$folder/ghost"
+micromamba create --quiet --yes --root-prefix "$folder/conda" --prefix "$folder/ghost/node" \
+    --override-channels --channel conda-forge nodejs=22 # the newest that Ghost 5 supports
+(
+    cd "$folder/ghost"
+    PATH=$PWD/node/bin:$PATH
+    tar --extract --strip-components=1 --file "$(npm pack --silent ghost@5.130.5)"
+    # Yarn follows Ghost's lock file, but would also download what only its developers need.
+    npm pkg delete devDependencies
+    sed -i 's/registry.yarnpkg.com/registry.npmjs.org/' yarn.lock
+    npx --yes yarn@1.22.22 install --silent --ignore-scripts --cache-folder "$folder/yarn" \
+        --network-timeout 600000 --registry "$(npm config get registry)"
+)
+rm -rf "$folder/conda" "$folder/yarn"
 
 echo "test-applications: fetching Next.js"
 mkdir -p "$folder/nextjs"

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import getpass
 import hashlib
 import itertools
 import re
-import shutil
-import sys
 from typing import TYPE_CHECKING, Any
 
 import httpx
 import pytest
 
-from tests.applications.harness import DEBIAN, FETCHED, HERE, PASSWORD, Site, is_hit, open_site
+from tests.applications.harness import PASSWORD, Site, is_hit, open_site
+from tests.applications.other_sites import start_django, start_dokuwiki, start_gitea
 from tests.support.advice import follow, read_advice, roll_back, wait_for_advice
 from tests.support.node_process import DEADLINE_S, request, wait_until
 
@@ -29,25 +26,6 @@ pytestmark = pytest.mark.slow
 WIKI_PAGES = [f"/doku.php?id={name}" for name in ("start", "wiki:welcome", "wiki:dokuwiki")]
 WAGTAIL_PAGES = ["/a/", "/b/", "/c/"]
 PERSONAL = re.compile("alice|logout_link")
-GITEA_INI = """
-RUN_USER = {user}
-I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = true
-[server]
-HTTP_ADDR = 127.0.0.1
-HTTP_PORT = {port}
-DISABLE_SSH = true
-OFFLINE_MODE = true
-[database]
-DB_TYPE = sqlite3
-[session]
-COOKIE_NAME = forge
-[security]
-INSTALL_LOCK = true
-[cron.update_checker]
-ENABLED = false
-[log]
-LEVEL = Warn
-"""
 _serials = itertools.count()
 
 
@@ -130,39 +108,6 @@ def check_privacy(site: Site, paths: Sequence[str], log_in: Callable[[httpx.Clie
         check(is_logged_in=False)
         roll_back(site.node)
         check(is_logged_in=True)
-
-
-def start_dokuwiki(site: Site) -> None:
-    """Start Debian's DokuWiki, with its absolute paths moved into the site's directory."""
-    skipped = shutil.ignore_patterns(".htaccess", "preload.php", "*.auth.php", "tpl", "plugins")
-    shutil.copytree(DEBIAN / "usr/share/dokuwiki", site.www, ignore=skipped, dirs_exist_ok=True)
-    shutil.copytree(DEBIAN / "etc/dokuwiki", site.www / "conf", ignore=skipped)
-    for name in ("lib", "data"):
-        shutil.copytree(DEBIAN / "var/lib/dokuwiki" / name, site.www / name, dirs_exist_ok=True)
-    for name in ("php/phpseclib", "php-geshi", "javascript"):
-        source, target = DEBIAN / "usr/share" / name, site.folder / "share" / name
-        shutil.copytree(source, target, symlinks=True)
-    for pattern in ("lib/exe/*.php", "vendor/composer/*.php", "inc/*.php"):
-        for file in site.www.glob(pattern):
-            file.write_text(file.read_text().replace("'/usr/share/", f"'{site.folder}/share/"))
-    settings = (
-        f"'useacl' => 1, 'savedir' => '{site.www}/data', 'updatecheck' => 0, 'dnslookups' => 0"
-    )
-    site.write("www/conf/local.php", f"<?php $conf = [{settings}] + $conf;")
-    site.write("www/conf/acl.auth.php", "* @ALL 1\nsecret:* @ALL 0\nsecret:* alice 1\n")
-    digest = hashlib.md5(PASSWORD.encode()).hexdigest()
-    site.write("www/conf/users.auth.php", f"alice:{digest}:alice:alice@example.org:user\n")
-    site.write("www/data/media/secret/a.png", "alice")
-    site.write("www/data/pages/secret/a.txt", "alice")
-    site.start_apache()
-
-
-def start_django(site: Site, name: str) -> None:
-    page = "{% load wagtailuserbar %}{{ page.title }} {{ user }} {% lorem %}{% wagtailuserbar %}"
-    site.write("wagtailcore/page.html", page)
-    command = (sys.executable, HERE / "cms_site.py", name, str(site.port), PASSWORD)
-    site.run(*command, "install", PYTHONPATH=str(FETCHED / "python"))
-    site.start(*command, "serve", PYTHONPATH=str(FETCHED / "python"))
 
 
 async def load_wiki(site: Site, browser: Browser, *, reloads: bool = False) -> list[Response]:
@@ -259,18 +204,7 @@ def test_oscar_pages_with_a_csrf_token_are_not_shared() -> None:
 
 def test_gitea_pages_and_raw_files_are_not_shared() -> None:
     with open_site("") as site:
-        ini = site.write("app.ini", GITEA_INI.format(user=getpass.getuser(), port=site.port))
-        gitea = (FETCHED / "gitea/bin/gitea", "--work-path", site.folder, "--config", ini)
-        site.start(*gitea, "web", HOME=str(site.folder))
-        user = ("--username", "owner", "--fullname", "alice", "--email", "a@example.org")
-        site.run(*gitea, "admin", "user", "create", *user, "--password", PASSWORD)
-        url, auth = f"http://127.0.0.1:{site.port}/api/v1", ("owner", PASSWORD)
-        with httpx.Client(base_url=url, auth=auth, timeout=DEADLINE_S) as api:
-            for name, text in (("open", "public"), ("secret", "alice")):
-                repository = {"name": name, "private": name == "secret", "auto_init": True}
-                api.post("/user/repos", json=repository).raise_for_status()
-                file = {"content": base64.b64encode(f"<svg>{text}</svg>".encode()).decode()}
-                api.post(f"/repos/owner/{name}/contents/a.svg", json=file).raise_for_status()
+        start_gitea(site)
         private = ["/user/settings", "/owner/secret/raw/branch/main/a.svg"]
         public = ["/", "/explore/repos", "/owner/open", "/owner/open/raw/branch/main/a.svg"]
         assert not attack(site, public + private, ["forge"])

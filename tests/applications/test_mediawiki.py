@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-import shutil
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.applications.harness import DEBIAN, PASSWORD, Site, is_hit, read
+from tests.applications.harness import Site, is_hit, read
+from tests.applications.mediawiki_site import LONG_PASSWORD, install_stock, maintain
 from tests.support.node_process import wait_until
 
 if TYPE_CHECKING:
@@ -16,49 +16,14 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-PROGRAM = DEBIAN / "usr/share/mediawiki"
 TITLE = "Caf%C3%A9_(Paris)"
 ARTICLE = f"/wiki/{TITLE}"
 HISTORY = f"/index.php?title={TITLE}&action=history"
-LONG_PASSWORD = f"{PASSWORD} is too short"
 DATABASE = "database/my_wiki.sqlite"
-SETTINGS = """
-$wgArticlePath = '/wiki/$1';
-$wgEnableUploads = true;
-$wgHashedUploadDirectory = false;
-$wgJobRunRate = 0;
-$wgCacheDirectory = __DIR__ . '/../cache';
-"""
-
-
-def list_unused(directory: str, names: list[str]) -> list[str]:
-    """Return the translations, and the entries that lead into the host's /var/lib."""
-    if directory == str(PROGRAM):
-        return ["LocalSettings.php", "config", "extensions", "extensions-core", "images"]
-    is_translated = "en.json" in names
-    return [
-        name for name in names if is_translated and name.endswith(".json") and name != "en.json"
-    ]
-
-
-def maintain(site: Site, script: str, *args: str) -> None:
-    """Run a maintenance script, and give the files that it creates to the web server."""
-    (php,) = DEBIAN.glob("usr/bin/php[0-9]*")
-    file = site.www / "maintenance" / script
-    site.run(php, file, *args, PHPRC=str(site.folder), PHP_INI_SCAN_DIR="")
-    site.give_files_to_apache()
 
 
 def install(site: Site) -> None:
-    shutil.copytree(PROGRAM, site.www, dirs_exist_ok=True, ignore=list_unused)
-    for name in ("www/extensions", "www/images", "cache"):
-        (site.folder / name).mkdir()
-    site.start_apache(f"Alias /wiki {site.www}/index.php", "alias")
-    options = ["--dbtype=sqlite", f"--dbpath={site.folder}/database", f"--confpath={site.www}"]
-    options += [f"--server={site.url}", "--scriptpath=", f"--pass={LONG_PASSWORD}"]
-    maintain(site, "install.php", *options, "Test wiki", "Alice")
-    with (site.www / "LocalSettings.php").open("a") as settings:
-        settings.write(SETTINGS + "".join(site.paste("php")))
+    install_stock(site, "$wgJobRunRate = 0;" + "".join(site.paste("php")))
     maintain(site, "createAndPromote.php", "Bob", LONG_PASSWORD)
 
 
@@ -140,6 +105,7 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
     assert "my_wikiUserName" in cookies
     # With these cookies, MediaWiki makes a user bypass the cache for 10 s after an edit.
     await alice.context.clear_cookies(name=re.compile("^(UseDC|UseCDNCache)$"))
+    site.cached(ARTICLE)  # The logout form is at an edit path, so it has invalidated the pages.
     response = await alice.goto(ARTICLE)
     assert response is not None and "; hit" in response.headers["cache-status"]
     assert "Bob" in await read(bob, ARTICLE)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import getpass
 import shutil
 from typing import TYPE_CHECKING
 
-from tests.applications.harness import DEBIAN, PASSWORD, Site
+import httpx
+
+from tests.applications.harness import DEBIAN, LONG_S, PASSWORD, Installation, Site
 from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:
@@ -52,7 +53,13 @@ if (!wp_installing()) add_action('update_option_blogname', fn() => send_purge('/
 
 
 def install(site: Site) -> subprocess.Popen[bytes]:
-    """Install WordPress and return the database process."""
+    """Install WordPress with the recipe's purge setup, and return the database process."""
+    site.write("www/wp-content/mu-plugins/purge.php", PLUGIN)
+    return install_stock(site, "".join(site.paste("php")))
+
+
+def install_stock(site: Installation, pasted: str = "") -> subprocess.Popen[bytes]:
+    """Install WordPress with more lines in its configuration, and return the database process."""
     port = reserve_port()
     shutil.copytree(
         DEBIAN / "usr/share/wordpress",
@@ -60,15 +67,14 @@ def install(site: Site) -> subprocess.Popen[bytes]:
         dirs_exist_ok=True,
         ignore=shutil.ignore_patterns(".htaccess"),
     )
-    pasted = "".join(site.paste("php"))
     site.write("www/wp-config.php", CONFIG.format(port=port, url=site.url, pasted=pasted))
-    site.write("www/wp-content/mu-plugins/purge.php", PLUGIN)
-    site.write("www/install.php", INSTALL)
     site.start_apache("FallbackResource /index.php")
-    (site.folder / "database/wordpress").mkdir(parents=True)
-    options = f"--no-defaults --skip-grant-tables --bind-address=127.0.0.1 --port={port}".split()
-    options += [f"--user={getpass.getuser()}", f"--basedir={DEBIAN}/usr", "--socket=socket"]
-    options += [f"--datadir={site.folder}/database", "--innodb-flush-log-at-trx-commit=0"]
-    database = site.start(DEBIAN / "usr/sbin/mariadbd", *options, port=port)
-    assert site.fetch("/install.php", "POST").text == "installed"
+    database = site.start_mariadb("wordpress", port)
+    assert call_script(site, "install.php", INSTALL) == "installed"
     return database
+
+
+def call_script(site: Installation, name: str, code: str) -> str:
+    """Run PHP code in Apache, and return its output."""
+    site.write(f"www/{name}", code)
+    return httpx.post(f"http://127.0.0.1:{site.port}/{name}", timeout=LONG_S, trust_env=False).text
