@@ -77,7 +77,8 @@ class _RateLimit:
         """Count a request. Rejected ones use tokens too, so a flood never gets another one."""
         passed_s = abs(now_s - (self.at_s or now_s))
         self.admitted *= 0.5 ** (passed_s / HALF_LIFE_S)
-        used = max(0.0, self.used - passed_s / REFILL_S * 0.5 ** (self.admitted // BURST)) + 1
+        refilled: float = passed_s / REFILL_S * 0.5 ** (self.admitted // BURST)
+        used = max(0.0, self.used - refilled) + 1
         self.used, self.at_s = min(self.burst, used), now_s
         self.admitted += used <= self.burst
         return used <= self.burst

@@ -15,7 +15,7 @@ import time
 from collections import OrderedDict
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from weakref import WeakKeyDictionary
 
 from neuro import native
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
     from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
-    from neuro.learning.checks.site_plan import SitePlan
     from neuro.learning.ppo.agent import OnlineAgent
     from neuro.learning.status.policy import Stale
     from neuro.native import Object, Slab
@@ -77,6 +76,14 @@ _KINDS: Final = (
 _CONTENT_TYPE: Final = re.compile(rb"\ncontent-type:[ \t]*([^\r]*)", re.IGNORECASE)
 _MS_PER_S: Final = 1_000
 _US_PER_S: Final = 1_000_000
+
+
+class RiskEstimator(Protocol):
+    """The part of `neuro.learning.checks.site_plan.SitePlan` that a budget needs."""
+
+    def estimate_risk(
+        self, key: bytes, born_s: float, now_s: float, *, is_invalidated: bool = False
+    ) -> float | None: ...
 
 
 class FetchedObject(NamedTuple):
@@ -129,7 +136,7 @@ class StaleRegistry:
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.sites: WeakKeyDictionary[SiteRules, SiteStaleness] = WeakKeyDictionary()
-        self.plans: dict[str, SitePlan] = {}
+        self.plans: dict[str, RiskEstimator] = {}
         """The plans of the sites that have background checks, by title."""
         self.slab = slab
         self.fetch_listeners: list[Callable[[FetchedObject], None]] = []
