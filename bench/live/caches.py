@@ -82,7 +82,7 @@ def run_nodes(
     """Run a cluster with the WordPress recipe, and yield the ports of its nodes."""
     rules, file = RECIPES["wordpress"].rules, directory / "neurocache.toml"
     if not cache.has_budget:
-        rules = re.sub(r"\[\[site\.stale\]\]\n.*", "", rules)
+        rules = re.sub(r"\[\[site\.stale\]\]\n.*|origin_percent = .*", "", rules)
     file.write_text(f'[[site]]\nhosts = ["site.test"]\norigins = ["{origin}"]\n{rules}')
     ids = range(1, cache.node_count + 1)
     peers = ",".join(f"{node}=127.0.0.1:{reserve_port()}/{reserve_port()}" for node in ids)

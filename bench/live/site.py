@@ -121,6 +121,12 @@ class Site:
         """The current time on the log's clock."""
         return self.visits[0].at_s + (time.monotonic() - self.started_s) * self.speed
 
+    def make_sitemap(self) -> bytes:
+        """Return a sitemap with all pages of the log, in alphabetical order."""
+        targets = sorted(each.target for each in self.resources.values() if each.is_page)
+        entries = b"".join(b"<url><loc>http://site.test%b</loc></url>" % each for each in targets)
+        return b"<urlset>%b</urlset>" % entries.replace(b"&", b"&amp;")
+
     def get_version(self, resource: Resource) -> int:
         """Return how often an object has changed so far."""
         return bisect(resource.changes_s, self.now_s)
@@ -192,6 +198,9 @@ class Replay:
     async def _respond(self, request: OriginRequest) -> None:
         self._origin_requests += 1
         site = self._site
+        if request.target == b"/sitemap.xml":
+            await request.respond(site.make_sitemap(), b"Content-Type: application/xml")
+            return
         if (resource := site.resources.get(request.target)) is None:
             await request.respond(status=b"404 Not Found")
             return

@@ -188,7 +188,8 @@ class PredictionFeature(Feature):
             "learning_cpu_ms": 100 * int(10 * state["cpu"]["spent_s"]) if "cpu" in state else 0,
             "prefetches": sum(each["fetched"] + each["failed"] for each in prefetches),
             "prefetch_avoided": sum(each["saved"] for each in prefetches),
-            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes),
+            "refreshes": sum(each["fetched"] + each["failed"] for each in refreshes)
+            + (pipeline.checks.count_requests() if pipeline else 0),
             "refresh_avoided": sum(each["saved"] for each in refreshes),
             "hits_lost": 0 if pipeline is None else pipeline.scheduler.hits_lost,
             "stale_avoided": stale["active"]["served_stale"],

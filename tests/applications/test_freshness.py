@@ -206,11 +206,7 @@ def test_forged_requests_cause_no_waits_and_hide_no_edit() -> None:
         scenario = Scenario(site, WORDPRESS)
         WORDPRESS.log_in(scenario.editor)
         scenario.check_first_views()
-        with send_forged_requests(site, *FORGED_PATHS):
-            assert browse(scenario) <= 0.02
         with send_forged_requests(site, ACCEPTED_PATH, *FORGED_PATHS):
-            browse(scenario)  # The first 10 of these requests invalidate the site.
-            scenario.crawl_listed()
             assert browse(scenario) <= 0.02
             for edit in WORDPRESS.edits:
                 for path in itertools.islice(edit(scenario.editor), 2):

@@ -116,6 +116,11 @@ class CheckService(Service):
         """Return the state of each site that has checks."""
         return [site.checker.describe() for site in self._sites.values()]
 
+    def count_requests(self) -> int:
+        """Return the origin requests of the current sites, without the checks at expiry."""
+        checkers = (site.checker for site in self._sites.values())
+        return sum(each.plan.budget.request_count - each.refresh_count for each in checkers)
+
     # ---------------------------------------------------------------- sites
 
     def open_site(self, site: Site) -> None:

@@ -96,6 +96,8 @@ class SiteChecker:
         self._base_views = Counter[bytes]()
         self._full_until_s = 0.0
         self._is_closed = False
+        self.refresh_count = 0
+        """The checks at expiry among the budget's requests. They have their own statistics."""
 
     @property
     def has_uncached_pages(self) -> bool:
@@ -282,6 +284,7 @@ class SiteChecker:
         while (check := plan.pop_check(parts.now_s())) is not None:
             if check.refresh is not None:
                 result = await self._send(check)
+                self.refresh_count += result.outcome != FetchOutcome.SKIPPED
                 parts.expiring.record_result(check.refresh, result, parts.now_s())
             elif page := self.listing.open_page(check.key, parts.now_s()):
                 await self._check_page(check, page)

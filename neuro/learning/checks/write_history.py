@@ -16,6 +16,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum, auto
 from fnmatch import fnmatchcase
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -117,7 +118,8 @@ class WriteHistory:
             return Reaction.INVALIDATE
         if _LOGIN.search(request.location[:_TARGET_BYTES_MAX].lower()):
             return Reaction.SAMPLE
-        signature, is_edit_path = self._open(_compute_signature(request)), request.is_edit_path
+        signature = self._open(_compute_signature(request))
+        is_edit_path = request.is_edit_path and not _is_page_view(request)
         shared = signature.limit if signature.has_had_effect else self._open_unproven(request)
         is_slow = abs(now_s - max(shared.at_s, signature.limit.at_s)) > FLOOD_S
         is_rare = signature.limit.take(now_s) and (signature.has_had_effect or shared.take(now_s))
@@ -189,6 +191,12 @@ def is_from_edit_page(target: bytes, headers: Headers, edit_paths: Iterable[str]
         and not (headers.get(b"accept") or b"").startswith(b"application/json")
         and any(fnmatchcase(page.decode("latin-1"), pattern) for pattern in edit_paths)
     )
+
+
+def _is_page_view(request: WriteRequest) -> bool:
+    """Whether a front controller has only rendered a page, which it does for any method."""
+    path, target = request.target.partition(b"?")[0], request.target[:_TARGET_BYTES_MAX]
+    return path == b"/index.php" and request.status == HTTPStatus.OK and not _ACTION.search(target)
 
 
 def _compute_signature(request: WriteRequest) -> int:

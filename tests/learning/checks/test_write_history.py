@@ -30,6 +30,7 @@ def count_invalidations(history: WriteHistory, request: WriteRequest, interval_s
     ("write", "interval_s", "count"),
     [
         pytest.param(OTHER, 0.1, 0, id="cart"),
+        pytest.param(replace(SAVE, target=b"/index.php", status=200), 0.1, 0, id="front page"),
         pytest.param(SAVE, 0.1, 10, id="flood"),
         pytest.param(SAVE, 60, 15, id="autosave"),
         pytest.param(replace(SAVE, location=b"/wp-login.php?to=a"), 60, 0, id="not logged in"),
