@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench import servers
 from bench.comparison.programs import DEBIAN_ROOT, locate_debian_program
-from bench.comparison.site import HOST, PURGE_INTERVAL_S, TIME_SCALE
+from bench.comparison.site import HOST, PURGE_INTERVAL_S
 from bench.compiler import find_c_compiler
 from bench.results import ROOT
 from bench.servers import Node, write_certificate
@@ -81,7 +81,7 @@ class Cache(servers.Server):
 
 
 class NeuroCache(Cache, Node):
-    """A node with the unchanged recipe, the time scale of the workload, and otherwise defaults."""
+    """A node with the unchanged recipe, and the defaults for everything else."""
 
     title = "NeuroCache"
     cache_path = "data/arena"
@@ -102,7 +102,6 @@ class NeuroCache(Cache, Node):
             "--tls",
             f"{pem},{pem}",
             *log,
-            f"--set=prediction.time_scale={TIME_SCALE}",
         ]
 
 

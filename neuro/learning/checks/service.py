@@ -201,7 +201,7 @@ class CheckService(Service):
             return
         plan, now_s = site.checker.plan, self._stale.now_s
         page, is_for_client = plan.pages.get(fetched.key), not fetched.is_background
-        if is_for_client and not fetched.is_from_peer:
+        if (is_for_client or fetched.was_served_stale) and not fetched.is_from_peer:
             plan.budget.record_client_time(fetched.latency_s)
             if page is not None:
                 plan.budget.record_response(HTTPStatus.OK, fetched.latency_s, now_s)

@@ -47,6 +47,11 @@ UNEXPECTED_RISK: Final = 0.1
 """Risk below which a change is unexpected."""
 DEPLOYMENT_EVIDENCE: Final = 15.0
 """Negative log likelihood of consecutive changes that counts as an edit: at least 4 changes."""
+SUSPICIONS_MAX: Final = 10.0
+SUSPICION_INTERVAL_S: Final = 30.0
+"""Burst and rate at which purges and unexpected changes suspend stale serving. On a large site,
+they are constant and say little about other pages.
+"""
 _VOLATILE: Final = 2
 _PATTERNS_MAX: Final = 1_024
 _CANDIDATES: Final = 64
@@ -132,6 +137,7 @@ class SitePlan:
         self._is_complete = self._is_editing = self._has_new_edit = self._wants_all = False
         self._confirmations_needed = 0
         self._evidence = 0.0
+        self._suspicions_left, self._reviewed_s = SUSPICIONS_MAX, now_s
 
     # ---------------------------------------------------------------- pages
 
@@ -260,7 +266,11 @@ class SitePlan:
 
     def suspect_others(self, count: int) -> None:
         """Serve no expired page until `count` pages are found unchanged, and check as many."""
-        self._confirmations_needed = max(self._confirmations_needed, count)
+        if self._confirmations_needed < count:
+            if self._suspicions_left < 1:
+                return
+            self._suspicions_left -= 1
+            self._confirmations_needed = count
         stable = [each for each in self._list_candidates() if not each.changes_in_a_row]
         for page in heapq.nsmallest(count, stable, key=lambda each: each.copy or ()):
             self._queue(page, Reason.SAMPLE)
@@ -306,7 +316,9 @@ class SitePlan:
 
     def review(self, now_s: float) -> Iterator[None]:
         """Queue the pages that are due before the next review, in steps."""
-        self.review_s = now_s + REVIEW_S
+        refilled = abs(now_s - self._reviewed_s) / SUSPICION_INTERVAL_S
+        self._suspicions_left = min(SUSPICIONS_MAX, self._suspicions_left + refilled)
+        self._reviewed_s, self.review_s = now_s, now_s + REVIEW_S
         wants_all, is_full = self._wants_all, self._wants_all or self._has_new_edit
         self._wants_all = self._has_new_edit = False
         pages, kept = [*self.pages.values()], 1.0

@@ -105,6 +105,8 @@ class FetchedObject(NamedTuple):
     """Whether another check at once would show which regions differ at every rendering."""
     was_purged: bool = False
     """Whether a soft purge or an edit had invalidated the previous response."""
+    was_served_stale: bool = False
+    """Whether a client that got the previous response under the budget has caused the fetch."""
 
 
 @dataclass(slots=True)
@@ -290,7 +292,11 @@ class StaleRegistry:
     def _apply_fetch(
         self, site: SiteStaleness, key: bytes, report: FetchReport, needs_second_rendering: bool
     ) -> None:
+        was_served_stale = hash(report.key) in self.pending_stale and not report.is_check
         site.record_fetch(key, report)
+        is_first = not (report.key or report.is_check)
+        if is_first and self._feed.cpu.get_allowance().is_scarce:
+            return
         if not (site.is_active or site.has_checks):
             return
         handle, is_changed = report.handle, report.finding == Finding.CHANGED
@@ -311,6 +317,7 @@ class StaleRegistry:
             bool(report.is_background),
             needs_second_rendering,
             was_purged=bool(report.is_purged),
+            was_served_stale=was_served_stale,
         )
         for listener in self.fetch_listeners:
             listener(fetched)

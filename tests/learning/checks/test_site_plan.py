@@ -107,6 +107,16 @@ def test_only_several_unexpected_changes_invalidate_the_site(is_deployment: bool
     assert site.plan.needs_invalidation == is_deployment
 
 
+def test_constant_purges_stop_suspending_stale_serving() -> None:
+    site, suspended = Site(SMALL), 0
+    site.run()
+    for _ in range(50):
+        site.plan.suspect_others(3)
+        suspended += site.plan.estimate_risk(site.keys[0], site.now_s, site.now_s) == 1
+        site.run()
+    assert 10 <= suspended < 15
+
+
 def test_constant_edits_cannot_exceed_the_budget() -> None:
     site = Site(LARGE, share=0.01)
     for _ in range(10):
