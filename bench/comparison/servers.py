@@ -97,12 +97,7 @@ class NeuroCache(Cache, Node):
             f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{self.rules}'
         )
         log = ("--access-log", "--access-log-file", f"{self.folder}/access.log")
-        return [
-            *Node.command(self),
-            "--tls",
-            f"{pem},{pem}",
-            *log,
-        ]
+        return [*Node.command(self), "--tls", f"{pem},{pem}", *log]
 
 
 class NeuroCacheWithoutLearning(NeuroCache):
