@@ -48,9 +48,10 @@ micromamba create --quiet --yes --root-prefix "$folder/conda" --prefix "$folder/
     tar --extract --strip-components=1 --file "$(npm pack --silent ghost@5.130.5)"
     # Yarn follows Ghost's lock file, but would also download what only its developers need.
     npm pkg delete devDependencies
-    sed -i 's/registry.yarnpkg.com/registry.npmjs.org/' yarn.lock
+    registry=$(npm config get registry)
+    sed -i -E "s#https://registry\.[a-z.]+/#${registry%/}/#" yarn.lock
     npx --yes yarn@1.22.22 install --silent --ignore-scripts --cache-folder "$folder/yarn" \
-        --network-timeout 600000 --registry "$(npm config get registry)"
+        --network-timeout 600000 --registry "$registry"
 )
 rm -rf "$folder/conda" "$folder/yarn"
 
