@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import random
 from collections import Counter, deque
 from dataclasses import asdict, dataclass, field
+from random import Random
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from neuro.advice.evidence import KINDS, Evidence
@@ -47,6 +47,7 @@ _NAME_BYTES_MAX: Final = 100
 _RECENT_RECORDS: Final = 256
 _CLASSIFIED_RECORDS: Final = 8
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
+_random = Random()
 
 
 class _Entry(NamedTuple):
@@ -220,7 +221,7 @@ class AdviceCollector:
         records, count = self._recent_records, self._record_count
         self._recent_records, self._record_count = b"", 0
         offsets = range(0, len(records), RECORD_BYTES)
-        picked = random.sample(offsets, min(len(offsets), _CLASSIFIED_RECORDS))
+        picked = _random.sample(offsets, min(len(offsets), _CLASSIFIED_RECORDS))
         for index, offset in enumerate(picked):
             _, _, _, _, handle, _, _, outcome, *_ = RECORD.unpack_from(records, offset)
             if outcome not in _HITS or not handle or (pinned := self._slab.pin(handle)) is None:

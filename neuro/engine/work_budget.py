@@ -12,8 +12,8 @@ messages.
 
 from __future__ import annotations
 
-import random
 from math import ceil
+from random import Random
 from time import monotonic
 from typing import Final, Literal
 
@@ -28,6 +28,7 @@ LIMITS: Final[dict[Consumer, tuple[int, int]]] = {
 HALVING_S: Final = 3
 """With less, a single page view would move the share enough to interrupt many sessions."""
 HALVINGS_MAX: Final = 16
+_random = Random()
 
 
 class WorkBudget:
@@ -64,7 +65,7 @@ class WorkBudget:
         The step of the range is the number of events that each one represents.
         """
         step = min(count, max(ceil(count / sampled_max), round(1 / self.share)))
-        indexes = range(random.randrange(step), count, step)
+        indexes = range(_random.randrange(step), count, step)
         self.take(len(indexes))
         return indexes
 

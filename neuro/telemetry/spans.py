@@ -8,9 +8,9 @@ go to a `Recorder`. The engine times misses (zig/src/fetch/tracing.zig); cache h
 from __future__ import annotations
 
 import contextlib
-import random
 import secrets
 import time
+from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.native import call_caching_rule
@@ -23,6 +23,7 @@ TEXT_LENGTH_MAX: Final = 1_024
 
 Header = tuple[bytes, bytes]
 Attributes = dict[str, str | int | bool]
+_random = Random()
 
 
 class Recorder(Protocol):
@@ -100,7 +101,7 @@ def begin_request(name: str, headers: Iterable[Header]) -> Span | None:
     recorder = _recorders[0]
     parent = call_caching_rule("find_trace_parent", list(headers))
     if parent is None:
-        if not recorder.every or random.randrange(recorder.every):
+        if not recorder.every or _random.randrange(recorder.every):
             return None
         return Span(recorder, name, secrets.token_hex(16), "")
     trace, span, is_sampled = parent

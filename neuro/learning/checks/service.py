@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from functools import partial
 from http import HTTPStatus
 from math import ceil
+from random import Random
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -59,6 +59,7 @@ SELECTORS_MAX: Final = 1_024
 """Selectors matched at once. Those of further purges within `PURGE_DELAY_S` are ignored."""
 PURGE_DELAY_S: Final = 1.0
 """Time from a purge to the first fetch, because applications send several purges for one edit."""
+_random = Random()
 
 
 class _Site(NamedTuple):
@@ -178,7 +179,7 @@ class CheckService(Service):
         count, now_s = len(block) // RECORD_BYTES, self._stale.now_s
         step = ceil(count / SAMPLED_MAX / self._parts.cpu.get_allowance().share)
         hashes = memoryview(block).cast("Q")[1 :: RECORD_BYTES // 8]
-        for index in range(random.randrange(step), count, step):
+        for index in range(_random.randrange(step), count, step):
             *_, handle, _, status, _, flags, _ = RECORD.unpack_from(block, index * RECORD_BYTES)
             is_person = flags & (OPEN_FLAG | COOKIE_FLAG) == OPEN_FLAG
             if status not in (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED):
