@@ -139,13 +139,15 @@ class Site:
         )
 
     def select(self, kind: str, request: Request) -> list[Table]:
-        """Return the rules of one kind whose paths and methods match."""
-        path = request.target.partition("?")[0]
+        """Return the rules of one kind whose paths, methods and parameter names match."""
+        path, parameters = split_target(request.target)
         method = "GET" if request.is_read else request.method
         return [
             rule
             for rule in self.table.get(kind, ())
-            if _matches(path, rule.get("path", "*")) and _matches(method, rule.get("methods", "*"))
+            if _matches(path, rule.get("path", "*"))
+            and _matches(method, rule.get("methods", "*"))
+            and ("query" not in rule or any(_is_named(each, rule["query"]) for each in parameters))
         ]
 
     def buffers(self, request: Request) -> bool:
