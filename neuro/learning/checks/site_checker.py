@@ -292,19 +292,20 @@ class SiteChecker:
 
     async def _check_page(self, check: Check, page: Page) -> None:
         purges, index = self._parts.purges, self._parts.index
-        for _ in range(_ATTEMPTS_MAX):
+        for attempt in range(_ATTEMPTS_MAX):
             with self._parts.cpu:
                 if not self._is_needed(check):
                     return
             ended_count = purges.ended
             result = await self._send(check)
-            is_overtaken = (
-                purges.begun > ended_count
+            # An edited page was public before, so a failure to store it gets a second attempt.
+            should_repeat = (
+                (purges.begun > ended_count or (not attempt and check.reason == Reason.EDIT))
                 and result.status in (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
                 and not result.is_withdrawn
                 and (result.outcome == FetchOutcome.FAILED or not index.read_copy(result.handle))
             )
-            if result.outcome != FetchOutcome.SKIPPED and not is_overtaken:
+            if result.outcome != FetchOutcome.SKIPPED and not should_repeat:
                 with self._parts.cpu:
                     self._record_result(check, page, result)
                 return
@@ -321,6 +322,8 @@ class SiteChecker:
             return True
         if (page := plan.pages.get(check.key)) is None:
             return False
+        if check.reason != Reason.LINK and not plan.is_own(check.key):
+            return False  # The owner has changed since the check was queued.
         site = parts.fetcher.find_public_site(page.key)
         if site is None or site.rules.title != self.title:
             self.listing.remove_page(page)

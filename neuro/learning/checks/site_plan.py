@@ -36,6 +36,8 @@ INTERVAL_S_MAX: Final = 0.95 * PAGE_AGE_S_MAX
 REVIEW_S: Final = 120.0
 ESTIMATE_S: Final = 3_600.0
 """Intervals at which due pages are queued, and at which all due times are computed again."""
+REPEAT_S: Final = 15.0
+"""Time after an edit at which all pages are reviewed again, in case their owner has changed."""
 COMPLETE_SHARE: Final = 1 / 20
 """Share of the saved origin time up to which every edit is followed by a check of all pages."""
 SAMPLE_PAGES: Final = 3
@@ -135,6 +137,7 @@ class SitePlan:
         self.listed_count = 0
         self._estimated_s = now_s
         self._is_complete = self._is_editing = self._has_new_edit = self._wants_all = False
+        self._repeats_review = False
         self._confirmations_needed = 0
         self._evidence = 0.0
         self._suspicions_left, self._reviewed_s = SUSPICIONS_MAX, now_s
@@ -318,8 +321,15 @@ class SitePlan:
         """Queue the pages that are due before the next review, in steps."""
         refilled = abs(now_s - self._reviewed_s) / SUSPICION_INTERVAL_S
         self._suspicions_left = min(SUSPICIONS_MAX, self._suspicions_left + refilled)
-        self._reviewed_s, self.review_s = now_s, now_s + REVIEW_S
-        wants_all, is_full = self._wants_all, self._wants_all or self._has_new_edit
+        self._reviewed_s, self.review_s = (
+            now_s,
+            now_s + (REPEAT_S if self._has_new_edit else REVIEW_S),
+        )
+        wants_all, is_full = (
+            self._wants_all,
+            self._wants_all or self._has_new_edit or self._repeats_review,
+        )
+        self._repeats_review = self._has_new_edit
         self._wants_all = self._has_new_edit = False
         pages, kept = [*self.pages.values()], 1.0
         if abs(now_s - self._estimated_s) >= ESTIMATE_S:

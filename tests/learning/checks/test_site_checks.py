@@ -6,6 +6,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +34,7 @@ class Blog(RecordingOrigin):
     def __init__(self) -> None:
         super().__init__()
         self.texts = dict.fromkeys(PATHS, "old")
-        self.checked: list[str] = []
+        self.checked: list[str] = []  # All page requests. Tests wait only for unviewed pages.
         self.has_had_concurrent_checks = False
         self.default, self._checking = self._respond, threading.Lock()
 
@@ -53,7 +54,7 @@ class Blog(RecordingOrigin):
                 self.has_had_concurrent_checks |= self._checking.locked()
                 with self._checking:
                     time.sleep(0.005)
-                self.checked.append(path)
+            self.checked.append(path)
             body = f'{text} <a href="/unsubscribe/">a</a><a href="{PATHS[1]}">b</a>'.encode()
             caching = b"Cache-Control: max-age=3600, stale-while-revalidate=3600"
             request.respond(body, b"Content-Type: text/html", caching)
@@ -92,7 +93,8 @@ def read_checks(node: ServedNode) -> Any:
 
 
 def wait_until_checked(blog: Blog) -> None:
-    wait_until(lambda: blog.texts.keys() <= {*blog.checked}, "all pages are checked")
+    for path in blog.texts:
+        wait_until(partial(blog.checked.count, path), f"{path} is checked")
 
 
 @pytest.mark.slow

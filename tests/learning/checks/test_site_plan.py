@@ -76,6 +76,15 @@ def test_edit_of_a_small_site_clears_nothing_and_checks_popular_pages_first() ->
     assert site.plan.edit_delay_s == SMALL
 
 
+def test_new_owner_checks_the_pages_that_an_edit_has_left_unchecked() -> None:
+    site = make_edited_site(SMALL)
+    site.plan.is_own = lambda _: False
+    assert not site.run()
+    site.plan.is_own = lambda _: True
+    assert site.plan.is_review_due(site.now_s + 15)
+    assert len(site.run()) == SMALL
+
+
 def test_sample_clears_a_large_site_except_for_named_and_purged_pages() -> None:
     site = make_edited_site(LARGE)
     assert len(site.run()) < LARGE / 10
