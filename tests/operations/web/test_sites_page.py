@@ -137,7 +137,9 @@ async def get_hit(page: Page) -> None:
     await asyncio.to_thread(subprocess.check_output, command)
     assert b"; hit" in await asyncio.to_thread(subprocess.check_output, command)
     await page.get_by_role("link", name="All sites").click()
-    await expect(page.get_by_role("row", name=HOST)).to_contain_text(re.compile("php2(50.0|100)%"))
+    await expect(page.get_by_role("row", name=HOST)).to_contain_text(
+        re.compile(r"php\W*2(50.0|100)%")
+    )
     await page.get_by_role("link", name=HOST).click()
 
 
