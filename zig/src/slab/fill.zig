@@ -343,6 +343,7 @@ pub fn buffer(slab: *Slab, object: *Object, blocking: Blocking) BufferError![]u8
     if (left == 0) return error.TooLarge;
     var present = writableSpace(slab, object);
     if (present.len == 0) {
+        if (object.state() != .filling) return error.WrongState; // Another thread has aborted it.
         if (is_known) return error.TooLarge;
         // Double the capacity, by at most one page at a time.
         try append(slab, object, slab.grain.extentAtLeast(filled), blocking);
