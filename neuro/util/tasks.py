@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from time import thread_time
+from time import monotonic, thread_time
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 if TYPE_CHECKING:
@@ -45,11 +45,13 @@ class TimeSlice:
 
     def __init__(self) -> None:
         self._until_s = thread_time() + SLICE_S
+        self._earliest_s = monotonic() + SLICE_S
 
     @property
     def is_over(self) -> bool:
         """Whether the caller must now yield to the event loop."""
-        return thread_time() >= self._until_s
+        # Only the CPU clock needs a system call.
+        return monotonic() >= self._earliest_s and thread_time() >= self._until_s
 
 
 async def run_in_slices(

@@ -16,14 +16,15 @@ if TYPE_CHECKING:
 class Meter:
     """Counts the calls of one function in each iteration of the event loop.
 
-    It replaces the thread's clock with one that each call advances by a whole time slice.
+    It replaces the clocks of time slices with one that each call advances by a whole time slice.
     """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.calls = Counter[int]()
         self._monkeypatch = monkeypatch
         self._iteration = 0
-        monkeypatch.setattr(tasks, "thread_time", lambda: 2 * tasks.SLICE_S * self.calls.total())
+        for clock in ("monotonic", "thread_time"):
+            monkeypatch.setattr(tasks, clock, lambda: 2 * tasks.SLICE_S * self.calls.total())
 
     def watch(self, owner: object, name: str) -> None:
         function = getattr(owner, name)
