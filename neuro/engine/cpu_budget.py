@@ -4,7 +4,7 @@ Learning processes every request while it stays within the budget. Beyond it, th
 debt, and work is given up in this order until spending equals income:
 
 1. Clients that cause far more work than others are skipped, and so is optional work.
-2. The hand rule replaces GPT-2, and pages are no longer parsed.
+2. The hand rule replaces GPT-2, and only popular pages are parsed.
 3. Only a sample of the clients is processed.
 
 A site that needs less than its fair share is *protected*: it reaches steps 2 and 3 only after the

@@ -40,6 +40,7 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.cache.key import to_reference
 from neuro.learning.actions.cached_pages import CachedPages
 from neuro.learning.actions.fetcher import name_of
+from neuro.learning.candidates.page_reader import KNOWN_VISITS
 from neuro.telemetry.access_records import OPEN_FLAG
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running, run_in_slices
@@ -88,7 +89,7 @@ BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
 BUSY_BATCH: Final = 8
 BUSY_MS: Final = 1_000
-"""The node counts as busy for this long after a batch of that many queries."""
+"""The node counts as busy for this long after such a batch, or without spare CPU time."""
 REUSE_S: Final = 10.0
 """A busy node reuses a page's links, and its rules for the start of a visit, for this long. If a
 listed page has expired by then, its prefetch is declined.
@@ -269,7 +270,7 @@ class SpeculationRules(Service):
     def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
         """Add the views of the queries to `views`, and find the candidates of all, in steps."""
         now_ms = self._clock.wall_ms()
-        if len(queries) >= BUSY_BATCH:
+        if len(queries) >= BUSY_BATCH or not self._cpu.get_allowance().has_spare:
             self._busy_ms = now_ms
         self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
         if queries and not self._is_busy:
@@ -347,7 +348,8 @@ class SpeculationRules(Service):
             page = self._predictor.objects.read(handle)
         if page is None or not page.key:
             return None
-        self._predictor.documents.parse(page, handle, was_served=False, may_queue=not is_scarce)
+        may_queue = not is_scarce or page.visits >= KNOWN_VISITS  # Rules name only linked pages.
+        self._predictor.documents.parse(page, handle, was_served=False, may_queue=may_queue)
         return page
 
     def _wait_for_links(self, view: _View) -> bool:
