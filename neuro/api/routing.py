@@ -60,6 +60,7 @@ _RAW_TYPE: Final = "application/octet-stream"
 
 _Document = TypeVar("_Document")
 _Endpoint = TypeVar("_Endpoint", bound=Callable[..., Awaitable[Response]])
+OnResponse = Callable[[Request, Response], None]
 
 
 class Access(Enum):
@@ -147,6 +148,7 @@ class AdminRoute(APIRoute):
         code: str,
         body_bytes_max: int,
         errors: Mapping[int, str | type],
+        on_response: OnResponse | None,
     ) -> None:
         name = path.removeprefix("/api/v1").removesuffix(".json").replace("/", "_")
         super().__init__(
@@ -157,7 +159,7 @@ class AdminRoute(APIRoute):
             operation_id=method.lower() + name,
         )
         self.method, self.access, self.code, self.errors = method, access, code, errors
-        self.body_bytes_max = body_bytes_max
+        self.body_bytes_max, self._on_response = body_bytes_max, on_response
         self.body_type: Any = self.body_field and self.body_field.field_info.annotation
         """A subclass of `RequestModel`, `bytes`, or None."""
 
@@ -178,7 +180,13 @@ class AdminRoute(APIRoute):
             except ApiError as error:
                 return error_response(error.status, error.code or self.code, str(error))
 
-        return guard
+        async def respond(request: Request) -> Response:
+            response = await guard(request)
+            if self._on_response is not None:
+                self._on_response(request, response)
+            return response
+
+        return respond
 
     def _authorize(self, request: Request) -> Response | None:
         tokens, subject = request.app.state.tokens, f"requests to `{self.path}`"
@@ -233,12 +241,14 @@ class Router:
         code: str = "",
         body_bytes_max: int = BODY_BYTES_MAX,
         errors: Mapping[int, str | type] | None = None,
+        on_response: OnResponse | None = None,
     ) -> Callable[[_Endpoint], _Endpoint]:
         """Declare an endpoint. Its docstring appears in the API reference.
 
         Args:
             errors: By HTTP status, the cause of an error response, or the type of its body if it
                 is not the usual one.
+            on_response: Also receives the responses that reject a request before the endpoint.
         """
 
         def register(endpoint: _Endpoint) -> _Endpoint:
@@ -250,6 +260,7 @@ class Router:
                 code=code or self._code,
                 body_bytes_max=body_bytes_max,
                 errors=errors or {},
+                on_response=on_response,
             )
             self.routes.append(route)
             return endpoint

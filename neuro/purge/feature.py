@@ -76,6 +76,7 @@ class PurgeFeature(Feature):
         self._method = PurgeMethod(
             self.purger, edge.settings.purge_tokens, edge.clock, edge.get_sites
         )
+        self.rejections = self._method.rejections
         edge.router.register("purge", self._method.handle)
         if control is not None:
             self._join(config, control)
@@ -146,7 +147,7 @@ class PurgeFeature(Feature):
             yield PurgeStats, stats
 
     def list_alerts(self, _status: object) -> list[Alert]:
-        return make_alerts("", self._method.rejections.list_alerts())
+        return make_alerts("", self.rejections.list_alerts())
 
     def find_unready_reasons(self) -> list[str]:
         return ["purges_failing"] if self._has_cache and self.purger.is_disk_failing else []

@@ -19,7 +19,7 @@ from neuro.engine.http.caching import CacheStatus
 from neuro.engine.http.proxying import is_proxy_header
 from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
-from neuro.purge.rejections import RejectedPurges, Sender
+from neuro.purge.rejections import TOKEN_FIX, RejectedPurges, Sender
 from neuro.purge.request_parser import parse_method
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList
@@ -150,7 +150,7 @@ class PurgeMethod:
 
     def _deny(self, exchange: ClientExchange, sender: Sender, hint: str, *, is_known: bool) -> None:
         status = self._tokens.rejection_status
-        fix = f"send a valid `Authorization: Bearer TOKEN` header. {hint}"
+        fix = f"{TOKEN_FIX}. {hint}"
         self.rejections.record(sender, status, fix, is_known=is_known)
         send_text(
             exchange,

@@ -1,4 +1,4 @@
-"""Alerts about rejected PURGE requests, because applications rarely report them.
+"""Alerts about rejected purges, because applications rarely report them.
 
 A known sender, which is authorized or is the site's origin, causes a warning. Any other one may be
 a scanner. It causes only a notice, and such notices can be shown for at most a third of each day.
@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.alerts import Row
     from neuro.util.clock import Clock
 
+TOKEN_FIX: Final = "send a valid `Authorization: Bearer TOKEN` header"  # noqa: S105
 SHOWN_MS: Final = 3_600_000
 UNKNOWN_KEPT_MS: Final = 24 * SHOWN_MS
 """An unknown sender is reported once in this time."""
@@ -26,11 +27,12 @@ class Sender(NamedTuple):
 
     address: str
     site: str
+    is_admin_api: bool = False
 
     def describe(self) -> str:
         """Return the subject of an alert."""
         site = self.site and f" of site `{self.site}`"
-        return f"a purge{site} from {self.address}"
+        return f"a purge{site} from {self.address}{' on the admin API' * self.is_admin_api}"
 
 
 class _Rejection(NamedTuple):
@@ -59,10 +61,11 @@ class RejectedPurges:
         if len(self._unknown) < SENDERS_MAX:
             self._unknown.setdefault(key, _Rejection(now_ms, fix))
 
-    def forget(self, sender: Sender, status: int) -> None:
-        """End an alert whose cause has been fixed."""
+    def forget(self, sender: Sender, status: int | None = None) -> None:
+        """End a sender's alert whose cause has been fixed, or without a status all of them."""
         for table in (self._known, self._unknown):
-            table.pop((sender, status), None)
+            for key in [key for key in table if key[0] == sender and status in (None, key[1])]:
+                del table[key]
 
     def list_alerts(self) -> Iterator[Row]:
         """Yield the rejections of the last hour."""

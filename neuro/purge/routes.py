@@ -1,13 +1,17 @@
 """Admin endpoint for purging cached objects. It requires a token or a dashboard session."""
 
+import json
+from http import HTTPStatus
 from typing import Annotated, Final
 
+from fastapi import Request, Response
 from pydantic import Field
 
 from neuro.api.routing import Access, Actor, ApiError, Json, RequestModel, Router, Services
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.engine.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
 from neuro.purge.feature import PurgeFeature
+from neuro.purge.rejections import TOKEN_FIX, Sender
 from neuro.purge.request_parser import BODY_BYTES_MAX, parse_selectors
 from neuro.purge.status import PurgeReport
 from neuro.util.tasks import wait_until
@@ -38,9 +42,34 @@ class PurgeRequest(RequestModel):
     dry_run: bool = Field(False, description="Report what would be purged, without purging")
 
 
-@router.route("POST", "/api/v1/purge", Access.PURGE, body_bytes_max=BODY_BYTES_MAX, errors=_ERRORS)
-async def purge(body: PurgeRequest, services: Services, by: Actor) -> Json[PurgeReport]:
+def _update_alerts(request: Request, response: Response) -> None:
+    """Raise an alert for a rejected purge, which the sender's next successful one ends."""
+    if request.client is None or getattr(request.state, "is_dry_run", False):
+        return
+    rejections = request.app.state.services.features[PurgeFeature].rejections
+    sender, status = Sender(request.client.host, "", is_admin_api=True), response.status_code
+    if status == HTTPStatus.OK:
+        rejections.forget(sender)
+    elif status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+        rejections.record(sender, status, TOKEN_FIX, is_known=False)
+    else:
+        message = json.loads(bytes(response.body))["error"]
+        rejections.record(sender, status, message, is_known=True)
+
+
+@router.route(
+    "POST",
+    "/api/v1/purge",
+    Access.PURGE,
+    body_bytes_max=BODY_BYTES_MAX,
+    errors=_ERRORS,
+    on_response=_update_alerts,
+)
+async def purge(
+    request: Request, body: PurgeRequest, services: Services, by: Actor
+) -> Json[PurgeReport]:
     """Purge cached objects on all nodes by URL, prefix, host or tag."""
+    request.state.is_dry_run = body.dry_run
     # URLs are normalized by the rules of their sites, which a starting node does not have yet.
     if not await wait_until(services.edge.is_serving.is_set, START_WAIT_S):
         raise ApiError(503, "the node is still starting: repeat the purge", "purge_busy")

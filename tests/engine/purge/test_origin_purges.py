@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from neuro.origins.resolver import look_up, unpack_addresses
 from neuro.purge.rejections import SENDERS_MAX, SHOWN_MS, RejectedPurges, Sender
+from tests.support import purge_client
 from tests.support.node_process import request, served, wait_until
 
 if TYPE_CHECKING:
@@ -70,3 +74,18 @@ def test_scanners_neither_keep_an_alert_active_nor_hide_one() -> None:
 def test_addresses_of_both_families_are_unpacked() -> None:
     addresses = ["192.0.2.1", "2001:db8::1"]
     assert unpack_addresses(b"".join(look_up(each, 80) for each in addresses)) == addresses
+
+
+@pytest.mark.slow
+def test_rejection_on_the_admin_api_raises_an_alert_until_a_purge_succeeds(tmp_path: Path) -> None:
+    (token := tmp_path / "purge.token").write_text(purge_client.TOKEN)
+    with served(tmp_path, f"--set=admin.purge_token_file={token}") as node:
+
+        def send(**arguments: Any) -> str:
+            purge_client.purge(node, **arguments)
+            return str(node.get_private_json("/api/v1/status")["alerts"])
+
+        assert "a purge" not in send(urls=["no-url"], dry_run=True)
+        assert "send a valid `Authorization" in send(token="wrong", all=True)
+        assert "`hots`" in send(hots=["site.test"])
+        assert "a purge" not in send(hosts=["site.test"])
