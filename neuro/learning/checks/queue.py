@@ -80,6 +80,11 @@ class CheckQueue:
             self._heap = [*filter(self._contains, self._heap)]
             heapq.heapify(self._heap)
 
+    def truncate(self, reason: Reason, count_max: int) -> None:
+        """Keep only the most urgent checks with a reason."""
+        for check in sorted(self._checks[reason].values(), key=lambda each: each.rank)[count_max:]:
+            self.remove(check.key, reason)
+
     def pop_late(self, now_s: float) -> list[Check]:
         """Remove and return the checks whose deadline has passed."""
         timed = (*self._checks[Reason.EXPIRY].values(), *self._checks[Reason.LINK].values())

@@ -98,7 +98,9 @@ class CheckService(Service):
             edge.access.cpu,
             lambda: stale.now_s,
         )
-        self._links = ListedLinks(predictor, stale.slab, settings.config.time_scale)
+        self._links = ListedLinks(
+            predictor, stale.slab, edge.access.cpu, settings.config.time_scale
+        )
         self._sites: dict[str, _Site] = {}
         self._saved = load_plans(edge.data_dir) if edge.data_dir else {}
         self._selectors: list[Selector] = []
