@@ -9,6 +9,7 @@ from zlib import crc32
 
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.http_messages import SOFT_PURGED, TAGGED
+from neuro.engine.cache.purge_rule import make_pages_tag
 from neuro.learning.checks.site_plan import Copy
 from neuro.learning.sessions.object_reader import TAGS_MAX, is_html
 from neuro.learning.sessions.variants import BROWSER_HEADERS
@@ -77,6 +78,8 @@ class PageIndex:
             ):
                 return None
             tags = EntryMeta.from_bytes(pinned.meta).tags if pinned.flags & TAGGED else ()
+            if make_pages_tag(site.title) not in tags and is_html(pinned.headers):
+                return None  # It predates the checks, so edits would not invalidate it.
             hashes = array("I", map(crc32, tags[:TAGS_MAX])) if tags else ()
             return Copy(pinned.born, pinned.expires, site.applies_to(pinned), handle, hashes)
         except EntryMalformed:

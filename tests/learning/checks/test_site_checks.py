@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -141,6 +142,20 @@ def test_edit_at_an_unknown_path_is_found_and_remembered(tmp_path: Path, blog: B
         assert view(node, PATHS[0]) == "old"
         blog.texts[PATHS[0]] = "third"
         save(node, "/wiki.php")
+        assert view(node, PATHS[0]) == "third"
+
+
+@pytest.mark.extended
+def test_edits_reach_pages_that_were_cached_before_the_checks(tmp_path: Path, blog: Blog) -> None:
+    (config := tmp_path / "site.toml").write_text((CONFIG % blog.url).partition("checks")[0])
+    with served(tmp_path, f"--config={config}") as node:
+        assert {view(node, path) for path in PATHS} == {"old"}
+        blog.texts[PATHS[0]] = "second"
+        config.write_text(CONFIG % blog.url)
+        node.signal(signal.SIGHUP)
+        wait_until(lambda: view(node, PATHS[0]) == "second", "the page is fetched again")
+        blog.texts[PATHS[0]] = "third"
+        save(node)
         assert view(node, PATHS[0]) == "third"
 
 
