@@ -19,7 +19,7 @@ FILES_MAX: Final = 256
 ENTRIES_MAX: Final = 100_000
 """Entries that are read from one file: twice the protocol's limit."""
 BLOCK_URLS: Final = 256
-"""URLs that the node processes without yielding, in about 10 ms."""
+"""URLs that the node processes without yielding, in about 1 ms."""
 BLOCK_BYTES_MAX: Final = BLOCK_URLS * (URL_LENGTH_MAX + 16)
 _BLOCKS_BYTES_MAX: Final = 3 << 19  # Leaves space for one more block in the worker's result.
 _URL: Final = re.compile(
@@ -38,7 +38,7 @@ class Url(NamedTuple):
     target: bytes
 
 
-class Listing(NamedTuple):
+class FileEntries(NamedTuple):
     """The usable entries of one file."""
 
     sitemaps: list[bytes]
@@ -58,7 +58,9 @@ def split_url(url: bytes) -> Url | None:
     return Url(scheme + b"://" + authority, host, match[4] or b"/")
 
 
-def list_robots(data: bytes, coding: bytes | None, hosts: Iterable[bytes], base: bytes) -> Listing:
+def list_robots(
+    data: bytes, coding: bytes | None, hosts: Iterable[bytes], base: bytes
+) -> FileEntries:
     """Return the sitemaps that robots.txt names. A relative URL refers to `base`."""
     urls = _read_robots(data, coding).sitemaps
     entries = ((base.decode() * url.startswith("/") + url, "", True) for url in urls)
@@ -71,7 +73,7 @@ def list_sitemap(
     hosts: Iterable[bytes],
     robots_data: bytes,
     robots_coding: bytes | None,
-) -> Listing:
+) -> FileEntries:
     """Return the further sitemaps, and the pages without a query that robots.txt allows.
 
     Raises:
@@ -91,7 +93,7 @@ def _read_robots(data: bytes, coding: bytes | None) -> robots.Robots:
 
 def _select(
     entries: Iterable[tuple[str, str, bool]], hosts: Container[bytes], rules: robots.Robots
-) -> Listing:
+) -> FileEntries:
     sitemaps, blocks, lines = list[bytes](), list[bytes](), list[bytes]()
     foreign_base, size_bytes, is_truncated = b"", 0, False
     for count, (text, lastmod, is_sitemap) in enumerate(entries):
@@ -109,9 +111,9 @@ def _select(
         ):
             lines.append(b"%d %b%b" % (zlib.crc32(lastmod.encode()), url.base, url.target))
         if len(lines) == BLOCK_URLS:
-            blocks.append(zlib.compress(b"\n".join(lines)))
+            blocks.append(zlib.compress(b"\n".join(lines), 3))
             size_bytes += len(blocks[-1])
             lines.clear()
     if lines:
-        blocks.append(zlib.compress(b"\n".join(lines)))
-    return Listing(sitemaps, blocks, foreign_base, is_truncated)
+        blocks.append(zlib.compress(b"\n".join(lines), 3))
+    return FileEntries(sitemaps, blocks, foreign_base, is_truncated)

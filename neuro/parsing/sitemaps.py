@@ -23,6 +23,7 @@ _STEP_BYTES: Final = 1 << 20
 _SAFE: Final = "!$%&()*+,/:;=?@[]^|"
 """Punctuation that browsers encode in neither path nor query (URL Standard, section 1.3)."""
 HTTP_URL: Final = re.compile(r"(https?://)([^/?#]*)([^#]*)", re.IGNORECASE)
+_PLAIN_URL: Final = re.compile(r"[\w.:/%-]*", re.ASCII)
 
 
 class Entry(NamedTuple):
@@ -38,7 +39,7 @@ def encode_url(url: str) -> str:
 
     An invalid URL is returned unchanged.
     """
-    if (match := HTTP_URL.match(url)) is None:
+    if _PLAIN_URL.fullmatch(url) or (match := HTTP_URL.match(url)) is None:
         return url
     scheme, authority, target = match.groups()
     host, colon, port = authority.partition(":")

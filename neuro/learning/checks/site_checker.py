@@ -19,7 +19,7 @@ from neuro.learning.checks.listing import Listing
 from neuro.learning.checks.queue import Check, Reason
 from neuro.learning.checks.saved_plans import SavedPlan
 from neuro.learning.checks.site_plan import INTERVAL_S_MAX, INTERVAL_S_MIN, SitePlan
-from neuro.learning.checks.sitemap import Turn
+from neuro.learning.checks.sitemap import Permit
 from neuro.learning.checks.write_history import WriteHistory
 from neuro.util.tasks import keep_running, run_in_slices, wait_until
 
@@ -50,6 +50,10 @@ _ATTEMPTS_MAX: Final = 20
 _BASES_MAX: Final = 16
 _BASE_VIEWS_MAX: Final = 1_024
 _US_PER_S: Final = 1_000_000
+
+
+class _BaseChanged(Exception):
+    """Visitors use another base URL than the one whose sitemap is being read."""
 
 
 @dataclass(slots=True)
@@ -208,21 +212,26 @@ class SiteChecker:
         self._sitemap_s, spent_s = parts.now_s() + SITEMAP_S, 0.0
 
         @contextlib.asynccontextmanager
-        async def take_turn() -> AsyncIterator[Turn]:
+        async def acquire_permit() -> AsyncIterator[Permit]:
             nonlocal spent_s
+            if self._base not in (b"", base):
+                raise _BaseChanged
             async with self._reserve_origin():
-                turn, started_s = Turn(), monotonic()
+                permit, started_s = Permit(), monotonic()
                 try:
-                    yield turn
+                    yield permit
                 finally:
                     spent_s += monotonic() - started_s
                     plan.budget.charge(monotonic() - started_s)
-                if turn.status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
-                    self._record_response(turn.status, None, turn.retry_after_s)
+                if permit.status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+                    self._record_response(permit.status, None, permit.retry_after_s)
 
         if not (base := self._choose_base()):
             return
-        sitemap = await parts.sitemaps.read(self.site, base, take_turn)
+        try:
+            sitemap = await parts.sitemaps.read(self.site, base, acquire_permit)
+        except _BaseChanged:
+            return
         listed_base = sitemap.listed_base
         if not self._base and self._is_served(listed_base):
             self._base = listed_base

@@ -14,13 +14,12 @@ import zlib
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
+from functools import cache
 from http import HTTPStatus
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from urllib.parse import urljoin
 from weakref import WeakKeyDictionary
-
-import msgpack
 
 import neuro
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
@@ -31,7 +30,7 @@ from neuro.parsing.sitemap_listing import (
     BLOCK_BYTES_MAX,
     BLOCK_URLS,
     FILES_MAX,
-    Listing,
+    FileEntries,
     Url,
     split_url,
 )
@@ -51,7 +50,7 @@ KEY_BYTES_MAX: Final = 24 << 20
 """Limit on the keys of one sitemap, and on the results that are kept for its files."""
 READ_BYTES_MAX: Final = 128 << 20
 READ_S_MAX: Final = 180.0
-"""Time for the requests and the parsing of one read, without the waits for a turn."""
+"""Time for the requests and the parsing of one read, without the waits for a permit."""
 ROBOTS_TTL_S: Final = 600.0
 REDIRECTS_MAX: Final = 5
 """RFC 9309 section 2.3.1.2."""
@@ -66,13 +65,13 @@ _HEADERS: Final = Headers(
 )
 _REDIRECTS: Final = (301, 302, 303, 307, 308)
 _OVERLOADS: Final = (0, 408, 429, 502, 503, 504)
-_LINE: Final = re.compile(rb"([0-9]{1,10}) ([^?]+)")
+_LINE: Final = re.compile(rb'([0-9]{1,10}) (https?://[^/]+)(/[!"$->@-~]*)')
 
 State = Literal["found", "missing", "truncated", "invalid", "foreign", "unavailable"]
 
 
 @dataclass(slots=True)
-class Turn:
+class Permit:
     """The permission for one origin request. The reader fills in the response."""
 
     status: int = 0
@@ -80,7 +79,7 @@ class Turn:
     retry_after_s: int = 0
 
 
-TakeTurn = Callable[[], AbstractAsyncContextManager[Turn]]
+AcquirePermit = Callable[[], AbstractAsyncContextManager[Permit]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +113,7 @@ class _File(NamedTuple):
     url: Url
     validators: Headers
     digest: bytes
-    listing: Listing | str
+    listing: FileEntries | str
     """The entries, or why the file is invalid."""
 
 
@@ -129,8 +128,6 @@ class _Known:
     foreign_base: bytes = b""
     files: dict[Url, _File] = field(default_factory=dict)
     blocks: list[bytes] = field(default_factory=list)
-    keys: dict[bytes, bytes] = field(default_factory=dict)
-    """The compressed entries of `Sitemap.pages` for each block, which are slow to compute."""
     sitemap: Sitemap = Sitemap("missing", "")
     """The pages of `blocks`."""
 
@@ -143,13 +140,13 @@ class SitemapReader:
         self._parser = parser
         self._known: WeakKeyDictionary[SiteRules, dict[bytes, _Known]] = WeakKeyDictionary()
 
-    async def read(self, site: Site, base: bytes, turn: TakeTurn) -> Sitemap:
+    async def read(self, site: Site, base: bytes, permit: AcquirePermit) -> Sitemap:
         """Return the listed pages without a query that robots.txt allows.
 
         Args:
             base: A scheme and an authority of the site. Pages on that host get its scheme and port.
                 Those on another exact host of the site stay as they are listed.
-            turn: Wraps each origin request.
+            permit: Wraps each origin request.
         """
         if (root := split_url(base)) is None:
             return Sitemap("unavailable", "The site has no valid host name.")
@@ -158,7 +155,7 @@ class SitemapReader:
         if len(bases) > BASES_MAX:
             del bases[next(iter(bases))]
         try:
-            sitemap = await _Read(self._fetcher, self._parser, site, root, turn, known).run()
+            sitemap = await _Read(self._fetcher, self._parser, site, root, permit, known).run()
         except _Unusable as error:
             sitemap = error.result
         if not sitemap.pages:
@@ -177,10 +174,10 @@ class _Read:
         parser: Parser,
         site: Site,
         root: Url,
-        turn: TakeTurn,
+        permit: AcquirePermit,
         known: _Known,
     ) -> None:
-        self._fetcher, self._parser, self._turn = fetcher, parser, turn
+        self._fetcher, self._parser, self._permit = fetcher, parser, permit
         self._rules, self._root, self._known = site.rules, root, known
         exact_hosts = (host.encode() for host in site.rules.config.hosts if "*" not in host)
         self._hosts = {root.host, *exact_hosts}
@@ -202,7 +199,7 @@ class _Read:
             return replace(known.sitemap, state="truncated", detail=self._problems[0].detail)
         return known.sitemap
 
-    def _explain_absence(self, listings: list[Listing]) -> Sitemap:
+    def _explain_absence(self, listings: list[FileEntries]) -> Sitemap:
         bases = filter(None, (*(each.foreign_base for each in listings), self._known.foreign_base))
         if failures := [each for each in self._problems if each.state == "unavailable"]:
             return failures[0]
@@ -213,7 +210,7 @@ class _Read:
 
     async def _read_robots(self) -> None:
         known, url = self._known, self._root._replace(target=b"/robots.txt")
-        listing = Listing([], [])
+        listing = FileEntries([], [])
         content: tuple[bytes, bytes | None] = b"", None
         try:
             url, headers, body = await self._download(url, None)
@@ -231,8 +228,8 @@ class _Read:
         known.roots = self._list_children(url, listing) or [url._replace(target=b"/sitemap.xml")]
         known.foreign_base = listing.foreign_base
 
-    async def _read_files(self) -> list[Listing]:
-        urls, files, listings = [*self._known.roots], dict[Url, _File](), list[Listing]()
+    async def _read_files(self) -> list[FileEntries]:
+        urls, files, listings = [*self._known.roots], dict[Url, _File](), list[FileEntries]()
         seen, block_count, kept_bytes = set(urls), 0, 0
         for count, url in enumerate(urls):  # The list grows.
             if (
@@ -266,7 +263,7 @@ class _Read:
     def _add_problem(self, state: State, url: Url, problem: str) -> None:
         self._problems.append(_Unusable(state, url, problem).result)
 
-    def _list_children(self, parent: Url, listing: Listing) -> list[Url]:
+    def _list_children(self, parent: Url, listing: FileEntries) -> list[Url]:
         urls = filter(None, map(split_url, listing.sitemaps))
         return [*dict.fromkeys(_move(url, parent) for url in urls if url.host in self._hosts)]
 
@@ -314,11 +311,11 @@ class _Read:
         raise _Unusable("missing", url, "redirects too often")
 
     async def _request(self, url: Url, headers: Headers) -> FetchResult:
-        async with self._turn() as turn:
+        async with self._permit() as permit:
             started_s, result = monotonic(), None
             if (started := self._fetcher.download(url.base + url.target, headers)) is not None:
                 result = await started
-                turn.status, turn.retry_after_s = result.status, result.retry_after_s
+                permit.status, permit.retry_after_s = result.status, result.retry_after_s
                 self._received_bytes += result.body_bytes
             self._spent_s += monotonic() - started_s
         if result is None:
@@ -340,7 +337,7 @@ class _Read:
 
     async def _parse(
         self, task: str, url: Url, body: bytes, coding: bytes | None, *arguments: object
-    ) -> Listing | str:
+    ) -> FileEntries | str:
         started_s = monotonic()
         try:
             value = await self._parser.run_task(task, body, coding, [*self._hosts], *arguments)
@@ -354,53 +351,47 @@ class _Read:
             self._spent_s += monotonic() - started_s
 
     async def _collect_pages(self, blocks: list[bytes]) -> Sitemap:
-        pages = ListedPages(min(URLS_MAX, BLOCK_URLS * len(blocks)))
-        bases = (
-            url.base
-            for block in blocks[:1]
-            for url, _ in decode_block(block)
-            if url.host in self._hosts
-        )
-        listed_base, earlier, self._known.keys = next(bases, b""), self._known.keys, {}
+        pages, listed_base = ListedPages(min(URLS_MAX, BLOCK_URLS * len(blocks))), b""
         for block in blocks:
-            keys = self._known.keys[block] = earlier.get(block) or self._make_keys(block)
-            for key, lastmod in msgpack.unpackb(zlib.decompress(keys)):
+            find_prefix = cache(self._find_key_prefix)
+            for base, path, lastmod in decode_block(block):
                 if len(pages) == URLS_MAX or pages.key_bytes > KEY_BYTES_MAX:
                     detail = f"Only the first {len(pages):,} pages of the sitemap are used."
                     return Sitemap("truncated", detail, pages, listed_base)
-                pages.add(key, lastmod)
+                if prefix := find_prefix(base):
+                    listed_base = listed_base or base
+                    pages.add(prefix + path, lastmod)
             await asyncio.sleep(0)
         detail = f"The sitemap lists {len(pages):,} page{'s' * (len(pages) != 1)}."
         return Sitemap("found", detail, pages, listed_base)
 
-    def _make_keys(self, block: bytes) -> bytes:
-        entries = []
-        for url, lastmod in decode_block(block):
-            if url.host in self._hosts:
-                scheme, _, authority = _move(url, self._root).base.partition(b"://")
-                entries.append((self._rules.table.make_key(scheme, authority, url.target), lastmod))
-        return zlib.compress(msgpack.packb(entries), 1)
+    def _find_key_prefix(self, base: bytes) -> bytes:
+        """Return the part of a cache key before the path, or b"" for another site's host."""
+        if (url := split_url(base)) is None or url.host not in self._hosts:
+            return b""
+        scheme, _, authority = _move(url, self._root).base.partition(b"://")
+        return self._rules.table.make_key(scheme, authority, b"/").removesuffix(b"/")
 
 
-def decode_listing(value: Any) -> Listing:
+def decode_listing(value: Any) -> FileEntries:
     """Validate the worker's result for one file. Raises ValueError."""
     match value:
         case [list(sitemaps), list(blocks), bytes(base), bool(is_truncated)] if all(
             isinstance(each, bytes) for each in sitemaps + blocks
         ):
-            return Listing(sitemaps, blocks, base if split_url(base) else b"", is_truncated)
+            return FileEntries(sitemaps, blocks, base if split_url(base) else b"", is_truncated)
     raise ValueError("malformed result")
 
 
-def decode_block(block: bytes) -> Iterator[tuple[Url, int]]:
-    """Yield the valid URLs of one of `Listing.blocks`, each with the hash of its lastmod."""
+def decode_block(block: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+    """Yield the unchecked base URL, the path and the hash of lastmod of each page in a block."""
     try:
         text = zlib.decompressobj().decompress(block, BLOCK_BYTES_MAX)
     except zlib.error:
         return
     for line in text.split(b"\n", BLOCK_URLS - 1):
-        if (match := _LINE.fullmatch(line)) and (url := split_url(match[2])):
-            yield url, int(match[1]) & 0xFFFF_FFFF
+        if match := _LINE.fullmatch(line):
+            yield match[2], match[3], int(match[1]) & 0xFFFF_FFFF
 
 
 def _move(url: Url, other: Url) -> Url:

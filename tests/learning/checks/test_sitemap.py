@@ -7,6 +7,7 @@ import gzip
 import zlib
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
+from urllib.parse import urlsplit
 
 import pytest
 from hypothesis import given
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 
 from neuro.learning.checks import sitemap
 from neuro.learning.checks.listed_pages import ListedPages
-from neuro.learning.checks.sitemap import Sitemap, SitemapReader, Turn
+from neuro.learning.checks.sitemap import Permit, Sitemap, SitemapReader
 from neuro.parsing.robots import Robots
 from neuro.parsing.sitemap_listing import list_robots, list_sitemap
 from tests.learning.checks.checked_edge import BASE, PAGE, CheckedEdge, run_checked_edge
@@ -36,19 +37,19 @@ def index(*urls: bytes) -> bytes:
 
 class Reader:
     def __init__(self, edge: CheckedEdge) -> None:
-        self.edge, self.turns = edge, list[Turn]()
+        self.edge, self.permits = edge, list[Permit]()
         self._reader = SitemapReader(edge.fetcher, edge.service.learning.parser)
 
     async def read(self) -> Sitemap:
         site = self.edge.fetcher.get_sites().find(b"site.test")
         assert site is not None
-        self.turns.clear()
-        return await self._reader.read(site, BASE, self._take_turn)
+        self.permits.clear()
+        return await self._reader.read(site, BASE, self._acquire_permit)
 
     @contextlib.asynccontextmanager
-    async def _take_turn(self) -> AsyncIterator[Turn]:
-        self.turns.append(turn := Turn())
-        yield turn
+    async def _acquire_permit(self) -> AsyncIterator[Permit]:
+        self.permits.append(permit := Permit())
+        yield permit
 
 
 @pytest.fixture
@@ -73,7 +74,7 @@ async def test_only_allowed_pages_of_the_site_are_listed(
     found = await reader.read()
     assert (found.state, found.listed_base) == ("found", b"https://site.test:8443")
     assert [*found.pages] == [BASE + b"/caf%C3%A9", BASE + b"/", b"http://www.site.test/w"]
-    assert [turn.status for turn in reader.turns] == [200, 301, 200, 200]
+    assert [permit.status for permit in reader.permits] == [200, 301, 200, 200]
     assert len(origin.requests) == 4
 
 
@@ -87,7 +88,7 @@ async def test_redirect_to_https_is_followed(reader: Reader, origin: ScriptedOri
 
     origin.paths.update(dict.fromkeys((b"/robots.txt", b"/sitemap.xml"), respond))
     assert (await reader.read()).listed_base == b"https://site.test"
-    assert [turn.status for turn in reader.turns] == [301, 200, 200]
+    assert [permit.status for permit in reader.permits] == [301, 200, 200]
 
 
 async def test_later_read_is_current_and_parses_only_changed_files(
@@ -104,7 +105,7 @@ async def test_later_read_is_current_and_parses_only_changed_files(
             origin.gives(b"/sitemap.xml", b"", b"Retry-After: 7", status=b"%d X" % status)
             found = await reader.read()
             assert (found.state, found.pages) == (state, first.pages)
-            assert reader.turns == [Turn(status, 7)]
+            assert reader.permits == [Permit(status, 7)]
     origin.gives(b"/sitemap.xml", urlset(key, lastmod=b"2026-01-01"))
     assert (await reader.read()).pages[key] != 0
 
@@ -183,14 +184,16 @@ def test_fuzzed_files_list_only_pages_of_the_site(data: bytes, rules: bytes) -> 
     sitemap.decode_listing(list_robots(rules, None, [b"site.test"], BASE))
     with contextlib.suppress(ValueError):
         for block in list_sitemap(data, None, [b"site.test"], rules, None).blocks:
-            assert {url.host for url, _ in sitemap.decode_block(block)} == {b"site.test"}
+            assert {urlsplit(each[0]).hostname for each in sitemap.decode_block(block)} == {
+                b"site.test"
+            }
 
 
 @given(st.lists(st.none() | st.binary() | TEXT.map(b"1 ".__add__).map(zlib.compress)))
 def test_malformed_listing_cannot_break_a_request_line(blocks: Any) -> None:
     with contextlib.suppress(ValueError):
         for block in sitemap.decode_listing([[], blocks, b"", False]).blocks:
-            assert not any(set(url.target) & set(b"? \n") for url, _ in sitemap.decode_block(block))
+            assert not any(set(path) & set(b"? \n") for _, path, _ in sitemap.decode_block(block))
 
 
 @given(st.lists(st.binary(max_size=2)))
