@@ -250,7 +250,7 @@ class PrefetchBudget:
     ) -> bool:
         """Whether a prefetch's expected benefit-to-cost ratio is high enough to perform it.
 
-        Unlike `try_admit`, this neither checks nor charges the remaining budgets.
+        This neither checks nor charges the remaining budgets.
 
         Args:
             p: Probability, 0 to 1, that a client requests the object while it is fresh.
@@ -274,30 +274,6 @@ class PrefetchBudget:
         benefit = self._benefits["refresh", is_page]
         benefit.overlap += AVERAGE_STEP * (was_prefetched - benefit.overlap)
 
-    def try_admit(
-        self,
-        p: float,
-        size_bytes: int,
-        would_expire_s: float,
-        reason: Reason = "refresh",
-        *,
-        is_page: bool = False,
-    ) -> PrefetchRecord | None:
-        """Admit a prefetch if its expected benefit reaches the threshold, and charge the budgets.
-
-        Args:
-            p: Probability, 0 to 1, that the object is requested while it is fresh.
-            size_bytes: Expected transfer size.
-            would_expire_s: When the cached copy expires without this prefetch; in the past if there
-                is none.
-
-        Returns:
-            A record to pass to `settle` or `cancel`, or None if the prefetch is rejected.
-        """
-        if not self.meets_threshold(p, size_bytes, reason, is_page=is_page):
-            return None
-        return self.try_charge(p, size_bytes, would_expire_s, reason, is_page=is_page)
-
     def try_charge(
         self,
         p: float,
@@ -309,7 +285,14 @@ class PrefetchBudget:
     ) -> PrefetchRecord | None:
         """Admit a prefetch that a policy has chosen, if the budgets can pay for it.
 
-        This is `try_admit` without the threshold.
+        Args:
+            p: Probability, 0 to 1, that the object is requested while it is fresh.
+            size_bytes: Expected transfer size.
+            would_expire_s: When the cached copy expires without this prefetch; in the past if there
+                is none.
+
+        Returns:
+            A record to pass to `settle` or `cancel`, or None if the prefetch is rejected.
         """
         size = self._to_relative(size_bytes)
         if not (

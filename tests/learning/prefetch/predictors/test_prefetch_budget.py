@@ -11,10 +11,23 @@ from neuro.learning.actions.prefetch_budget import (
     Budgets,
     Outcomes,
     PrefetchBudget,
+    PrefetchRecord,
     Reason,
 )
 from neuro.learning.train.simulation.prediction_annotated_trace import Request, TraceObject
 from neuro.learning.train.simulation.simulated_cache import SimulatedCache
+
+
+def admit(
+    budget: PrefetchBudget,
+    p: float,
+    size_bytes: int,
+    would_expire_s: float,
+    reason: Reason = "refresh",
+) -> PrefetchRecord | None:
+    if not budget.meets_threshold(p, size_bytes, reason):
+        return None
+    return budget.try_charge(p, size_bytes, would_expire_s, reason)
 
 
 def _spend(
@@ -32,7 +45,7 @@ def _spend(
     luck, wasted, admitted = random.Random(seed), 0, 0
     for now_s in range(rounds):
         price.record_requests(1, 1_000, 1, 0)
-        copy = price.try_admit(p_said, size_bytes, would_expire_s=0)
+        copy = admit(price, p_said, size_bytes, would_expire_s=0)
         if copy is None:
             continue
         admitted += 1
@@ -58,7 +71,7 @@ def test_budget_goes_to_the_mechanism_that_avoids_more_misses(good: Reason, poor
     for now_s in range(20_000):
         budget.record_requests(1, 1_000, 1, now_s)
         reason, p = luck.choice((good, poor)), luck.uniform(0.2, 0.8)
-        if record := budget.try_admit(p, 1_000, 0, reason):
+        if record := admit(budget, p, 1_000, 0, reason):
             admitted[reason] += 1
             if luck.random() < (p if reason == good else p / 2):
                 record.record_hit(now_s, 10)
@@ -93,7 +106,7 @@ def test_the_budget_of_bytes_holds_for_large_objects() -> None:
 def test_initial_spending_is_limited_to_the_buckets() -> None:
     price = PrefetchBudget()
     price.record_requests(10, 10_000, 10, 0)
-    copies = [copy for _ in range(5_000) if (copy := price.try_admit(0.99, 1_000, 0)) is not None]
+    copies = [copy for _ in range(5_000) if (copy := admit(price, 0.99, 1_000, 0)) is not None]
     assert 0 < len(copies) <= 0.1 * 10 + STARTING_TOKENS
 
 
@@ -103,7 +116,7 @@ def test_hits_do_not_add_origin_budget() -> None:
     wasted = 0
     for _ in range(5_000):
         price.record_requests(20, 20_000, 0, 0)
-        copy = price.try_admit(0.6, 1_000, 0)
+        copy = admit(price, 0.6, 1_000, 0)
         if copy is not None:
             wasted += 1
             price.settle(copy)
@@ -115,7 +128,7 @@ def test_threshold_rises_as_buckets_empty_and_falls_as_they_fill() -> None:
     price.record_requests(1, 1_000, 1, 0)
     before = price.threshold
     for _ in range(20):
-        copy = price.try_admit(0.99, 1_000, 0)
+        copy = admit(price, 0.99, 1_000, 0)
         assert copy is not None
         price.settle(copy)
     assert price.threshold > before
@@ -136,7 +149,7 @@ def test_revalidated_copy_is_worth_more_than_a_transferred_one() -> None:
 
 def test_a_use_before_the_clients_own_copy_would_have_expired_saves_nothing() -> None:
     price = PrefetchBudget()
-    copy = price.try_admit(0.9, 0, would_expire_s=100)
+    copy = admit(price, 0.9, 0, would_expire_s=100)
     assert copy is not None
     copy.record_hit(99, 300)
     assert (copy.was_used, copy.saved) == (True, 0)
@@ -148,7 +161,7 @@ def test_a_use_before_the_clients_own_copy_would_have_expired_saves_nothing() ->
 def test_no_budget_means_no_fetch() -> None:
     price = PrefetchBudget(Budgets(extra_requests=0))
     price.record_requests(1_000, 1_000_000, 1_000, 0)
-    assert price.try_admit(0.99, 0, 0) is None
+    assert admit(price, 0.99, 0, 0) is None
 
 
 @pytest.mark.parametrize("count", [200, 1_000, 5_000])
@@ -181,6 +194,6 @@ def test_wasted_response_is_charged_with_its_real_size() -> None:
 def test_unsettled_prefetches_leave_tokens_for_a_better_candidate() -> None:
     budget = PrefetchBudget()
     budget.record_requests(10_000, 10_000_000, 10_000, 0)
-    while budget.try_admit(0.8, 1_000, would_expire_s=0):
+    while admit(budget, 0.8, 1_000, would_expire_s=0):
         pass
-    assert budget.try_admit(0.99, 1_000, would_expire_s=0)
+    assert admit(budget, 0.99, 1_000, would_expire_s=0)

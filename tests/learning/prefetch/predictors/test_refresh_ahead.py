@@ -154,7 +154,7 @@ def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     site, outcomes = Site(), Outcomes()
     site.price.record_requests(1_000, 1_000, 1_000, 0)
     site.stored[7] = ObjectState(b"segment", site.now_s + 7 * 86_400, 1, 7 * 86_400)
-    copy = site.price.try_admit(0.9, 1, 0, "prefetch")
+    copy = site.price.try_charge(0.9, 1, 0, "prefetch")
     assert copy is not None
     assert site.lifetimes.adopt(7, copy, outcomes, site.now_s)
     assert not site.lifetimes.pop_due(site.now_s + 6)
