@@ -89,7 +89,7 @@ BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
 BUSY_BATCH: Final = 8
 BUSY_MS: Final = 1_000
-"""The node counts as busy for this long after such a batch, or without spare CPU time."""
+"""The node counts as busy for this long after such a batch, or after CPU time was scarce."""
 REUSE_S: Final = 10.0
 """A busy node reuses a page's links, and its rules for the start of a visit, for this long. If a
 listed page has expired by then, its prefetch is declined.
@@ -270,7 +270,7 @@ class SpeculationRules(Service):
     def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
         """Add the views of the queries to `views`, and find the candidates of all, in steps."""
         now_ms = self._clock.wall_ms()
-        if len(queries) >= BUSY_BATCH or not self._cpu.get_allowance().has_spare:
+        if len(queries) >= BUSY_BATCH or self._cpu.get_allowance().is_scarce:
             self._busy_ms = now_ms
         self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
         if queries and not self._is_busy:

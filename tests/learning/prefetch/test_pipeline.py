@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import math
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +18,7 @@ import pytest
 
 from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.cpu_budget import Allowance, CpuBudget
+from neuro.learning import predictor
 from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
@@ -196,6 +198,7 @@ async def test_hand_rule_predicts_while_cpu_time_is_scarce(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scarce = Allowance(has_spare=False, is_scarce=True)
+    monkeypatch.setattr(speculation_rules, "BUSY_MS", 0)  # No rules are reused.
     for path in (b"/a", b"/b"):
         origin.gives(path, b"<a href=/b>", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
@@ -206,6 +209,23 @@ async def test_hand_rule_predicts_while_cpu_time_is_scarce(
         await edge.get(b"/a", AGENT)
         state = edge.service.prediction.describe()
     assert (state["next"]["model_share"], state["cpu"]["is_scarce"]) == (0, True)
+
+
+async def test_only_popular_pages_are_parsed_while_cpu_time_is_scarce(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def allow(_: CpuBudget, *, is_protected: bool = False) -> Allowance:
+        return Allowance(has_spare=False, is_scarce=not is_protected)
+
+    monkeypatch.setattr(CpuBudget, "get_allowance", allow)
+    monkeypatch.setattr(predictor, "FAIRNESS_S", math.inf)  # No site becomes protected.
+    monkeypatch.setattr(speculation_rules, "BUSY_MS", 0)
+    for path in (b"/a", b"/b"):
+        origin.gives(path, b"<a href=/b>", *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        assert await view(edge, 9, "/b", "/a") == []
+        await asyncio.gather(*(view(edge, address, "/a", "/b") for address in range(1, 7)))
+        assert await view(edge, 8, "/a") == ["/b"]
 
 
 @pytest.mark.slow
