@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.engine.http.headers import Headers
 from neuro.learning.checks.origin_budget import RETRY_AFTER_S_MAX
 from neuro.learning.checks.queue import Reason
+from neuro.learning.checks.site_plan import SAMPLE_PAGES
 from neuro.learning.checks.write_history import EFFECT_S, Reaction, is_from_edit_page
 
 if TYPE_CHECKING:
@@ -140,6 +141,8 @@ class EditDetector:
         for name, throttle in self._notices.items():
             if throttle.take(now_s):
                 self._coordination.notify(self._checker.title, name)
+        look_s = max(LOOK_S, plan.budget.compute_interval_s(SAMPLE_PAGES))
+        self._sample.interval_s = self._check_all.interval_s = look_s
         in_all_pages = not plan.queue.count(Reason.UNCONFIRMED_EDIT) and self._check_all.take(now_s)
         if self._sample.take(now_s) or in_all_pages:
             plan.look_for_edit(in_all_pages=in_all_pages)

@@ -15,6 +15,8 @@ BUSY_FACTOR: Final = 6
 """A share of 5% of one worker also allows 30% of the origin time that clients cause."""
 RECENT_S: Final = 10.0
 """Origin time that `recent_s` holds."""
+ROUNDS_SHARE: Final = 0.5
+"""Share of the income for checks that any client can cause, once only the reserve is left."""
 COST_S_MIN: Final = 0.005
 """What a faster response is charged, because it costs this node time too."""
 SLOWER_THAN: Final = 4.0
@@ -69,6 +71,12 @@ class OriginBudget:
         self.deposit(income_s)
         return self.level_s > self.mean_s and now_s >= self.paused_until_s
 
+    def compute_interval_s(self, request_count: int) -> float:
+        """Return the least time between rounds of requests that must not use up the reserve."""
+        if self.has_surplus:
+            return 0.0
+        return request_count * self.mean_s * self.node_count / (ROUNDS_SHARE * self.share)
+
     def record_client_time(self, duration_s: float) -> None:
         """Add the income from an origin request that a client has caused."""
         self._advance_s -= BUSY_FACTOR * self.share * duration_s
@@ -116,7 +124,7 @@ class OriginBudget:
 
     def _record_latency(self, latency_s: float) -> bool:
         """Update the mean, and return whether the response was slow."""
-        if self._samples and latency_s > SLOWER_THAN * self.mean_s + SLOWER_BY_S:
+        if self.mean_s and latency_s > SLOWER_THAN * self.mean_s + SLOWER_BY_S:
             # A lasting change becomes the new mean, but only after many responses.
             self.mean_s += (latency_s - self.mean_s) / (8 * _MEAN_SAMPLES)
             return True

@@ -206,13 +206,18 @@ class CheckService(Service):
         page, is_for_client = plan.pages.get(fetched.key), not fetched.is_background
         if (is_for_client or fetched.was_served_stale) and not fetched.is_from_peer:
             plan.budget.record_client_time(fetched.latency_s)
-            if page is not None:
+            is_first_copy = fetched.handle and not fetched.previous_born_s
+            # Any other fetch may have failed, which must not count as a recovery of the origin.
+            if page is not None and (is_first_copy or fetched.finding != Finding.UNKNOWN):
                 plan.budget.record_response(HTTPStatus.OK, fetched.latency_s, now_s)
+        is_changed = fetched.finding == Finding.CHANGED
         if page is None:
             if is_for_client and self._index.is_document(fetched.handle):
                 site.checker.record_base(fetched.key)
+                # The page may differ at every rendering, so it counts only if there is no other.
+                if is_changed and fetched.was_purged and not plan.pages:
+                    site.edits.record_change(now_s, was_invalidated=True)
             return
-        is_changed = fetched.finding == Finding.CHANGED
         if copy := self._index.read_copy(fetched.handle):
             plan.record_copy(page, copy)
         was_invalidated = bool(page.replaced and page.replaced[1])
@@ -297,7 +302,7 @@ class CheckService(Service):
         self._ticked_s, self._is_pending = monotonic(), False
         node_count = 1 + len(self._parts.coordination.list_peers()) if self._sites else 1
         for checker, edits in [*self._sites.values()]:
-            checker.plan.budget.node_count = node_count
+            checker.plan.set_node_count(node_count)
             edits.tick(now_s)
             checker.wake()
             self._is_pending |= edits.is_pending

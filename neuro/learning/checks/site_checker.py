@@ -116,10 +116,11 @@ class SiteChecker:
 
     def reconfigure(self, site: Site) -> None:
         """Follow new settings, under which the cached pages may no longer be usable."""
+        if site.rules.config.origins != self.site.rules.config.origins:
+            self.plan.budget.paused_until_s = 0.0
         self.site, self._sitemap_s, budget = site, 0.0, self.plan.budget
         share = site.rules.config.checks.origin_percent / 100
         budget.level_s, budget.share = budget.level_s * share / budget.share, share
-        budget.paused_until_s = 0.0
         self.plan.forget_copies()
 
     def record_base(self, key: bytes) -> None:
@@ -283,7 +284,7 @@ class SiteChecker:
             elif wait_s := parts.scheduler.queue.reserve_request(parts.now_s()):
                 await asyncio.sleep(wait_s)
             else:
-                async with parts.coordination.lease(origin, self._find_owner(front_page)):
+                async with parts.coordination.lease(origin, lambda: self._find_owner(front_page)):
                     if budget.may_send(parts.now_s()):
                         yield
                         return
@@ -305,15 +306,16 @@ class SiteChecker:
             with self._parts.cpu:
                 if not self._is_needed(check):
                     return
-            ended_count = purges.ended
+            ended_count, edit_count = purges.ended, self.plan.risk.edit_count
             result = await self._send(check)
             # An edited page was public before, so a failure to store it gets a second attempt.
             should_repeat = (
                 (purges.begun > ended_count or (not attempt and check.reason == Reason.EDIT))
                 and result.status in (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
-                and not result.is_withdrawn
                 and (result.outcome == FetchOutcome.FAILED or not index.read_copy(result.handle))
             )
+            if result.is_withdrawn:  # An edit during the request may have published the page.
+                should_repeat = edit_count < self.plan.risk.edit_count
             if result.outcome != FetchOutcome.SKIPPED and not should_repeat:
                 with self._parts.cpu:
                     self._record_result(check, page, result)

@@ -245,6 +245,8 @@ class SitePlan:
         self.needs_invalidation = self.is_flooded = False
         self._is_complete = self.can_check_all()
         self._confirmations_needed = 0
+        for page in self.pages.values() if self._is_complete else ():
+            page.retry_s = 0.0  # The edit may have published or repaired it.
 
     def count_edits(self, page: Page) -> int:
         """Return the number of edits since a page's copy was fetched."""
@@ -313,6 +315,12 @@ class SitePlan:
 
     # --------------------------------------------------------------- checks
 
+    def set_node_count(self, count: int) -> None:
+        """Divide the budget, and take over the open checks of a node that has left."""
+        if count < self.budget.node_count:
+            self._repeats_review, self.review_s = True, 0.0
+        self.budget.node_count = count
+
     def is_review_due(self, now_s: float) -> bool:
         """Whether `review` should run, which it also does after the clock was set back."""
         return not 0 < self.review_s - now_s <= 2 * REVIEW_S
@@ -335,7 +343,7 @@ class SitePlan:
         if abs(now_s - self._estimated_s) >= ESTIMATE_S:
             kept, self._estimated_s = 0.5 ** (abs(now_s - self._estimated_s) / HALF_LIFE_S), now_s
         elif not is_full:
-            pages = [page for page in pages if page.due_s <= now_s + REVIEW_S]
+            pages = [page for page in pages if page.retry_s or page.due_s <= now_s + REVIEW_S]
         for start in range(0, len(pages), _STEP_PAGES):
             step = pages[start : start + _STEP_PAGES]
             for page in step:

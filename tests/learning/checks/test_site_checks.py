@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from neuro.purge.cluster_purge import APPLIED_WAIT_S
 from tests.support.node_process import ServedNode, request, served, wait_until
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
@@ -89,6 +90,17 @@ def save(node: ServedNode, path: str = "/admin/save") -> None:
     assert request(node.edge, "POST", path, b"", BROWSER | {"Cookie": "session=1"})[0] == 302
 
 
+def save_and_expect(
+    editor: ServedNode, nodes: Sequence[ServedNode], page: str, text: str, path: str = "/admin/save"
+) -> None:
+    """Require the text at once, unless a stall has used up the time for which a save waits."""
+    started_s = time.monotonic()
+    save(editor, path)
+    if time.monotonic() - started_s >= APPLIED_WAIT_S:
+        wait_until(lambda: all(view(node, page) == text for node in nodes), "the edit arrives")
+    assert {view(node, page) for node in nodes} == {text}
+
+
 def read_checks(node: ServedNode) -> Any:
     return node.get_private_json("/api/v1/page-views?site=site.test")["sites"][0]["checks"]
 
@@ -120,12 +132,10 @@ def test_no_node_serves_an_old_page_after_a_save(tmp_path: Path, blog: Blog, cou
         wait_until_checked(blog)
         for version in ("old", "second", "third"):
             blog.texts[PATHS[-1]] = version
-            save(nodes[0])
-            assert {view(node, PATHS[-1]) for node in nodes} == {version}
+            save_and_expect(nodes[0], nodes, PATHS[-1], version)
         blog.texts = dict.fromkeys([*PATHS[1:], "/published/"], "menu")
         blog.checked.clear()
-        save(nodes[-1])
-        assert {view(node, PATHS[0]) for node in nodes} == {"gone"}
+        save_and_expect(nodes[-1], nodes, PATHS[0], "gone")
         wait_until_checked(blog)
         assert {view(node, path) for node in nodes for path in blog.texts} == {"menu"}
 
@@ -134,6 +144,7 @@ def test_no_node_serves_an_old_page_after_a_save(tmp_path: Path, blog: Blog, cou
 def test_edit_at_an_unknown_path_is_found_and_remembered(tmp_path: Path, blog: Blog) -> None:
     with run_nodes(tmp_path, blog) as [node]:
         wait_until_checked(blog)
+        wait_until(lambda: read_checks(node)["checks"] == len(blog.requests), "all are recorded")
         assert view(node, PATHS[-1]) == "old"
         blog.texts[PATHS[-1]] = "a-second-version"
         save(node, "/wiki.php")
@@ -141,8 +152,7 @@ def test_edit_at_an_unknown_path_is_found_and_remembered(tmp_path: Path, blog: B
         node.replace_worker()
         assert view(node, PATHS[0]) == "old"
         blog.texts[PATHS[0]] = "third"
-        save(node, "/wiki.php")
-        assert view(node, PATHS[0]) == "third"
+        save_and_expect(node, [node], PATHS[0], "third", "/wiki.php")
 
 
 @pytest.mark.extended
@@ -155,8 +165,24 @@ def test_edits_reach_pages_that_were_cached_before_the_checks(tmp_path: Path, bl
         node.signal(signal.SIGHUP)
         wait_until(lambda: view(node, PATHS[0]) == "second", "the page is fetched again")
         blog.texts[PATHS[0]] = "third"
+        save_and_expect(node, [node], PATHS[0], "third")
+
+
+@pytest.mark.extended
+def test_page_that_is_published_during_its_check_is_checked_again(
+    tmp_path: Path, blog: Blog
+) -> None:
+    def respond_late(request: RecordedRequest) -> None:
+        blog.responses.clear()
+        blog.hold()
+        request.respond(b"gone", status=b"404 Not Found")
+
+    blog.responses[PATHS[0].encode()] = respond_late
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until(blog.held.is_set, "the check has begun")
         save(node)
-        assert view(node, PATHS[0]) == "third"
+        blog.gate.set()
+        wait_until_checked(blog)
 
 
 @pytest.mark.slow

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from neuro.learning.checks.edits import EditDetector
 from neuro.learning.checks.origin_budget import OriginBudget
 from neuro.learning.checks.site_plan import Copy, SitePlan
 
@@ -83,6 +86,53 @@ def test_new_owner_checks_the_pages_that_an_edit_has_left_unchecked() -> None:
     site.plan.is_own = lambda _: True
     assert site.plan.is_review_due(site.now_s + 15)
     assert len(site.run()) == SMALL
+
+
+def test_checks_of_a_node_that_leaves_long_after_an_edit_are_taken_over() -> None:
+    site = make_edited_site(SMALL)
+    site.plan.set_node_count(2)
+    site.plan.is_own = lambda _: False
+    assert not site.run() + site.run()
+    site.plan.set_node_count(1)
+    site.plan.is_own = lambda _: True
+    assert site.plan.is_review_due(site.now_s)
+    assert len(site.run()) == SMALL
+
+
+def test_failed_check_is_repeated_after_its_delay_or_the_next_edit() -> None:
+    site = make_edited_site(SMALL)
+    failed, missing, *_ = site.plan.pages.values()
+    failed.retry_s = site.now_s + 70
+    site.plan.record_no_copy(missing, 9 * HOUR_S)
+    assert len(site.run() + site.run()) == SMALL - 2
+    site.now_s = failed.retry_s
+    assert site.run() == [failed.key]
+    site.plan.record_edit(site.now_s)
+    assert missing.key in site.run()
+
+
+@pytest.mark.parametrize("notice", ["sample", "check_all"])
+def test_constant_untrusted_writes_leave_the_reserve(notice: str) -> None:
+    site = Site(SMALL, share=0.01)
+    site.run()
+    checker: Any = site
+    edits, budget = EditDetector(checker, Mock(), Mock()), site.plan.budget
+    budget.level_s = reserve_s = budget.capacity_s / 2
+    while site.now_s < HOUR_S:
+        edits.receive(notice, 0, site.now_s)
+        edits.tick(site.now_s)
+        site.run()
+        site.now_s += 25
+    assert budget.request_count > SMALL + 15
+    assert budget.level_s > reserve_s - 10
+
+
+def test_origin_that_is_slow_after_a_restart_pauses_the_checks() -> None:
+    budget = OriginBudget(0.05, 0)
+    budget.mean_s = 0.1
+    for _ in range(2):
+        budget.record_response(200, 2, 0)
+    assert not budget.may_send(0)
 
 
 def test_sample_clears_a_large_site_except_for_named_and_purged_pages() -> None:
