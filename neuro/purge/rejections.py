@@ -74,7 +74,8 @@ class RejectedPurges:
         for (sender, _), (at_ms, fix) in self._known.items():
             if at_ms > oldest_ms:
                 text = f"{sender.describe()} was rejected, so pages may be outdated: {fix}"
-                yield "warning", text, command
+                # A mistyped command must not make a node degraded.
+                yield "notice" if sender.is_admin_api else "warning", text, command
         for (sender, _), (at_ms, fix) in self._unknown.items():
             if at_ms > oldest_ms:
                 text = f"{sender.describe()} was denied. Only if your application sent it, {fix}"

@@ -18,6 +18,7 @@ from neuro.util.tasks import wait_until
 
 START_WAIT_S: Final = 3.0
 """Covers an ordinary restart, and is shorter than the timeout of `ctl`."""
+_DENIED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _ERRORS: Final = {
     500: "Disk error; repeat the purge",
     503: "No quorum, or too many purges in progress",
@@ -44,17 +45,19 @@ class PurgeRequest(RequestModel):
 
 def _update_alerts(request: Request, response: Response) -> None:
     """Raise an alert for a rejected purge, which the sender's next successful one ends."""
-    if request.client is None or getattr(request.state, "is_dry_run", False):
-        return
     rejections = request.app.state.services.features[PurgeFeature].rejections
-    sender, status = Sender(request.client.host, "", is_admin_api=True), response.status_code
+    sender = Sender(request.client.host if request.client else "", "", is_admin_api=True)
+    if (status := response.status_code) in _DENIED:
+        rejections.record(sender, status, TOKEN_FIX, is_known=False)
+        return
+    for denied in _DENIED:  # `ctl` first tries without a token.
+        rejections.forget(sender, denied)
+    if getattr(request.state, "is_dry_run", False):
+        return
     if status == HTTPStatus.OK:
         rejections.forget(sender)
-    elif status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-        rejections.record(sender, status, TOKEN_FIX, is_known=False)
     else:
-        message = json.loads(bytes(response.body))["error"]
-        rejections.record(sender, status, message, is_known=True)
+        rejections.record(sender, status, json.loads(bytes(response.body))["error"], is_known=True)
 
 
 @router.route(

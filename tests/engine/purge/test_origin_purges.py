@@ -85,7 +85,7 @@ def test_rejection_on_the_admin_api_raises_an_alert_until_a_purge_succeeds(tmp_p
             purge_client.purge(node, **arguments)
             return str(node.get_private_json("/api/v1/status")["alerts"])
 
-        assert "a purge" not in send(urls=["no-url"], dry_run=True)
         assert "send a valid `Authorization" in send(token="wrong", all=True)
+        assert "a purge" not in send(urls=["no-url"], dry_run=True)
         assert "`hots`" in send(hots=["site.test"])
         assert "a purge" not in send(hosts=["site.test"])
