@@ -17,7 +17,11 @@ from neuro.engine.dry_run import Peek, peek
 from neuro.engine.http.caching import ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
+from neuro.learning.sessions.variants import (
+    BROWSER_HEADERS,
+    add_user_agent,
+    find_selecting_headers,
+)
 from neuro.native import remove_dot_segments
 from neuro.sites.compiler import Tag
 
@@ -246,6 +250,7 @@ class PrefetchFetcher:
         if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
             return None
         skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        headers = add_user_agent(headers)
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
 
     def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:

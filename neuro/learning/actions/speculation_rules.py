@@ -89,7 +89,7 @@ BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
 BUSY_BATCH: Final = 8
 BUSY_MS: Final = 1_000
-"""The node counts as busy for this long after such a batch, or after CPU time was scarce."""
+"""How long the node counts as busy after `BUSY_BATCH` queries at once, or scarce CPU time."""
 REUSE_S: Final = 10.0
 """A busy node reuses a page's links, and its rules for the start of a visit, for this long. If a
 listed page has expired by then, its prefetch is declined.

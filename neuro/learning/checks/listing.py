@@ -93,6 +93,13 @@ class Listing:
             self.open_page(key, now_s)
             yield
 
+    def unlist_others(self, entries: Mapping[bytes, int]) -> Iterator[None]:
+        """Unlist the pages of a previous base URL in steps. Unlike in `apply`, none is suspect."""
+        for page in [*self._plan.pages.values()]:
+            if page.key not in entries and self._plan.pages.get(page.key) is page:
+                self._plan.set_listed(page, is_listed=False)
+            yield
+
     def prune(self) -> Iterator[None]:
         """Remove the pages that are no longer requested and need not be in the plan, in steps."""
         plan = self._plan

@@ -12,7 +12,7 @@ from neuro.engine.cache.http_messages import SOFT_PURGED, TAGGED
 from neuro.engine.cache.purge_rule import make_pages_tag
 from neuro.learning.checks.site_plan import Copy
 from neuro.learning.sessions.object_reader import TAGS_MAX, is_html
-from neuro.learning.sessions.variants import BROWSER_HEADERS
+from neuro.learning.sessions.variants import BROWSER_HEADERS, add_user_agent
 
 if TYPE_CHECKING:
     from neuro.engine.http.headers import Headers
@@ -54,7 +54,8 @@ class PageIndex:
     def get_headers(self, key: bytes) -> Headers:
         """Return the request headers of the variant that a page's visitors have received last."""
         url = self._urls.find(key)
-        return self._urls.variants.get_headers(url.variant) if url else BROWSER_HEADERS
+        headers = self._urls.variants.get_headers(url.variant) if url else BROWSER_HEADERS
+        return add_user_agent(headers)
 
     def find_handle(self, key: bytes) -> int:
         """Return the handle of that variant if it is fresh or may be served stale, or else 0."""

@@ -24,7 +24,7 @@ from neuro.learning.checks.write_history import WriteHistory
 from neuro.util.tasks import keep_running, run_in_slices, wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+    from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
 
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.learning.actions.fetcher import PrefetchFetcher
@@ -99,6 +99,7 @@ class SiteChecker:
         self._read_base = b""  # The base of the current listing.
         self._base_views = Counter[bytes]()
         self._full_until_s = 0.0
+        self._last_failure = ""
         self._is_closed = False
         self.refresh_count = 0
         """The checks at expiry among the budget's requests. They have their own statistics."""
@@ -172,12 +173,9 @@ class SiteChecker:
             "edited_at": plan.edited_s,
             "edit_delay_s": plan.edit_delay_s,
             "sitemap": sitemap.state if sitemap else "pending",
-            "sitemap_detail": sitemap.detail if sitemap else "",
+            "sitemap_detail": " ".join(self._explain_sitemap()),
             "sitemap_pages": len(self.listing.entries),
         }
-        if plan.is_partial:
-            text = "It is too large to fetch, so only the links of viewed pages are fetched."
-            status["sitemap_detail"] = f"{status['sitemap_detail']} {text}".strip()
         if now_s < budget.paused_until_s:
             status["state"] = "paused"
         elif now_s < self._full_until_s:
@@ -194,6 +192,15 @@ class SiteChecker:
             saved.add_page(page)
             yield
         return saved
+
+    def _explain_sitemap(self) -> Iterator[str]:
+        if self._sitemap is not None:
+            yield self._sitemap.detail
+        if self.plan.is_partial:
+            yield "It is too large to fetch, so only the links of viewed pages are fetched."
+        pages = self.plan.pages.values()
+        if count := sum(1 for page in pages if page.retry_s and page.is_listed and not page.copy):
+            yield f"This node could not cache {count:,} of the pages. {self._last_failure}".rstrip()
 
     def _start(self, work: Callable[[], Coroutine[Any, Any, None]], slot: int = 0) -> None:
         task = self.tasks.get((work, slot))
@@ -242,6 +249,8 @@ class SiteChecker:
         if sitemap.state == "foreign" and self._read_base not in (b"", base):
             self._base, self._sitemap_s = self._read_base, 0.0
             return
+        if self._read_base not in (b"", base) and sitemap.state != "unavailable":
+            await run_in_slices(self.listing.unlist_others(sitemap.pages), parts.cpu)
         self._sitemap, self._read_base = sitemap, base if sitemap.pages else b""
         if sitemap.state == "unavailable":
             self._sitemap_s = min(self._sitemap_s, parts.now_s() + self._sitemap_retry_s)
@@ -393,6 +402,7 @@ class SiteChecker:
         elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             page.retry_s = now_s + INTERVAL_S_MIN
         elif page.is_listed:
+            self._last_failure = f"The last unusable response had status {result.status}."
             plan.record_no_copy(page, now_s + INTERVAL_S_MAX)
         else:
             self.listing.remove_page(page)

@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from urllib.parse import urljoin
 from weakref import WeakKeyDictionary
 
-import neuro
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX, FetchOutcome, FetchResult
 from neuro.engine.http.headers import Headers
 from neuro.learning.checks.listed_pages import ListedPages
+from neuro.learning.sessions.variants import OWN_AGENT
 from neuro.parsing import robots
 from neuro.parsing.sitemap_listing import (
     BLOCK_BYTES_MAX,
@@ -58,7 +58,7 @@ BASES_MAX: Final = 4
 """Schemes and hosts of one site whose files are kept."""
 _HEADERS: Final = Headers(
     (
-        (b"User-Agent", b"neurocache/" + neuro.__version__.encode()),
+        (b"User-Agent", OWN_AGENT),
         (b"Accept", b"*/*"),
         (b"Accept-Encoding", b"gzip"),
     )

@@ -13,6 +13,7 @@ from collections import OrderedDict
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+import neuro
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import identifies_client
@@ -29,6 +30,7 @@ NAVIGATION_HEADERS: Final = Headers(
 """The Accept header of Firefox and Safari navigations. Without it, some origins return JSON."""
 BROWSER_HEADERS: Final = NAVIGATION_HEADERS.append(ENCODING, AS_BROWSERS)
 """The headers of a prefetch while no variant is known."""
+OWN_AGENT: Final = b"neurocache/" + neuro.__version__.encode()
 VARIANTS_MAX: Final = 4_096
 HEADER_BYTES_MAX: Final = 1_024
 NAMES_MAX: Final = 16
@@ -43,6 +45,11 @@ _OF_BROWSER: Final = re.compile(
 )
 _SET_BY_NODE: Final = (b"host", b"via", b"cdn-loop")
 _SPECIFIC_TO_NAVIGATIONS: Final = (b"accept", b"origin", b"referer", b"upgrade-insecure-requests")
+
+
+def add_user_agent(headers: Headers) -> Headers:
+    """Add the node's User-Agent if there is none, because firewalls often reject such requests."""
+    return headers if _AGENT in headers else headers.append(b"User-Agent", OWN_AGENT)
 
 
 def find_selecting_headers(meta: EntryMeta) -> Headers | None:

@@ -42,7 +42,9 @@ class Blog(RecordingOrigin):
 
     def _respond(self, request: RecordedRequest) -> None:
         path = request.target.decode()
-        if request.method == b"POST":
+        if not request.get(b"user-agent"):
+            request.respond(b"firewall", status=b"403 Forbidden")
+        elif request.method == b"POST":
             request.respond(b"", b"Location: /admin/", status=b"302 Found")
         elif path == "/sitemap.xml":
             urls = "".join(
@@ -204,3 +206,14 @@ def test_of_a_huge_sitemap_only_the_links_of_viewed_pages_are_fetched(
     with run_nodes(tmp_path, blog) as [node]:
         wait_until(lambda: view(node, PATHS[0]) and PATHS[1] in blog.checked, "fetched", poll_s=0.2)
     assert blog.request_counts.keys() == {"/robots.txt", "/sitemap.xml", *PATHS[:2]}
+
+
+@pytest.mark.extended
+def test_checks_follow_the_port_of_visitors_and_report_failures(tmp_path: Path, blog: Blog) -> None:
+    blog.responses = {b"/denied/by/the/origin/": build_response(b"", status=b"403 Forbidden")}
+    blog.texts["/denied/by/the/origin/"] = ""
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until(lambda: "status 403" in read_checks(node)["sitemap_detail"], "it is reported")
+        request(node.edge, "GET", PATHS[0], headers=BROWSER | {"Host": "site.test:8080"})
+        wait_until(lambda: blog.request_counts["/denied/by/the/origin/"] > 1, "it is tried again")
+        assert read_checks(node)["pages"] == len(blog.texts)
