@@ -38,6 +38,7 @@ from neuro.engine.settings import (
     UpstreamTimeouts,
 )
 from neuro.engine.storage import ObjectStore
+from neuro.telemetry.schemas.counters import EngineStats
 from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.units import Address
 from tests.support.assembled_edge import AssembledEdge
@@ -223,7 +224,7 @@ class EngineDriver:
             origin_url: An origin that the test runs itself, instead of `self.origin`.
             options: Arguments of `listen_settings`.
         """
-        self.slab = slab or Slab(arena_bytes)
+        self._slab = slab or Slab(arena_bytes)
         self.origin = RecordingOrigin()
         self.origin.responses[b"/held"] = lambda _: None
         self.clients: list[Client | socket.socket] = []
@@ -241,7 +242,7 @@ class EngineDriver:
             trusted_proxies=tuple(map(ip_network, trusted)),
             access_text_every=text_every,
         )
-        self._store = ObjectStore(self.slab)
+        self._store = ObjectStore(self._slab)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run_loop, daemon=True)
         self._thread.start()
@@ -257,6 +258,7 @@ class EngineDriver:
     async def _start(self) -> None:
         self._service = AssembledEdge(self._settings, self._store)
         self.engine = self._service.engine
+        self._service.access._poll = lambda _: b""  # Leave the records for `poll_access`.
         await self._service.__aenter__()
         # As in a cluster, Python also gets the reads of objects that are not in the slab.
         self.engine.control(Control.SET_STANDALONE, number=0)
@@ -315,7 +317,7 @@ class EngineDriver:
         """Store a response for http://HOST + `path` (or for `key`) and return its body."""
         now = int(time.time())
         etag_offset = headers.find(ETAG)
-        fill = self.slab.begin_fill(
+        fill = self._slab.begin_fill(
             key or f"http://{HOST}{path}".encode(),
             status=status,
             headers=headers,
@@ -334,6 +336,22 @@ class EngineDriver:
         fill.publish().release()
         return body
 
+    @property
+    def slab(self) -> Slab:
+        """The slab, once the engine has finished its current work on it."""
+        self._service.wait_for_engine()
+        return self._slab
+
+    def stats(self) -> EngineStats:
+        """Return the counters, which include every response that a client has received."""
+        self._service.wait_for_engine()
+        return self.engine.stats()
+
+    def poll_access(self) -> bytes:
+        """Take the access records, which include every response that a client has received."""
+        self._service.wait_for_engine()
+        return self.engine.poll_access()
+
     def wait_for_stat(self, name: str, value: int) -> None:
         """Wait until a counter reaches `value`."""
         deadline = time.monotonic() + WAIT_S
@@ -343,8 +361,8 @@ class EngineDriver:
 
     def assert_not_forwarded(self) -> None:
         """Assert that no request went to the origin or to Python, except those already taken."""
+        assert self.stats()["requests_in_flight"] == 0
         assert self.poll() == []
-        assert self.engine.stats()["requests_in_flight"] == 0
         assert self.origin.requests == []
 
     # ------------------------------------------------------------- the origin
@@ -389,6 +407,7 @@ class EngineDriver:
 
     def poll(self) -> list[Event]:
         """Take the pending events."""
+        self._service.wait_for_engine()
         with self.polling:
             self._collect_events()
             events, self._events = self._events, []

@@ -49,7 +49,7 @@ def replace_all(driver: EngineDriver, wanted: str, *, cuts: bool = True) -> None
     reader = driver.client()
     deadline = time.monotonic() + WAIT_S
     for number in count():
-        if number >= 128 and (not cuts or driver.engine.stats()["timeouts_send"] != 0):
+        if number >= 128 and (not cuts or driver.stats()["timeouts_send"] != 0):
             break
         assert time.monotonic() < deadline, "no client was disconnected"
         store(driver, f"/new{number}", MIB // 4)

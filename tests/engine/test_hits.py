@@ -307,13 +307,13 @@ def test_hits_are_counted_and_recorded(driver: EngineDriver) -> None:
         client.get("/a", *lines)
         client.read_response()
     driver.wait_for_stat("access_recorded", 4)
-    stats = driver.engine.stats()
+    stats = driver.stats()
     assert stats["hits_native"] == 4
     assert stats["hits_not_modified"] == 1
     assert stats["hits_partial"] == 1
     assert stats["outcomes"]["prefetched"] == 1
     assert sum(stats["hit_duration"]) == 4
-    records = driver.engine.poll_access()
+    records = driver.poll_access()
     assert len(records) == 4 * 64
     lo, hi = driver.slab.hash(f"http://{HOST}/a".encode())
     for i in range(4):

@@ -35,7 +35,7 @@ def test_head_that_does_not_end_in_time_gets_408() -> None:
         response = client.read_response()
         assert (response.status, response.get(b"Connection")) == (408, b"close")
         client.assert_closed()
-        assert driver.engine.stats()["rejected_408"] == 1
+        assert driver.stats()["rejected_408"] == 1
 
 
 def test_dripping_bytes_does_not_extend_the_head_deadline() -> None:
@@ -63,7 +63,7 @@ def test_idle_connection_is_closed_silently() -> None:
         assert client.read_response().status == 200
         client.assert_closed()
         silent.assert_closed()
-        assert driver.engine.stats()["timeouts_idle"] == 2
+        assert driver.stats()["timeouts_idle"] == 2
 
 
 def test_body_that_stalls_gets_408_and_ends_the_request() -> None:
@@ -75,7 +75,7 @@ def test_body_that_stalls_gets_408_and_ends_the_request() -> None:
         assert client.read_response().status == 408
         client.assert_closed()
         assert not driver.next_event(ClosedEvent, request).is_complete
-        assert driver.engine.stats()["timeouts_body"] == 1
+        assert driver.stats()["timeouts_body"] == 1
 
 
 @pytest.mark.slow
@@ -117,7 +117,7 @@ def test_connections_beyond_the_bound_get_503() -> None:
         again = driver.client()
         again.get("/a")
         assert again.read_response().status == 200
-        assert driver.engine.stats()["connections_refused"] == 1
+        assert driver.stats()["connections_refused"] == 1
 
 
 def test_longest_idle_connection_is_evicted() -> None:
@@ -141,7 +141,7 @@ def test_longest_idle_connection_is_evicted() -> None:
         assert clients[0].read_response().status == 200
         request.respond(b"late")
         assert busy.read_response().status == 200
-        assert driver.engine.stats()["connections_refused"] == 0
+        assert driver.stats()["connections_refused"] == 0
 
 
 def test_address_with_most_connections_is_evicted_only_for_others() -> None:
@@ -170,7 +170,7 @@ def test_requests_beyond_the_bound_get_503_and_hits_continue() -> None:
         assert response.get(b"Connection") is None
         client.get("/a")
         assert client.read_response().body == b"hello"
-        assert driver.engine.stats()["shed"] == 1
+        assert driver.stats()["shed"] == 1
         for request in requests:
             request.respond(b"late")
         assert [each.read_response().body for each in waiting] == [b"late"] * 2
@@ -186,7 +186,7 @@ def test_full_access_ring_drops_and_counts() -> None:
             client.get("/a")
             client.read_response()
         driver.wait_for_stat("access_dropped", 12)
-        assert len(driver.engine.poll_access()) == 8 * 64
+        assert len(driver.poll_access()) == 8 * 64
         client.get("/a")
         client.read_response()
         driver.wait_for_stat("access_recorded", 9)
@@ -198,8 +198,8 @@ def test_access_ring_can_be_off() -> None:
         client = driver.client()
         client.get("/a")
         client.read_response()
-        assert driver.engine.poll_access() == b""
-        assert driver.engine.stats()["access_dropped"] == 0
+        assert driver.poll_access() == b""
+        assert driver.stats()["access_dropped"] == 0
 
 
 def test_drain_finishes_what_is_in_flight_and_takes_nothing_new() -> None:
@@ -301,7 +301,7 @@ def test_thousands_of_connections_over_several_threads() -> None:
                 client.get("/a")
             for client in clients:
                 assert client.read_response().body == body
-        assert driver.engine.stats()["connections_open"] == 1500
+        assert driver.stats()["connections_open"] == 1500
         for client in clients:
             client.close()
         driver.wait_for_stat("connections_open", 0)

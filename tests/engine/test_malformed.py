@@ -292,7 +292,7 @@ def test_malformed_chunked_body_is_rejected_and_ends_the_request(
 
 
 def test_request_bytes_after_the_rejected_one_are_never_a_request(driver: EngineDriver) -> None:
-    before = driver.engine.stats()["requests"]
+    before = driver.stats()["requests"]
     client = driver.client()
     client.send(
         GET + b"Content-Length: 6\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /x HTTP/1.1\r\n"
@@ -300,5 +300,5 @@ def test_request_bytes_after_the_rejected_one_are_never_a_request(driver: Engine
     client.send(f"Host: {HOST}\r\n\r\n".encode())
     assert client.read_response().status == 400
     client.assert_closed()
-    assert driver.engine.stats()["requests"] == before
+    assert driver.stats()["requests"] == before
     driver.assert_not_forwarded()

@@ -58,7 +58,7 @@ def test_slow_reader_above_the_minimum_rate_gets_everything() -> None:
         while got < len(body):
             got += len(client.read_exactly(min(32_768, len(body) - got)))
             time.sleep(0.06)
-        assert driver.engine.stats()["timeouts_send"] == 0
+        assert driver.stats()["timeouts_send"] == 0
 
 
 @pytest.mark.slow
@@ -90,7 +90,7 @@ def test_early_response_does_not_shorten_another_streams_timeout() -> None:
         for _ in range(3):  # This exceeds the socket buffers.
             client.send_request("/large")
         time.sleep(1.6)
-        stats = driver.engine.stats()
+        stats = driver.stats()
         assert (stats["timeouts_send"], stats["connections_open"]) == (0, 1)
 
 
@@ -121,7 +121,7 @@ def test_a_steady_upload_goes_through() -> None:
         for _ in range(20):
             client.send(bytes(1_000))
             time.sleep(0.1)
-        assert driver.engine.stats()["timeouts_body"] == 0
+        assert driver.stats()["timeouts_body"] == 0
         driver.engine.abort(request)
 
 
@@ -141,4 +141,4 @@ def test_upload_that_stalls_after_the_response_starts_is_aborted() -> None:
         while not isinstance(event := driver.next_any(), ClosedEvent):
             pass
         assert not event.is_complete
-        assert driver.engine.stats()["timeouts_body"] == 1
+        assert driver.stats()["timeouts_body"] == 1

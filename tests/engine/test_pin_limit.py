@@ -52,7 +52,7 @@ def test_connections_that_are_always_new_hold_no_more_than_half() -> None:
                 reader.get("/wanted")
                 assert reader.read_response().status == 200
             silent.close()
-            if driver.engine.stats()["timeouts_send"]:
+            if driver.stats()["timeouts_send"]:
                 break
 
 
@@ -98,7 +98,7 @@ def test_active_reader_is_never_evicted() -> None:
                 client.read_frame()
         replace_all(driver, "/wanted", cuts=False)
         time.sleep(0.6)  # Longer than an engine thread sleeps.
-        assert driver.engine.stats()["timeouts_send"] == 0
+        assert driver.stats()["timeouts_send"] == 0
         for client in readers:
             assert len(client.read_stream(1).body) == 7 * MIB
 
@@ -114,7 +114,7 @@ def test_large_object_counts_once_for_all_its_readers() -> None:
             client.ping()
         replace_all(driver, "/wanted", cuts=False)
         time.sleep(0.6)  # Longer than an engine thread sleeps.
-        assert driver.engine.stats()["timeouts_send"] == 0
+        assert driver.stats()["timeouts_send"] == 0
         for client in crowd:
             assert len(client.read_stream(1).body) == 6 * MIB
 

@@ -95,7 +95,7 @@ def test_started_response_holds_no_slot(driver: EngineDriver) -> None:
     driver.origin.responses[b"/download"] = head + b"half"
     for _ in range(PLACE_COUNT + 1):
         assert send_request(driver, "192.0.2.1", path="/download").read_head().status == 200
-    assert driver.engine.stats()["requests_in_flight"] == 0
+    assert driver.stats()["requests_in_flight"] == 0
 
 
 def test_request_holds_its_slot_until_python_sees_the_disconnect(driver: EngineDriver) -> None:
@@ -105,7 +105,7 @@ def test_request_holds_its_slot_until_python_sees_the_disconnect(driver: EngineD
             send_request(driver, "192.0.2.1", path="/cache/a").close()
         driver.wait_for_stat("slow_path", CLIENT_SHARE)
         driver.wait_for_stat("connections_open", 0)
-        assert driver.engine.stats()["requests_in_flight"] == CLIENT_SHARE
+        assert driver.stats()["requests_in_flight"] == CLIENT_SHARE
         assert_rejected(send_request(driver, "192.0.2.1"))
     driver.wait_for_stat("requests_in_flight", 0)
 
@@ -147,7 +147,7 @@ def test_proxies_that_are_trusted_keep_their_connections_whatever_they_speak() -
         address = ("127.0.0.1", driver.engine.port)
         with socket.create_connection(address, WAIT_S, ("127.0.0.2", 0)) as other:
             assert other.recv(100).startswith(b"HTTP/1.1 503")
-        assert driver.engine.stats()["requests_in_flight"] == 4
+        assert driver.stats()["requests_in_flight"] == 4
 
 
 @pytest.mark.parametrize("address_count", [1, 3, 16])

@@ -342,7 +342,7 @@ def test_unread_pipeline_behind_a_waiting_request_is_bounded(driver: EngineDrive
         for _ in range(100_000):
             client.send(one * 16)
             sent += 1
-    assert int(driver.engine.stats()["bytes_received"]) < 200_000
+    assert int(driver.stats()["bytes_received"]) < 200_000
     driver.respond_in_full(request)
     driver.next_event(ClosedEvent, request)
     assert driver.next_request().target == b"/cache/more"

@@ -56,7 +56,7 @@ def test_pipelined_ranges_around_every_slice_boundary(driver: EngineDriver) -> N
         response = client.read_response()
         assert response.get(b"Content-Range") == b"bytes %d-%d/%d" % (first, last, len(body))
         assert (response.status, response.body) == (206, body[first : last + 1])
-    assert driver.engine.stats()["hits_partial"] == len(ranges)
+    assert driver.stats()["hits_partial"] == len(ranges)
     driver.assert_not_forwarded()
 
 
@@ -95,7 +95,7 @@ def test_unread_response_pins_only_the_slice_that_is_being_sent(driver: EngineDr
     driver.put("/wanted")
     client, stream = begin_unread(driver)
     replace_all(driver, "/wanted", cuts=False)
-    assert driver.engine.stats()["timeouts_send"] == 0
+    assert driver.stats()["timeouts_send"] == 0
     for number in range(20):
         driver.slab.delete(key_of(number))
     replace_all(driver, "/wanted", cuts=False)

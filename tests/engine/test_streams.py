@@ -82,4 +82,4 @@ def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
         for reader in readers:
             reader.join()
         assert failures == []
-        assert int(driver.engine.stats()["hits_native"]) > 100
+        assert int(driver.stats()["hits_native"]) > 100

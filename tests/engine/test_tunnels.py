@@ -53,7 +53,7 @@ def test_bytes_pass_in_both_directions(proxy: ProxyDriver) -> None:
     client, far = join(proxy, early=b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n", rest=b"hello")
     assert client.read_exactly(5) == b"hello"
     assert read_exactly(far, 28) == b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
-    assert proxy.engine.stats()["requests_in_flight"] == 0
+    assert proxy.stats()["requests_in_flight"] == 0
     far.sendall(b"to client")
     assert client.read_exactly(9) == b"to client"
     client.send(b"to origin")
@@ -63,7 +63,7 @@ def test_bytes_pass_in_both_directions(proxy: ProxyDriver) -> None:
     far.close()
     proxy.wait_for_stat("tunnels_open", 0)
     proxy.wait_for_stat("connections_open", 0)
-    assert proxy.engine.stats()["requests_in_flight"] == 0
+    assert proxy.stats()["requests_in_flight"] == 0
 
 
 @pytest.mark.parametrize("is_client_first", [True, False])
@@ -143,7 +143,7 @@ def test_only_the_tunnel_idle_timeout_ends_a_tunnel() -> None:
         assert read_to_end(far) == b""
         client.assert_closed()
         proxy.wait_for_stat("tunnels_open", 0)
-        assert proxy.engine.stats()["timeouts_idle"] == 1
+        assert proxy.stats()["timeouts_idle"] == 1
 
 
 def test_a_close_frame_waits_for_the_end_of_the_current_frame(proxy: ProxyDriver) -> None:

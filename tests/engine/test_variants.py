@@ -77,7 +77,7 @@ def test_a_hit_finds_the_variant_that_a_miss_has_stored() -> None:
             driver.origin.default = lambda request: request.respond(b"right", FRESH, vary)
             sent = Headers((name.encode(), value.strip().encode()) for name, value in lines)
             head = f"GET /{next(numbers)} HTTP/1.1\r\nHost: {host}\r\n".encode()
-            hits = driver.engine.stats()["hits_native"]
+            hits = driver.stats()["hits_native"]
             for _ in range(2):
                 client.send(head + sent.to_bytes() + b"\r\n")
                 assert client.read_response().body == b"right"
@@ -85,7 +85,7 @@ def test_a_hit_finds_the_variant_that_a_miss_has_stored() -> None:
             odd = ('"', "q=2", "q=x", "v=1", "x-gzip", "a" * 99, "Q=")
             text = " ".join(value for _, value in lines)
             if not (any(mark in text for mark in odd) or ", ;" in f", {text}" or has_repeats(sent)):
-                assert (len(fetched), driver.engine.stats()["hits_native"]) == (1, hits + 1)
+                assert (len(fetched), driver.stats()["hits_native"]) == (1, hits + 1)
 
         check()
 
@@ -110,7 +110,7 @@ def test_stale_hits_are_served_while_one_revalidation_runs(driver: EngineDriver)
         assert response.get(b"Cache-Status") == status.encode()
     assert driver.next_origin_request().target == b"/held"
     driver.wait_for_stat("access_recorded", 8)
-    assert driver.engine.stats()["outcomes"]["stale"] == 8
+    assert driver.stats()["outcomes"]["stale"] == 8
     driver.assert_not_forwarded()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import tempfile
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -25,7 +26,9 @@ from neuro.peers.node_requests import POPULAR_KEYS_PATH
 from neuro.peers.service import PeerServiceParts
 from neuro.purge.feature import PurgeFeature
 from neuro.server.assembly import FEATURES, NodeParts, start_features
+from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
 from neuro.util.clock import Clock, SystemClock
+from tests.support.waiting import DEADLINE_S
 
 _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 """Where the purge log goes, so that thousands of tests do not wait for its fsync."""
@@ -85,3 +88,25 @@ class AssembledEdge(EdgeService):
         commit = await self.prepare(settings)
         commit()
         await self.settle()
+
+    def wait_for_engine(self) -> None:
+        """Block until each engine thread has finished the current iteration of its event loop.
+
+        A thread sends a response first, and then counts it, records it and releases its objects.
+        """
+        deadline = time.monotonic() + DEADLINE_S
+        self.engine.probe_threads(1)
+        for _ in range(2):  # The first probe may be handled within the current iteration.
+            pause_s = 0.000_05
+            while thread := self.engine.probe_threads(1):
+                assert time.monotonic() < deadline, f"engine thread {thread} is blocked"
+                time.sleep(pause_s)
+                pause_s *= 1.5
+
+    def stats(self) -> EdgeStats:
+        self.wait_for_engine()
+        return super().stats()
+
+    def upstream_stats(self) -> dict[str, OriginStats]:
+        self.wait_for_engine()
+        return super().upstream_stats()

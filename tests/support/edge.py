@@ -148,7 +148,13 @@ class Edge:
 
     def __init__(self, service: AssembledEdge, slab: Slab) -> None:
         self.service = service
-        self.slab = slab
+        self._slab = slab
+
+    @property
+    def slab(self) -> Slab:
+        """The slab, once the engine has finished its current work on it."""
+        self.service.wait_for_engine()
+        return self._slab
 
     @property
     def begun_count(self) -> int:
@@ -157,6 +163,7 @@ class Edge:
 
     def count(self, name: str) -> int:
         """Return a counter, including everything that the engine has reported so far."""
+        self.service.wait_for_engine()
         while self.service._dispatcher.poll_events():
             pass
         return read_counter(self.service.stats(), name)

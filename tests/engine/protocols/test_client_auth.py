@@ -218,4 +218,4 @@ def test_quic_holds_a_parsed_chain_only_during_the_handshake(driver: EngineDrive
     identity = GOOD.pem + 30 * ROOT.pem + GOOD.key_pem()
     with open_connection(Transport.QUIC, driver.engine.port, identity=identity) as connection:
         assert connection.get() == 200
-        assert driver.engine.stats()["buffer_bytes"] < 200_000
+        assert driver.stats()["buffer_bytes"] < 200_000

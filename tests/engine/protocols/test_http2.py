@@ -75,7 +75,7 @@ def test_a_thousand_streams_on_one_connection(driver: EngineDriver) -> None:
         streams = {client.send_request(path): body for path, body in bodies.items()}
         for stream, body in streams.items():
             assert client.read_stream(stream).body == body
-    assert driver.engine.stats()["hits_native"] == 1000
+    assert driver.stats()["hits_native"] == 1000
 
 
 def test_misses_are_served_in_any_order(driver: EngineDriver) -> None:
@@ -315,7 +315,7 @@ def test_a_stopping_server_waits_for_a_slow_download() -> None:
         while sent != before or not sent:  # Continue until the socket buffer is full.
             client.send(frame(PING, 0, 0, bytes(8)))
             time.sleep(0.1)
-            sent, before = driver.engine.stats()["bytes_sent"], sent
+            sent, before = driver.stats()["bytes_sent"], sent
         driver.engine.drain()
         time.sleep(1.2)
         assert client.read_stream(stream).body == body

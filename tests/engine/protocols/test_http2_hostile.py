@@ -156,11 +156,11 @@ def test_client_that_never_reads_its_rejections_is_disconnected() -> None:
         # Continue until the socket buffer is full. It grows for a while after it first fills up.
         idle_rounds = 0
         while idle_rounds < 5:
-            before: Any = driver.engine.stats()
+            before: Any = driver.stats()
             client.send(ping := frame(PING, 0, 0, bytes(8)))
             driver.wait_for_stat("bytes_received", before["bytes_received"] + len(ping))
             time.sleep(0.1)
-            is_idle = driver.engine.stats()["bytes_sent"] == before["bytes_sent"]
+            is_idle = driver.stats()["bytes_sent"] == before["bytes_sent"]
             idle_rounds = idle_rounds + 1 if is_idle else 0
         for number in range(128, 40_000, 1000):
             heads = (frame(HEADERS, 5, 2 * at + 1, b"\x82") for at in range(number, number + 1000))
@@ -192,7 +192,7 @@ def test_a_head_that_is_too_long_is_rejected(driver: EngineDriver) -> None:
             client.send(frame(kind, flags | first, stream, piece))
         response = client.read_stream(stream)
         assert response.body == b"Request Header Fields Too Large\n"
-    assert driver.engine.stats()["rejected_431"] == 2
+    assert driver.stats()["rejected_431"] == 2
 
 
 BOMB_FIELD = b"\x40\x01a" + b"\x7f\xa1\x1e" + b"b" * 4000

@@ -120,7 +120,7 @@ def test_random_frames_end_their_connection_and_nothing_else(driver: EngineDrive
             assert honest.get("/a").body == b"hello"
     assert honest.get("/a").body == b"hello"
     # An open connection needs 59 KB, plus the unacknowledged part of up to 4 responses.
-    stats: Any = driver.engine.stats()
+    stats: Any = driver.stats()
     assert stats["buffer_bytes"] < (8 << 20) + stats["connections_accepted"] * 100_000
 
 
@@ -163,7 +163,7 @@ def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool)
     assert client.read_close() == EXCESSIVE_LOAD
     driver.wait_for_stat("connections_open", 0)
     refilled = 7 * (time.monotonic() - started_s)  # The budget grows with time.
-    assert 0 < driver.engine.stats()["requests"] <= 500 + refilled
+    assert 0 < driver.stats()["requests"] <= 500 + refilled
     assert connect(driver).get("/a").body == b"hello"
 
 

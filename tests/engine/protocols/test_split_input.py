@@ -239,7 +239,7 @@ def run_http2(driver: EngineDriver, name: str, pieces: list[bytes]) -> str:
         client.ping()  # The server has now read the acknowledgment of its settings too.
         response = client.responses[client.open_stream()]
         for piece in pieces[:-1]:
-            before: Any = driver.engine.stats()["bytes_received"]
+            before: Any = driver.stats()["bytes_received"]
             client.send(piece)
             driver.wait_for_stat("bytes_received", before + len(piece))
         client.send(pieces[-1])

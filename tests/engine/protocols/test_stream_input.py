@@ -92,4 +92,4 @@ def test_end_of_stream_after_rejection_gets_no_second_response() -> None:
         assert client.read_exactly(4) == len(b"Request Timeout\n").to_bytes(3, "big") + bytes(
             [DATA]
         )
-        assert driver.engine.stats()["rejected_400"] == 0
+        assert driver.stats()["rejected_400"] == 0

@@ -37,14 +37,14 @@ def driver() -> Iterator[EngineDriver]:
 
 def flags_of(driver: EngineDriver, *lines: str, path: str = "/a", method: str = "GET") -> int:
     """Send a request on a new connection and return the flags of its access record."""
-    seen = int(str(driver.engine.stats()["access_recorded"]))
+    seen = int(str(driver.stats()["access_recorded"]))
     client = driver.client()
     client.get(path, *lines, method=method)
     if path.startswith("/cache/"):
         driver.respond_in_full(driver.next_request().request)
     client.read_response(is_head=method == "HEAD")
     driver.wait_for_stat("access_recorded", seen + 1)
-    return driver.engine.poll_access()[55]
+    return driver.poll_access()[55]
 
 
 @pytest.mark.parametrize("path", ["/a", "/miss"])
@@ -114,7 +114,7 @@ def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
     fill.send(b"ello")
     assert joining.read_exactly(5) == b"hello"
     driver.wait_for_stat("access_recorded", 2)
-    flags = {record[8]: record[9] for record in RECORD.iter_unpack(driver.engine.poll_access())}
+    flags = {record[8]: record[9] for record in RECORD.iter_unpack(driver.poll_access())}
     assert flags[OUTCOME_COLLAPSED] == OPEN | COOKIE
 
 
