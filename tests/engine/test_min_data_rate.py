@@ -132,9 +132,11 @@ def test_upload_that_stalls_after_the_response_starts_is_aborted() -> None:
             b"PUT /cache/up HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n" + bytes(9_000)
         )
         request = driver.next_request().request
+        driver.engine.pause()  # The timeout must not expire between these commands.
         driver.engine.read(request, 1 << 20)
         driver.engine.respond(request, 200, b"", length=6, outcome=OUTCOME_MISS)
         driver.engine.write(request, b"hel")
+        driver.engine.resume()
         client.read_head()
         assert client.read_exactly(3) == b"hel"
         client.assert_closed()

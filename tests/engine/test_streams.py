@@ -11,6 +11,7 @@ import pytest
 
 from neuro.errors import SlabFull
 from tests.engine.engine_driver import FRESH, HOST, Client, EngineDriver
+from tests.support.node_process import wait_until
 
 
 def test_slow_reader_gets_exact_bytes_while_its_object_is_replaced_and_evicted() -> None:
@@ -77,9 +78,11 @@ def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
                 driver.put(f"/{number}", body_of(number))
             if generator.random() < 0.1:
                 driver.slab.delete(f"http://{HOST}/{generator.randrange(120)}".encode())
-        assert driver.slab.stats()["evictions"]
-        stop.set()
+        try:
+            wait_until(lambda: failures or driver.stats()["hits_native"] > 100, "hits are served")
+        finally:
+            stop.set()
         for reader in readers:
             reader.join()
         assert failures == []
-        assert int(driver.stats()["hits_native"]) > 100
+        assert driver.slab.stats()["evictions"]

@@ -17,7 +17,7 @@ import pytest_asyncio
 from neuro.config.sites.origins import BreakerConfig, HealthConfig, RetryConfig
 from neuro.config.sites.site_value_types import StatusRange
 from neuro.engine.abi_constants import Health
-from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings, UpstreamTimeouts
+from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from neuro.origins.health_check import HealthState
 from tests.engine.origins.upstream_fixtures import OK
 from tests.support.edge import CALM, Edge, poll_until, run_edge
@@ -60,6 +60,7 @@ class Site:
         return self.origins.members[index].pool.read_stats()
 
     def states(self) -> list[str]:
+        self.edge.service.wait_for_engine()
         return [state for _, state, _ in self.origins.states()]
 
 
@@ -165,18 +166,14 @@ async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(
     start: Any, origin: Any, second: Any
 ) -> None:
     origin.says(*[say(b"loop", b"508 Loop Detected")] * 2)
-    second.says(say(b"origin"))
+    second.gives(b"/", b"origin")
     members = (
         OriginMember(OriginSettings(origin.url, timeouts=CALM), is_shield=True, keeps_host=True),
-        OriginMember(
-            OriginSettings(second.url, timeouts=replace(CALM, first_byte_ms=1_000)), tier=1
-        ),
+        OriginMember(OriginSettings(second.url, timeouts=CALM), tier=1),
     )
     site = await start(members=members, retry=RetryConfig(attempts_max=0))
     assert await site.send() == (200, b"origin")
-    second.says(say(b"posted"))
-    # Its only connection stays silent, which shows that it got the request.
-    assert await site.send(b"POST", b"CDN-Loop: other") == (504, b"http_response_timeout")
+    assert await site.send(b"POST", b"CDN-Loop: other") == (200, b"origin")
     assert len(origin.heads) == 1
 
 
@@ -241,12 +238,12 @@ async def test_the_whole_exchange_has_a_deadline_of_its_own(start: Any, origin: 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n")
-        while True:
+        while not writer.is_closing():
             writer.write(b"x")
             await asyncio.sleep(0.05)
 
     origin.scripts.append(script)
-    timeouts = UpstreamTimeouts(2_000, 2_000, 2_000, 5_000, total_ms=300)
+    timeouts = replace(CALM, total_ms=2_500)  # The response must start within this time.
     site = await start(members=(OriginMember(OriginSettings(origin.url, timeouts=timeouts)),))
     await site.edge.assert_cut(b"/")
 

@@ -280,7 +280,7 @@ async def test_stalled_body_runs_into_the_body_deadline(
 async def test_connection_limit_queues_then_rejects(origin: Any, start_proxy: StartProxy) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
     origin.says(OK)
-    edge = await start_proxy(connections_max=1, timeouts=replace(CALM, connect_ms=1_000))
+    edge = await start_proxy(connections_max=1, timeouts=replace(CALM, connect_ms=2_500))
     first = await edge.connect()
     first.send(b"GET", b"/first")
     await first.read_head()

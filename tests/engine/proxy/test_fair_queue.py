@@ -84,7 +84,7 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
         await go_on.wait()
         await request.respond(b"x")
 
-    timeouts = replace(CALM, connect_ms=300)
+    timeouts = replace(CALM, queue_ms=50)
     async with start_edge(origin.url, connections_max=1, timeouts=timeouts) as edge:
         first = asyncio.create_task(edge.get(b"/busy?1"))
         await until(lambda: len(origin.requests) == 1)

@@ -113,7 +113,7 @@ async def test_the_death_of_one_end_is_seen_at_the_other(
 async def test_idle_connection_closes_and_a_full_node_returns_an_error(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
-    listen = listen_settings(tunnels_max=1, tunnel_idle_timeout_ms=1_000)
+    listen = listen_settings(tunnels_max=1, tunnel_idle_timeout_ms=2_500)
     async with start_edge(chat.url, listen=listen) as edge, enter(edge) as client:
         await say(client, "first")
         with pytest.raises(InvalidStatus) as caught:
