@@ -26,11 +26,12 @@ class CapturedLog:
 
     def read_lines(self, count: int) -> list[str]:
         """Wait until the file has at least `count` lines, and return all of them."""
-        deadline_s = time.monotonic() + DEADLINE_S
+        deadline_s, pause_s = time.monotonic() + DEADLINE_S, 0.002
         while (text := Path(self._file.name).read_text("ascii")).count("\n") < count:
             assert time.monotonic() < deadline_s, text
             self._wake()
-            time.sleep(0.002)
+            time.sleep(pause_s)
+            pause_s *= 2  # The engine queues only a few changes for a thread that is late.
         return text.splitlines()
 
     def read_entries(self, count: int) -> list[Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 from tests.support.node_process import request, running_origin, served
@@ -20,7 +21,8 @@ def test_ages_and_lifetimes_survive_a_wall_clock_that_steps(tmp_path: Path, cloc
                 assert (status, "age" in fields) == (200, True), fields
                 return int(fields["age"])
 
-            assert age("/a") == 0
+            sent_s = time.monotonic()
+            assert 0 <= age("/a") <= 1 + time.monotonic() - sent_s  # Ages count whole seconds.
             for wall_s in (DAY_S, -DAY_S, 40 * 365 * DAY_S, 0):
                 step(clock, wall_s=wall_s)
                 assert 0 <= age("/a") < 50
