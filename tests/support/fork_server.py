@@ -33,6 +33,8 @@ _PRELOADED = (
     "neuro.admin.app",
     "neuro.admin.server",
     "neuro.server.lifecycle",
+    "neuro.server.supervisor.supervisor",
+    "neuro.server.supervisor.template",
 )
 _STARTUP_PREFIXES = ("LD_", "PYTHON", "LC_", "LANG", "TZ", "MALLOC_", "GLIBC_")
 """Environment variables that take effect only when a process is executed."""
@@ -90,8 +92,12 @@ def _import_server() -> None:
     for name in _PRELOADED:
         importlib.import_module(name)
     from neuro.config import load_config
+    from neuro.server.assembly import FEATURES
     from neuro.server.node import import_lazy_modules
 
+    for feature in FEATURES:
+        for name in feature.routes:
+            importlib.import_module(name)
     with tempfile.NamedTemporaryFile() as empty:
         import_lazy_modules(load_config({}, {}, config_file=Path(empty.name)).config)
     gc.freeze()
