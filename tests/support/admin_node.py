@@ -13,6 +13,7 @@ from neuro.admin.server import AdminServer
 from neuro.config import load_config
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.server.node import Node
+from tests.support.http_client import make_http_client
 
 TOKEN = "the-nodes-token"
 TOKENS = Tokens(own=TOKEN)
@@ -29,7 +30,7 @@ class Admin:
         self.url = f"http://127.0.0.1:{self.port}"
 
     async def get(self, path: str, **headers: str) -> httpx.Response:
-        async with httpx.AsyncClient(trust_env=False) as client:
+        async with make_http_client() as client:
             return await client.get(self.url + path, headers=headers)
 
 

@@ -23,6 +23,7 @@ from neuro.learning.actions import speculation_rules
 from neuro.learning.gpt.model_store import ModelStore
 from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_headers
 from tests.support.edge import poll_until
+from tests.support.http_client import make_http_client
 from tests.support.models import make_model
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
 from tests.support.site_toml import read_site
@@ -63,7 +64,7 @@ async def open_browser(
         name.replace("_", "-"): value for name, value in headers.items()
     }
     url = f"http://127.0.0.1:{edge.service.port}"
-    async with httpx.AsyncClient(transport=transport, base_url=url, headers=headers) as client:
+    async with make_http_client(transport=transport, base_url=url, headers=headers) as client:
         yield Browser(client)
 
 

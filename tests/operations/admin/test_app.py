@@ -20,6 +20,7 @@ from neuro.server.reports.node_status import describe_status
 from neuro.util.units import Address
 from tests.operations.telemetry.samples import upstream_stats
 from tests.support.admin_node import Admin, run_admin
+from tests.support.http_client import make_http_client
 from tests.support.manual_clock import ManualClock
 
 
@@ -57,7 +58,7 @@ async def test_readiness_gives_503_with_reasons(admin: Admin) -> None:
 
 async def test_explain_is_available_to_local_clients(admin: Admin) -> None:
     query = {"url": "http://site.test/a?b"}
-    async with httpx.AsyncClient(trust_env=False) as client:
+    async with make_http_client() as client:
         url = admin.url + "/api/v1/explain"
         # A web page cannot send this header without a CORS preflight.
         assert (await client.post(url, json=query)).status_code == 403
@@ -90,7 +91,7 @@ async def test_client_rejected_during_a_large_upload_receives_the_error(admin: A
 
 
 async def test_access_patterns_are_available_to_local_clients(admin: Admin) -> None:
-    async with httpx.AsyncClient(trust_env=False) as client:
+    async with make_http_client() as client:
         url = admin.url + "/api/v1/patterns"
         headers = {"X-NeuroCache-Action": "1"}
         assert (await client.post(url)).status_code == 403
@@ -152,7 +153,7 @@ async def test_reload_requires_a_header_that_needs_a_preflight(
     reload = AsyncMock(wraps=admin.services.reloader.run)
     monkeypatch.setattr(admin.services.reloader, "run", reload)
     url = admin.url + "/api/v1/config/reload"
-    async with httpx.AsyncClient(trust_env=False) as client:
+    async with make_http_client() as client:
         assert (await client.post(url)).status_code == 403
         assert (await client.get(url)).status_code == 405
         reload.assert_not_called()
@@ -174,7 +175,7 @@ async def test_rebound_configured_name_is_not_local(tmp_path: Path) -> None:
     async with run_admin(tmp_path, "0.0.0.0", "evil.example") as admin:
         headers = {"X-NeuroCache-Action": "1", "Host": f"evil.example:{admin.port}"}
         refused = await admin.get("/api/v1/top", **headers)
-        async with httpx.AsyncClient(trust_env=False) as client:
+        async with make_http_client() as client:
             reload = await client.post(admin.url + "/api/v1/config/reload", headers=headers)
         del headers["Host"]
         accepted = await admin.get("/api/v1/top", **headers)
@@ -187,7 +188,7 @@ async def test_active_configuration_is_shown(admin: Admin) -> None:
 
 async def test_unknown_paths_and_methods_are_rejected(admin: Admin) -> None:
     assert (await admin.get("/nothing")).status_code == 404
-    async with httpx.AsyncClient(trust_env=False) as client:
+    async with make_http_client() as client:
         assert (await client.post(admin.url + "/readyz")).status_code == 405
 
 
@@ -219,8 +220,8 @@ async def test_environment_cannot_set_the_trusted_proxies(
     found = {}
     async with run_admin(tmp_path) as admin:
         for peer in ("127.0.0.1", "127.0.0.2"):  # A local proxy, then any other peer.
-            transport = httpx.AsyncHTTPTransport(local_address=peer)
-            async with httpx.AsyncClient(transport=transport) as client:
+            transport = httpx.AsyncHTTPTransport(verify=False, local_address=peer)
+            async with make_http_client(transport=transport) as client:
                 response = await client.get(f"{admin.url}/api/v1/session", headers=headers)
             found[peer] = response.json()["is_local"]
     assert found == {"127.0.0.1": False, "127.0.0.2": True}
@@ -239,14 +240,14 @@ async def test_only_incomplete_request_headers_time_out(
         writer.close()
         with contextlib.suppress(ConnectionResetError):
             await writer.wait_closed()
-    async with httpx.AsyncClient(trust_env=False) as client:  # The client reuses one connection.
+    async with make_http_client() as client:  # The client reuses one connection.
         for _ in range(3):
             assert (await client.get(f"{admin.url}/healthz")).status_code == 200
             await asyncio.sleep(0.3)
 
 
 async def test_head_is_handled_like_get(admin: Admin) -> None:
-    async with httpx.AsyncClient(trust_env=False) as client:
+    async with make_http_client() as client:
         for path in ("/healthz", "/readyz"):
             response = await client.head(admin.url + path)
             assert (response.status_code, response.content) == (200, b"")

@@ -8,12 +8,12 @@ from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
-import httpx
 import pytest
 
 from neuro.admin.dashboard_event_stream import LiveFeed
 from neuro.util.service import cancel_tasks
 from tests.support.admin_node import Admin, run_admin
+from tests.support.http_client import make_http_client
 from tests.support.node_process import DEADLINE_S
 
 
@@ -33,7 +33,7 @@ async def test_all_subscribers_get_the_same_document() -> None:
 
 async def test_the_stream_begins_at_once(admin: Admin) -> None:
     async with (
-        httpx.AsyncClient(trust_env=False) as client,
+        make_http_client() as client,
         client.stream("GET", f"{admin.url}/api/v1/live") as response,
     ):
         assert response.headers["content-type"].startswith("text/event-stream")
@@ -47,7 +47,7 @@ async def test_stopping_with_an_open_stream_logs_no_error(
     monkeypatch.setattr("neuro.admin.server.STOP_TIMEOUT_S", DEADLINE_S)
     async with (
         run_admin(tmp_path) as admin,
-        httpx.AsyncClient(trust_env=False) as client,
+        make_http_client() as client,
         client.stream("GET", f"{admin.url}/api/v1/live"),
     ):
         monkeypatch.undo()  # Only uvicorn keeps the long timeout.

@@ -13,6 +13,7 @@ from starlette.applications import Starlette
 import admin_api
 from neuro.admin import static_files
 from neuro.cli import admin_endpoints
+from tests.support.http_client import make_http_client
 
 if TYPE_CHECKING:
     from tests.support.admin_node import Admin
@@ -55,7 +56,7 @@ async def test_scripts_are_compressed_if_the_client_accepts_it(admin: Admin) -> 
     sizes = []
     for file in re.findall(r'src="\./(assets/[^"]+\.js)"', page.text):
         async with (
-            httpx.AsyncClient(trust_env=False) as client,
+            make_http_client() as client,
             client.stream(
                 "GET", f"{admin.url}/{file}", headers={"accept-encoding": "gzip"}
             ) as response,

@@ -12,6 +12,7 @@ from neuro.cluster.lifecycle.membership_admin import MembershipAdmin
 from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import ClusterChangeRejected
 from tests.support.admin_node import TOKEN
+from tests.support.http_client import make_http_client
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -41,7 +42,7 @@ def fake_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def browser(admin: Admin) -> AsyncIterator[httpx.AsyncClient]:
-    async with httpx.AsyncClient(trust_env=False, base_url=admin.url) as client:
+    async with make_http_client(base_url=admin.url) as client:
         yield client
 
 
@@ -147,7 +148,7 @@ def test_codes_and_sessions_end_and_are_bounded() -> None:
 
 async def post(admin: Admin, path: str, body: Any, token: str = TOKEN) -> httpx.Response:
     headers = {"Authorization": f"Bearer {token}"}
-    async with httpx.AsyncClient(trust_env=False, base_url=admin.url) as client:
+    async with make_http_client(base_url=admin.url) as client:
         return await client.post(f"/api/v1/{path}", json=body, headers=headers)
 
 
@@ -172,9 +173,7 @@ async def test_purge_token_session_cannot_change_the_cluster(admin: Admin) -> No
     for token, status in ((PURGE_TOKEN, 401), (TOKEN, 200)):
         code = (await post(admin, "session/code", {}, token)).json()["code"]
         headers = {"X-NeuroCache-Action": "1"}
-        async with httpx.AsyncClient(
-            trust_env=False, base_url=admin.url, headers=headers
-        ) as browser:
+        async with make_http_client(base_url=admin.url, headers=headers) as browser:
             opened = await browser.post("/api/v1/session", json={"code": code})
             browser.headers["X-NeuroCache-Action"] = opened.json()["proof"]
             assert (await browser.get("/api/v1/session")).json()["can_purge"]

@@ -27,6 +27,7 @@ from neuro.server.node import Node
 from neuro.tls.internal_ca import issue_local
 from neuro.util.service import Service, run_tasks
 from tests.support.edge import poll_until
+from tests.support.http_client import make_http_client
 
 CONFIGURATION = """
 admin.bind = "127.0.0.1:0"
@@ -74,7 +75,7 @@ async def fail(*_: Any) -> None:
 
 
 async def test_reload_that_fails_in_any_service_changes_none(tmp_path: Path) -> None:
-    async with make_node(tmp_path) as node, httpx.AsyncClient(trust_env=False) as client:
+    async with make_node(tmp_path) as node, make_http_client() as client:
         services = node.services
         write_config(tmp_path, "new", "bytes")
         for service in (*services.features, services.access_log, services.edge):
@@ -101,7 +102,7 @@ async def test_certificate_that_only_the_engine_rejects_changes_no_service(
         issued = issue_local(*arguments)
         return replace(issued, served=replace(issued.served, key_pem=b"corrupt", kind=b""))
 
-    async with make_node(tmp_path) as node, httpx.AsyncClient(trust_env=False) as client:
+    async with make_node(tmp_path) as node, make_http_client() as client:
         monkeypatch.setattr("neuro.tls.internal_ca.issue_local", issue_corrupt)
         write_config(tmp_path, "new", "bytes")
         (error,) = (await node.services.reloader.run(by="test")).errors
@@ -165,7 +166,7 @@ async def test_saved_counts_are_restored_only_once_their_sites_are_known(
 
 async def check_reduced_node(directory: Path) -> None:
     assert Path(neuro.__file__).is_relative_to(directory)
-    async with make_node(directory) as node, httpx.AsyncClient(trust_env=False) as client:
+    async with make_node(directory) as node, make_http_client() as client:
         assert await observe(node, client) == ("old", False, "hits")
         for path in ("/readyz", "/metrics", "/api/v1/openapi.json"):
             response = await client.get(f"http://{node.services.identity.admin_address}{path}")
