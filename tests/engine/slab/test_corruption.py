@@ -57,7 +57,8 @@ def test_bodies_are_checked_before_they_are_served_after_a_crash(crashed: str) -
     assert read(slab, b"known-700") is None
     assert read(slab, b"known-9000") == body_of(b"k", 1, 9_000)
     # Long bodies are checked in the background, and missed until then.
-    wait_until(lambda: read(slab, b"known-1500000") is not None, "the sweep comes to it")
+    long_keys = (b"known-1500000", b"unknown-1500000")
+    wait_until(lambda: all(read(slab, key) for key in long_keys), "the sweep has verified them")
     assert slab.stats()["objects_corrupt"] == 1
     put(slab, b"known-700", body_of(b"k", 1, 700)).release()
     check(slab)
