@@ -10,7 +10,9 @@ import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -20,9 +22,12 @@ from neuro.admin.app import make_app
 from neuro.admin.openapi import make_document
 from neuro.api.routing import Access, AdminRoute, RequestModel
 from neuro.engine.http.bearer_auth import Tokens
+from neuro.purge.feature import PurgeFeature
 
 APP = make_app()
-APP.state.tokens, APP.state.services = Tokens(own="secret"), None
+APP.state.tokens = Tokens(own="secret")
+# A rejected purge raises an alert.
+APP.state.services = SimpleNamespace(features={PurgeFeature: SimpleNamespace(rejections=Mock())})
 ROUTES = [route for route in APP.routes if isinstance(route, AdminRoute)]
 AUTHORIZED = {"Authorization": "Bearer secret", "X-NeuroCache-Action": "1"}
 VALID = {"array": ["a"], "string": "x", "integer": 1, "boolean": True}
