@@ -248,7 +248,7 @@ class Router:
         Args:
             errors: By HTTP status, the cause of an error response, or the type of its body if it
                 is not the usual one.
-            on_response: Also receives the responses that reject a request before the endpoint.
+            on_response: Called with each request and its response, even if the endpoint never ran.
         """
 
         def register(endpoint: _Endpoint) -> _Endpoint:

@@ -2,6 +2,7 @@
 
 A known sender, which is authorized or is the site's origin, causes a warning. Any other one may be
 a scanner. It causes only a notice, and such notices can be shown for at most a third of each day.
+A rejection on the admin API is always a notice, because the caller sees the error.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.alerts import Row
     from neuro.util.clock import Clock
 
-TOKEN_FIX: Final = "send a valid `Authorization: Bearer TOKEN` header"  # noqa: S105
+TOKEN_FIX: Final = "send a valid `Authorization: Bearer TOKEN` header"  # noqa: S105 (a message)
 SHOWN_MS: Final = 3_600_000
 UNKNOWN_KEPT_MS: Final = 24 * SHOWN_MS
 """An unknown sender is reported once in this time."""

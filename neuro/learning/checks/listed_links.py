@@ -86,6 +86,7 @@ class ListedLinks:
         yield from predictor.model.predict_in_steps([pages for _, _, pages in found])
         deadline_s = now_s + DEADLINE_S / self._time_scale
         for viewed_s, missing, pages in found:
+            # Raising the priority of newer links is equivalent to lowering that of all others.
             recency = viewed_s * self._time_scale / HALF_LIFE_S
             for url, p in pages.rank(PROBABILITY_MIN):
                 if url.key in missing:

@@ -94,7 +94,7 @@ class Listing:
             yield
 
     def unlist_others(self, entries: Mapping[bytes, int]) -> Iterator[None]:
-        """Unlist the pages of a previous base URL in steps. Unlike in `apply`, none is suspect."""
+        """Mark the pages of a previous base URL as unlisted, in steps, without checking them."""
         for page in [*self._plan.pages.values()]:
             if page.key not in entries and self._plan.pages.get(page.key) is page:
                 self._plan.set_listed(page, is_listed=False)

@@ -55,14 +55,17 @@ class PageIndex:
         """Return the request headers of the variant that a page's visitors have received last."""
         url = self._urls.find(key)
         headers = self._urls.variants.get_headers(url.variant) if url else BROWSER_HEADERS
-        return add_user_agent(headers)
+        return add_user_agent(headers)  # Lookups must select the variant that a check stores.
 
     def find_handle(self, key: bytes) -> int:
         """Return the handle of that variant if it is fresh or may be served stale, or else 0."""
         return self._fetcher.find_usable_handle(key, self.get_headers(key))
 
     def read_copy(self, handle: int) -> Copy | None:
-        """Describe a cached response, or return None if it is gone, invalidated or an error."""
+        """Describe a cached response, or return None if it is gone, invalidated or an error.
+
+        The result is also None for a page that was cached before its site had checks.
+        """
         if not handle or (pinned := self._slab.pin(handle)) is None:
             return None
         try:
