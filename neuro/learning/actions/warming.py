@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.engine.background_fetches import FetchOutcome, FetchResult
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
-from neuro.learning.sessions.variants import NAVIGATION_HEADERS
+from neuro.learning.sessions.variants import NAVIGATION_HEADERS, add_user_agent
 
 if TYPE_CHECKING:
     from neuro.engine.explain_query import ExplainQuery
@@ -47,7 +47,8 @@ async def warm_url(
     try:
         async with asyncio.timeout(TIMEOUT_S):
             for encodings in _ENCODINGS[query.scheme]:
-                variant = replace(query, headers=NAVIGATION_HEADERS.append(ENCODING, encodings))
+                headers = add_user_agent(NAVIGATION_HEADERS.append(ENCODING, encodings))
+                variant = replace(query, headers=headers)
                 result = await _warm_variant(variant, explainer, fetcher) or result
                 if result["reason"]:
                     break

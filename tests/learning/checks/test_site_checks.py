@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from neuro.purge.cluster_purge import APPLIED_WAIT_S
-from tests.support.node_process import ServedNode, request, served, wait_until
+from tests.support.node_process import ServedNode, request, served, start_ctl, wait_until
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.support.sharing import run_sharing_cluster
@@ -217,3 +217,11 @@ def test_checks_follow_the_port_of_visitors_and_report_failures(tmp_path: Path, 
         request(node.edge, "GET", PATHS[0], headers=BROWSER | {"Host": "site.test:8080"})
         wait_until(lambda: blog.request_counts["/denied/by/the/origin/"] > 1, "it is tried again")
         assert read_checks(node)["pages"] == len(blog.texts)
+
+
+@pytest.mark.slow
+def test_warming_passes_a_firewall_that_requires_a_user_agent(tmp_path: Path, blog: Blog) -> None:
+    (config := tmp_path / "site.toml").write_text((CONFIG % blog.url).partition("checks")[0])
+    with served(tmp_path, f"--config={config}") as node:
+        start_ctl(node, "warm", f"http://site.test{PATHS[0]}").communicate()
+    assert PATHS[0] in blog.checked
