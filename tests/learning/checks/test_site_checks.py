@@ -127,7 +127,6 @@ def test_listed_pages_are_cached_before_their_first_view_and_after_a_purge(
     assert not blog.has_had_concurrent_checks
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.extended)])
 def test_no_node_serves_an_old_page_after_a_save(tmp_path: Path, blog: Blog, count: int) -> None:
     with run_nodes(tmp_path, blog, count) as nodes:
