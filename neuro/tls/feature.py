@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.system.local_table import LocalTable
 from neuro.cluster.system.mirrored_table import MirroredTable
 from neuro.cluster.system.table import is_cluster_traffic_private
-from neuro.config.sections.https import ACME
+from neuro.config.sections.https import ACME, select_acme_names
 from neuro.edge.feature import Feature
 from neuro.errors import StartError
 from neuro.telemetry.alerts import Row, make_alerts, make_expiry_alert
@@ -136,7 +136,7 @@ class TlsFeature(Feature):
         await self._stack.enter_async_context(run_tasks(partial(self._cleanup.run, self._table)))
         self._may_order = True
         await self.settle()
-        if self._config.https.certificates == ACME and not self._certificates.has_acme:
+        if self._acme is not None and not self._certificates.has_acme:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLUSTER_WAIT_S):
                     await self._table.wait_current()
@@ -147,7 +147,8 @@ class TlsFeature(Feature):
     def _install(self, config: Config, prepared: PreparedCertificates) -> None:
         self._certificates.install(prepared)
         self._cleanup.configure(config)
-        self._config, self._names = config, prepared.names
+        names = prepared.names if prepared.source == ACME else ()
+        self._config, self._names = config, select_acme_names(names, config.https.acme_directory)
 
     async def settle(self) -> None:
         """Start, replace or stop the ACME issuer to match the active configuration."""
@@ -157,7 +158,7 @@ class TlsFeature(Feature):
             if not self._may_order or settings == self._acme_settings:
                 return
             await self._retire_issuer()
-            if config.https.certificates == ACME and names:
+            if names:
                 issuer = self._make_issuer(config, names)
                 self._acme = await self._acme_stack.enter_async_context(issuer)
             self._acme_settings = settings

@@ -6,6 +6,7 @@ Certificates themselves are loaded by `neuro.tls`.
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from neuro.config.option_declaration import FileUse, option
 from neuro.config.sections.acme_dns import find_acme_dns_conflicts
 from neuro.config.value_types import BOOLEAN, DURATION, PATH, ValueType, choice
 from neuro.errors import UnitError
+from neuro.util.private_domains import PRIVATE_SUFFIXES, UNREGISTERED_SUFFIXES
 
 if TYPE_CHECKING:
     from neuro.config.option_declaration import Values
@@ -31,8 +33,7 @@ ACME: Final = "acme"
 OPTIONAL: Final = "optional"
 REQUIRED: Final = "required"
 LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
-_LETS_ENCRYPT_HOSTS: Final = ".letsencrypt.org"
-_PRIVATE_SUFFIXES: Final = (".local", ".internal", ".localhost", ".test")
+_PUBLIC_CA_HOSTS: Final = (".letsencrypt.org", ".zerossl.com", ".pki.goog", ".ssl.com")
 _PATHS_MAX: Final = 64  # A directory can hold any number of certificates.
 _NAMES_MAX: Final = 100  # The limit of Let's Encrypt for one certificate.
 _YEAR_MS: Final = 365 * 86_400_000
@@ -226,6 +227,26 @@ def certificate_names(configured: Sequence[str], sites: Sequence[SiteConfig]) ->
     return tuple(configured) or tuple(dict.fromkeys(hosts))
 
 
+def select_acme_names(names: Sequence[str], directory: str) -> tuple[str, ...]:
+    """Return the names to order from an ACME server. The node's own CA certifies the others.
+
+    No server can validate a name of the loopback interface. Public CAs also reject the other
+    private names and addresses, whereas an unknown server may be a private CA for them.
+    """
+    is_public_ca = (urlsplit(directory).hostname or "").endswith(_PUBLIC_CA_HOSTS)
+    return tuple(name for name in names if _can_validate(name, is_public_ca=is_public_ca))
+
+
+def _can_validate(name: str, *, is_public_ca: bool) -> bool:
+    try:
+        address = ipaddress.ip_address(name.strip("[]"))
+    except ValueError:
+        if is_public_ca:
+            return "." in name and not name.endswith(PRIVATE_SUFFIXES + UNREGISTERED_SUFFIXES)
+        return not f".{name}".endswith(".localhost")
+    return address.is_global if is_public_ca else not address.is_loopback
+
+
 def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterator[str]:
     """Yield an error message for each problem with the client certificate or ACME settings."""
     yield from find_acme_dns_conflicts(values)
@@ -246,20 +267,11 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     # A node without any site gets its host names with its first revision.
     if not names and (sites or values["origin.url"] or not values["cluster.enabled"]):
         yield "`acme` requires host names; add `--site HOST=ORIGIN`, or set `https.names`"
-    # The naming restrictions of other CAs are unknown, so only Let's Encrypt's are checked.
-    is_public = (urlsplit(values["https.acme_directory"]).hostname or "").endswith(
-        _LETS_ENCRYPT_HOSTS
-    )
     has_dns = any(values[key] for key in ("zone.name", "acme_dns.provider", "acme_dns.hook"))
-    for name in names:
+    for name in select_acme_names(names, values["https.acme_directory"]):
         if name.startswith("*.") and not has_dns:
             yield (
                 f"the wildcard `{name}` requires the DNS-01 challenge, which needs `--zone`, "
                 "`acme_dns.provider` or `acme_dns.hook`; set one, or list each host with "
                 "`https.names`"
-            )
-        elif is_public and ("." not in name or name.endswith(_PRIVATE_SUFFIXES)):
-            yield (
-                f"Let's Encrypt cannot issue a certificate for the private name `{name}`; use "
-                "`--tls auto`, or your own CA with `--set https.acme_directory=URL`"
             )

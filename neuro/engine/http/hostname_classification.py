@@ -6,19 +6,12 @@ The admin port and the object API use this to prevent DNS rebinding.
 from __future__ import annotations
 
 import ipaddress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
+
+from neuro.util.private_domains import PRIVATE_SUFFIXES, UNREGISTERED_SUFFIXES
 
 if TYPE_CHECKING:
     from collections.abc import Container
-
-# Domains reserved for private networks: RFC 6761, RFC 6762 (with appendix G) and RFC 8375.
-_PRIVATE_DOMAINS: Final = (
-    *("localhost", "local", "internal", "intranet", "private", "corp", "home", "lan"),
-    "home.arpa",
-)
-_UNREGISTERED: Final = (".test", ".localdomain", ".svc", ".consul")
-"""Other suffixes that cannot be registered: RFC 6761, and those of Linux, Kubernetes and Consul."""
-_PRIVATE_SUFFIXES: Final = tuple(f".{inside}" for inside in _PRIVATE_DOMAINS)
 
 
 def is_direct(authority: str) -> bool:
@@ -45,13 +38,13 @@ def is_allowed_host(authority: str, names: Container[str], *, is_loopback: bool)
     host = host_of(authority).lower().rstrip(".")
     if is_direct(authority) or host in names:
         return True
-    return not is_loopback and (host.endswith(_UNREGISTERED) or not has_public_name(host))
+    return not is_loopback and (host.endswith(UNREGISTERED_SUFFIXES) or not has_public_name(host))
 
 
 def has_public_name(host: str) -> bool:
     """Whether `host` (without port) is a public DNS name, not a private name or an IP address."""
     name = host.rstrip(".")
-    return "." in name and not f".{name}".endswith(_PRIVATE_SUFFIXES) and not is_numeric(name)
+    return "." in name and not f".{name}".endswith(PRIVATE_SUFFIXES) and not is_numeric(name)
 
 
 def host_of(authority: str) -> str:

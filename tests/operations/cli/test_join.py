@@ -121,7 +121,7 @@ def test_up_writes_nothing_on_error_and_never_overwrites_a_node(
 ) -> None:
     machine = new_host()
     args = ("up", "--address", "127.0.0.1", "--site")
-    assert "the private name" in machine.run(*args, "shop.internal=http://10.0.0.9", code=2)
+    assert "the wildcard" in machine.run(*args, "*.example.org=http://10.0.0.9", code=2)
     assert "sets it automatically" in machine.run(*args, f"{HOST}=http://a", "--id", "2", code=2)
     machine.words[machine.words.index("--edge") + 1] = f"0.0.0.0:{machine.edge.port}"
     for source in ("auto", "off"):

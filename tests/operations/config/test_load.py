@@ -9,6 +9,7 @@ import pytest
 from neuro.config import OPTIONS, load_config
 from neuro.config.reference_docs import render_reference
 from neuro.config.secret import read_secret
+from neuro.config.sections.https import select_acme_names
 from neuro.config.sections.node import default_data_home
 from neuro.errors import ConfigError
 from neuro.util.units import Address
@@ -46,10 +47,11 @@ def test_rules_without_a_site_are_for_the_origin(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("server", ["acme-v02", "acme-staging-v02"])
 def test_lets_encrypt_is_not_used_for_a_private_name(tmp_path: Path, server: str) -> None:
-    flags = {"--tls": "acme", "https.names": "app.internal"}
+    names = "app.internal,localhost,*.a.test,nas,10.0.0.1,::1,example.org"
+    flags = {"--tls": "acme", "https.names": names}
     flags["https.acme_directory"] = f"https://{server}.api.letsencrypt.org/directory"
-    (fault,) = errors_of(tmp_path, flags=flags)
-    assert "`--set https.acme_directory=URL`" in fault
+    https = load_config(flags, {}, directory=tmp_path).config.https
+    assert select_acme_names(https.names, https.acme_directory) == ("example.org",)
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ from neuro.cli.admin_client import request_json
 from tests.engine.protocols.tls_transports import Transport, open_connection
 from tests.support.certificate_files import write
 from tests.support.https import (
+    get,
     read_requested,
     resumes,
     wait_for_certificate,
@@ -61,9 +62,11 @@ def test_private_acme_server_issues_for_a_private_name(tmp_path: Path) -> None:
     port = reserve_port()
     with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
         root = write(tmp_path / "root.pem", pebble.read_root())
-        write_config(tmp_path, pebble, "acme", "app.internal")
+        write_config(tmp_path, pebble, "acme", "localhost", "app.internal")
         with served(tmp_path, "--edge", f"127.0.0.1:{port}", "--no-cluster") as node:
             wait_for_certificate(node, "app.internal", root)
+            assert get(node.edge, "localhost", tmp_path / "data/https/ca/ca.pem", "/")[0] == 421
+            assert {name for name, _ in read_requested(node)} == {"app.internal"}
 
 
 @pytest.mark.slow
