@@ -80,7 +80,7 @@ HANDOVER_GRACE_S = 0.5
 HANDOVER_COPY_BYTES_MAX = 1 << 30
 """Most cached data to copy for downloads in flight at a restart, while new connections wait."""
 RESTORE_WAIT_S = 1.0
-"""How long a replacement worker lets connections wait for the recovery scan of the cache."""
+"""How long connections wait for the recovery scan of the cache, so that they get hits."""
 
 
 class AdminPort(Protocol):
@@ -341,8 +341,7 @@ class Node(Service):
     async def _serve(self) -> None:
         """Accept connections, and start the services that need a running engine."""
         store, is_first_worker = self._edge.store, self._cause == Cause.FIRST
-        if not is_first_worker:  # The connections that have waited for this worker should be hits.
-            await wait_until(lambda: not store.restore_status().is_scanning, RESTORE_WAIT_S)
+        await wait_until(lambda: not store.restore_status().is_scanning, RESTORE_WAIT_S)
         for feature in self._features:
             await feature.finish_start(is_first_worker=is_first_worker)
         async with self._reloader.lock:  # A revision must not commit while the sites are installed.

@@ -81,6 +81,7 @@ class AssembledEdge(EdgeService):
             self.explainer = self.features[ExplainFeature]
             self.overload = self.features[OverloadFeature].registry
             self.purger = self.features[PurgeFeature].purger
+            await self.purger.wait_for_recovery_scan()
             await requests.enter_async_context(self.serve())
             yield
 
