@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from tests.support.edge import Edge, poll_until, run_edge
@@ -199,3 +201,17 @@ async def test_variants_of_a_long_url_are_stored_and_revalidated(
         reply = await edge.get(target, codings, b"Accept-Language: " + language)
         assert reply.cache_status.endswith(b"; stored")
         assert (b"fwd=stale" in reply.cache_status) == (index == 3)
+
+
+@pytest.mark.parametrize("new", [500, 502, 503, 504])
+@pytest.mark.parametrize("stored", [200, 404, 500, 502, 503])
+async def test_stale_response_replaces_an_error_unless_it_is_one_itself(
+    edge: Any, origin: Any, stored: int, new: int
+) -> None:
+    lifetime = b"Cache-Control: public, max-age=600, stale-if-error=6000"
+    origin.gives(b"/", b"old", lifetime, b"Age: 700", status=b"%d X" % stored)
+    assert b"stored" in (await edge.get(b"/")).cache_status
+    origin.gives(b"/", b"new", lifetime, status=b"%d X" % new)
+    bodies = {(await edge.get(b"/")).body for _ in range(2)}
+    assert bodies == {b"old" if stored < 500 else b"new"}
+    assert stored < 500 or origin.counts[b"/"] == 2

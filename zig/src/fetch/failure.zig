@@ -72,6 +72,8 @@ fn findFallback(
     status: ?u16,
 ) Error!Fallback {
     const stale = object orelse return .none;
+    // An old server error is no better than the new one.
+    if (status != null and stale.status() >= 500) return .none;
     const loop = input.loop();
     const meta = try cache_entry.readMetadata(scratch, stale);
     // The origin allows this response without revalidation, even with `must-revalidate`.
