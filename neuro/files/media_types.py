@@ -1,87 +1,33 @@
-"""Media types by file extension. The table is fixed, so that all hosts send the same types."""
+"""Media types by file extension, from Debian's table, which follows the IANA registry.
+
+The program has its own copy of the table, so that all hosts send the same types.
+"""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Final
 
-_EXTENSIONS: Final = {
-    "application/atom+xml": "atom",
-    "application/dash+xml": "mpd",
-    "application/epub+zip": "epub",
-    "application/geo+json": "geojson",
-    "application/gzip": "gz tgz",
-    "application/json": "json map",
-    "application/ld+json": "jsonld",
-    "application/manifest+json": "webmanifest",
-    "application/msword": "doc",
-    "application/octet-stream": "bin br deb dll dmg exe img iso msi rpm whl",
-    "application/pdf": "pdf",
-    "application/rss+xml": "rss",
-    "application/vnd.android.package-archive": "apk",
-    "application/vnd.apple.mpegurl": "m3u8",
-    "application/vnd.ms-excel": "xls",
-    "application/vnd.ms-fontobject": "eot",
-    "application/vnd.oasis.opendocument.spreadsheet": "ods",
-    "application/vnd.oasis.opendocument.text": "odt",
-    "application/vnd.openxmlformats-officedocument.presentationml.presentation": "pptx",
-    "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet": "xlsx",
-    "application/vnd.openxmlformats-officedocument.wordprocessingml.document": "docx",
-    "application/wasm": "wasm",
-    "application/x-7z-compressed": "7z",
-    "application/x-bzip2": "bz2",
-    "application/x-tar": "tar",
-    "application/x-xz": "xz",
-    "application/xhtml+xml": "xhtml",
-    "application/xml": "xml xsl",
-    "application/yaml": "yaml yml",
-    "application/zip": "zip",
-    "application/zstd": "zst",
-    "audio/aac": "aac",
-    "audio/flac": "flac",
-    "audio/mp4": "m4a",
-    "audio/mpeg": "mp3",
-    "audio/ogg": "oga ogg opus",
-    "audio/wav": "wav",
-    "font/otf": "otf",
-    "font/ttf": "ttf",
-    "font/woff": "woff",
-    "font/woff2": "woff2",
-    "image/apng": "apng",
-    "image/avif": "avif",
-    "image/bmp": "bmp",
-    "image/gif": "gif",
-    "image/heic": "heic",
-    "image/jpeg": "jpeg jpg",
-    "image/jxl": "jxl",
-    "image/png": "png",
-    "image/svg+xml": "svg",
-    "image/tiff": "tif tiff",
-    "image/webp": "webp",
-    "image/x-icon": "ico",
-    "model/gltf+json": "gltf",
-    "model/gltf-binary": "glb",
-    "text/calendar": "ics",
-    "text/css": "css",
-    "text/csv": "csv",
-    "text/html": "htm html",
-    "text/javascript": "cjs js mjs",
-    "text/markdown": "md",
-    "text/plain": "asc txt",
-    "text/vtt": "vtt",
-    "video/iso.segment": "m4s",
-    "video/mp2t": "ts",
-    "video/mp4": "m4v mp4",
-    "video/mpeg": "mpeg mpg",
-    "video/ogg": "ogv",
-    "video/quicktime": "mov",
-    "video/webm": "webm",
-    "video/x-matroska": "mkv",
-    "video/x-msvideo": "avi",
+_WEB_TYPES: Final = {
+    "cjs": "text/javascript",
+    "map": "application/json",
+    "rss": "application/rss+xml",
+    "ts": "video/mp2t",
+    "xsl": "application/xml",
 }
-_TYPES: Final = {each: name for name, listed in _EXTENSIONS.items() for each in listed.split()}
+"""The extensions for which browsers and players need another type than the table has."""
 
 
-def find_media_type(path: str) -> str | None:
-    """Return the media type for the extension of a path, or None if it is unknown."""
+def _read_table() -> dict[str, str]:
+    text = Path(__file__).with_name("mime.types").read_text(encoding="utf-8")
+    rows = (line.split() for line in text.splitlines() if not line.startswith("#"))
+    return {each.lower(): name for name, *extensions in rows for each in extensions}
+
+
+_TYPES: Final = _read_table() | _WEB_TYPES  # The sandbox would prevent a later read.
+
+
+def get_media_type(path: str) -> str:
+    """Return the media type for the extension of a path, or `application/octet-stream`."""
     _, dot, extension = path.rpartition(".")
-    return _TYPES.get(extension.lower()) if dot else None
+    return (dot and _TYPES.get(extension.lower())) or "application/octet-stream"

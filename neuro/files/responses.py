@@ -9,36 +9,34 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import functools
-import hashlib
 import os
+import re
 import stat
-import time
-from collections import OrderedDict
+from email.utils import formatdate
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
-from anyio import to_thread
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import FileResponse, PlainTextResponse, RedirectResponse, Response
 
-from neuro.files.media_types import find_media_type
+from neuro.files.media_types import get_media_type
+from neuro.files.versions import File, Version, Versions, VersionSender
 from neuro.util.served_directory import is_hidden
 
 if TYPE_CHECKING:
-    from starlette.types import Message, Receive, Scope, Send
+    from collections.abc import Mapping
+
+    from starlette.types import Receive, Scope, Send
 
 TTL_S: Final = 5
-HASHED_BYTES_MAX: Final = 32 << 20
-"""Hashing a larger file would delay its first response by more than about 100 ms."""
 _INDEX: Final = "index.html"
 _CHUNK_BYTES: Final = 64 << 10
-_SAMPLE_BYTES: Final = 256 << 10
-_ETAGS_MAX: Final = 32_768
-"""Number of remembered hashes, which need about 12 MiB."""
-_TIMESTAMP_RESOLUTION_S: Final = 2
-"""For this long after a write, another write may leave a file's timestamps unchanged."""
+_LINKED_TYPES: Final = re.compile(
+    r"(audio|font|image|video)/.*|text/(css|csv|html|javascript|plain)"
+    r"|application/(gzip|json|pdf|xml|zip)"
+)
+"""The types of files that crawlers and people request like a page."""
 _NOT_FOUND: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
 _HEADERS: Final = {
     # The explicit TTL also applies to requests with cookies, and precedes heuristic and default
@@ -53,12 +51,6 @@ def path_of(descriptor: int) -> Path:
     return Path(f"/proc/self/fd/{descriptor}")
 
 
-class _File(NamedTuple):
-    name: str
-    link: Path
-    status: os.stat_result
-
-
 class DirectoryApp:
     """ASGI application for an open directory.
 
@@ -69,7 +61,7 @@ class DirectoryApp:
 
     def __init__(self, root: int, fallback: str) -> None:
         self._root, self._fallback = root, fallback
-        self._etags: OrderedDict[tuple[int, ...], str] = OrderedDict()
+        self._versions = Versions()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond to one HTTP request."""
@@ -78,12 +70,22 @@ class DirectoryApp:
             del request["range"]  # RFC 9110 section 14.2: ignore other units.
         with contextlib.ExitStack() as descriptors:
             found = self._select(scope, descriptors)
-            if isinstance(found, _File):
-                send = functools.partial(_send_if_unchanged, found, send)
-                found = await self._make_response(found, request)
+            headers, is_fallback = dict(_HEADERS), found is None
+            if found is None:
+                found = self._select_fallback(scope, headers, descriptors)
+            if isinstance(found, File):
+                try:
+                    version = await self._versions.get(found)
+                except PermissionError:
+                    found = PlainTextResponse("The file is not readable\n", 403, headers)
+                else:
+                    send = VersionSender(found, version, send)
+                    headers["etag"] = _format_etag(version, is_fallback=is_fallback)
+                    found = _make_response(found, version, request, headers)
             await found(scope, receive, send)
 
-    def _select(self, scope: Scope, descriptors: contextlib.ExitStack) -> _File | Response:
+    def _select(self, scope: Scope, descriptors: contextlib.ExitStack) -> File | Response | None:
+        """Return what to send, or None if the fallback may replace the missing file."""
         if scope["method"] not in ("GET", "HEAD"):
             return PlainTextResponse("Method not allowed\n", 405, {"allow": "GET, HEAD"})
         segments = [unquote_to_bytes(each) for each in scope["raw_path"].split(b"/")]
@@ -97,11 +99,21 @@ class DirectoryApp:
             # A relative reference cannot name another host, and keeps a prefix that was rewritten.
             query = f"?{scope['query_string'].decode('latin-1')}" if scope["query_string"] else ""
             return RedirectResponse(f"./{quote(segments[-1])}/{query}", 301, _HEADERS)
-        if self._fallback and find_media_type(path) is None and ".well-known" not in names:
-            return self._open(self._fallback, descriptors) or _not_found()
-        return _not_found()
+        is_file = ".well-known" in names or _LINKED_TYPES.fullmatch(get_media_type(path))
+        return None if self._fallback and not is_file else _not_found()
 
-    def _open(self, path: str, descriptors: contextlib.ExitStack) -> _File | None:
+    def _select_fallback(
+        self, scope: Scope, headers: dict[str, str], descriptors: contextlib.ExitStack
+    ) -> File | Response:
+        """Return the fallback or a 404, and add to `headers` what that choice depends on."""
+        # Only the request tells a page such as `/users/jane.doe` from a file of an unknown type.
+        if "." in scope["path"].rpartition("/")[2]:
+            headers["vary"] = "Accept"
+            if "text/html" not in Headers(scope=scope).get("accept", ""):
+                return _not_found(headers)
+        return self._open(self._fallback, descriptors) or _not_found(headers)
+
+    def _open(self, path: str, descriptors: contextlib.ExitStack) -> File | None:
         """Return a regular file whose real path is in the directory and is not hidden, or None."""
         try:
             descriptor = os.open(f"./{path}", os.O_PATH, dir_fd=self._root)
@@ -110,59 +122,33 @@ class DirectoryApp:
                 return None
             raise
         descriptors.callback(os.close, descriptor)
-        file = _File(path, path_of(descriptor), os.fstat(descriptor))
+        file = File(path, path_of(descriptor), os.fstat(descriptor))
         real, root = file.link.readlink().parts, path_of(self._root).readlink().parts
         is_public = real[: len(root)] == root and not is_hidden(real[len(root) :])
         return file if is_public and stat.S_ISREG(file.status.st_mode) else None
 
-    async def _make_response(self, file: _File, request: Headers) -> Response:
-        try:
-            etag = await self._get_etag(file)
-        except PermissionError:
-            return PlainTextResponse("The file is not readable\n", 403, _HEADERS)
-        headers = {**_HEADERS, "etag": etag}
-        if request.get("if-match", "*") != "*" and etag not in request["if-match"]:
-            return Response(status_code=412)
-        # If-Modified-Since is left to the cache: a date misses rollbacks and rapid changes.
-        if (known := request.get("if-none-match", "")) == "*" or etag in known:
-            return Response(status_code=304, headers=headers)
-        media_type = find_media_type(file.name) or "application/octet-stream"
-        response = FileResponse(file.link, 200, headers, media_type, stat_result=file.status)
-        response.chunk_size = _CHUNK_BYTES
-        return response
 
-    async def _get_etag(self, file: _File) -> str:
-        status = file.status
-        key = (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        is_settled = abs(time.time() - status.st_ctime) > _TIMESTAMP_RESOLUTION_S
-        etag = self._etags.pop(key, "") or await to_thread.run_sync(_compute_etag, file)
-        if is_settled:
-            self._etags[key] = etag
-            if len(self._etags) > _ETAGS_MAX:
-                self._etags.popitem(last=False)
-        return etag
+def _not_found(headers: Mapping[str, str] = _HEADERS) -> Response:
+    return PlainTextResponse("Not found\n", 404, headers)
 
 
-def _not_found() -> Response:
-    return PlainTextResponse("Not found\n", 404, _HEADERS)
+def _format_etag(version: Version, *, is_fallback: bool) -> str:
+    """Return a tag whose prefix the cache recognizes (zig/src/http/caching/directory_tags.zig)."""
+    return f'"nc-file-{"fallback-" if is_fallback else ""}{version.digest}"'
 
 
-def _compute_etag(file: _File) -> str:
-    """Hash the content, so that nodes and releases agree. Sample it if the file is large."""
-    size_bytes = file.status.st_size
-    with file.link.open("rb") as stream:
-        if size_bytes <= HASHED_BYTES_MAX:
-            digest = hashlib.file_digest(stream, "sha256")
-        else:
-            digest = hashlib.sha256(b"%d %d " % (size_bytes, file.status.st_mtime_ns))
-            for offset in (0, size_bytes - _SAMPLE_BYTES):
-                stream.seek(offset)
-                digest.update(stream.read(_SAMPLE_BYTES))
-    return f'"{digest.hexdigest()[:32]}"'
-
-
-async def _send_if_unchanged(file: _File, send: Send, message: Message) -> None:
-    """Abort the response if the file is overwritten, so that no mix of versions is cached."""
-    if message.get("body") and file.link.stat().st_mtime_ns != file.status.st_mtime_ns:
-        raise OSError(f"`{file.name}` changed while it was being sent")
-    await send(message)
+def _make_response(
+    file: File, version: Version, request: Headers, headers: dict[str, str]
+) -> Response:
+    if request.get("if-match", "*") != "*" and headers["etag"] not in request["if-match"]:
+        return Response(status_code=412)
+    headers["last-modified"] = formatdate(file.status.st_mtime, usegmt=True)
+    # The cache evaluates If-Modified-Since, and always revalidates with the tag.
+    if (known := request.get("if-none-match", "")) == "*" or headers["etag"] in known:
+        return Response(status_code=304, headers=headers)
+    media_type = get_media_type(file.name)
+    has_charset = media_type.startswith("text/") and version.is_utf8
+    headers["content-type"] = f"{media_type}; charset=utf-8" if has_charset else media_type
+    response = FileResponse(file.link, 200, headers, media_type, stat_result=file.status)
+    response.chunk_size = _CHUNK_BYTES
+    return response

@@ -24,7 +24,7 @@ class Deployment:
     def __init__(self, file: Path, sites: list[Table], **edge_settings: object) -> None:
         self.file = file
         self._document: Table = {
-            "node": {"geo_file": "geo.mmdb", "asn_file": "geo.mmdb"},
+            "node": {"geo_file": "geo.mmdb", "asn_file": "geo.mmdb", "directories": ["releases"]},
             "edge": {"threads": 2, **edge_settings},
             "https": {"certificates": ["tls.pem"]},
             "admin": {"purge_token_file": "purge.token"},

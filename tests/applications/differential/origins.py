@@ -54,6 +54,7 @@ http {{
         if ($request_method = PUT) {{ rewrite ^ /upload last; }}
         location = /upload {{ root www/$http_user_agent; dav_methods PUT; create_full_put_path on; }}
         location ~ /health$ {{ return 200; }}
+        location /directory/ {{ alias current/; gzip off; access_log off; }}
         location = /authorize {{ access_log off; add_header X-User alice; return 204; }}
         {locations}
     }}

@@ -5,20 +5,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import http.client
+import itertools
 import os
 import random
+import re
 import shutil
 import signal
 import socket
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
+from email.utils import formatdate
 from pathlib import Path
 
 import pytest
 
 from neuro.cli.main import main
 from neuro.files import servers
-from neuro.files.responses import HASHED_BYTES_MAX
+from neuro.files.responses import TTL_S
+from neuro.files.versions import HASHED_BYTES_MAX
 from neuro.util.linux_process import list_children
 from neuro.util.served_directory import ServedDirectory
 from tests.engine.files.trees import point, write
@@ -38,7 +42,11 @@ compression.encodings = ["gzip"]
 rewrite = [{{ path = "/prefix/*", to = "/$1" }}]
 access = [{{ path = ["/private/*"], deny = ["127.0.0.1"] }}]
 bypass = [{{ path = ["/uncached*"] }}]
-ttl = [{{ ttl = "1h", stale_while_revalidate = "1h", stale_if_error = "1h" }}]
+ttl = [
+  {{ path = ["/assets/*"], ttl = "1h", mode = "force" }},
+  {{ ttl = "1h", stale_while_revalidate = "1h", stale_if_error = "1h" }},
+]
+response_headers = [{{ path = ["/assets/*"], set.Cache-Control = "max-age=3600, immutable" }}]
 stale = [{{ outdated_max = "1/10" }}]
 """
 
@@ -87,10 +95,38 @@ def test_file_is_compressed_and_cached_for_clients_with_cookies(
 
 
 def test_fallback_replaces_only_missing_pages(node: ServedNode, www: Path) -> None:
-    for path in ("/orders/7", "/orders/", "/users/jane.doe"):
-        assert node.get(path)[::2] == (200, (www / "index.html").read_bytes())
-    for path in ("/assets/old.js", "/.env", "/.well-known/openid-configuration"):
-        assert node.get(path)[0] == 404
+    for path in ("/orders/7", "/orders/", "/users/jane.doe", "/sites/example.org", "/model.onnx"):
+        assert get(node, path, accept="*/*")[0] == (404 if "." in path else 200)
+        assert get(node, path, accept="text/html")[::2] == (200, (www / "index.html").read_bytes())
+    for path in ("/assets/old.js", "/robots.txt", "/.env", "/.well-known/openid-configuration"):
+        assert get(node, path, accept="text/html")[0] == 404
+
+
+def test_no_rule_extends_the_ttl_of_the_fallback(node: ServedNode, www: Path) -> None:
+    def read_caching(path: str) -> tuple[bool, bool]:
+        for _ in range(100):
+            headers = get(node, path, accept="text/html")[1]
+            if hit := re.search(r"; hit; ttl=(\d+)", headers["cache-status"]):
+                return int(hit[1]) > TTL_S, "immutable" in headers["cache-control"]
+        pytest.fail(f"{path} is not cached")
+
+    write(www / "assets/present", "asset")
+    assert read_caching("/assets/present") == (True, True)
+    assert read_caching("/assets/late") == read_caching("/assets/late.onnx") == (False, False)
+
+
+def test_only_the_date_of_a_file_itself_gets_a_304(node: ServedNode, www: Path) -> None:
+    os.utime(write(www / "dated.txt", "text\n" * 500), (10**9, 10**9))
+    for coding, offset_s in itertools.product(("identity", "gzip"), (1, -1, 0)):
+        date = formatdate(10**9 + offset_s, usegmt=True)
+        status = get(node, "/dated.txt", if_modified_since=date, accept_encoding=coding)[0]
+        assert status == (200 if offset_s else 304)
+
+
+def test_only_utf8_is_declared_as_such(node: ServedNode, www: Path) -> None:
+    for encoding, suffix in (("utf-8", "; charset=utf-8"), ("latin-1", "")):
+        (www / f"{encoding}.shtml").write_text("café", encoding)
+        assert node.get(f"/{encoding}.shtml")[1]["content-type"] == f"text/html{suffix}"
 
 
 @pytest.mark.parametrize("name", [".env", ".git/config", "a/.htpasswd", ".well-known/.env"])
@@ -172,6 +208,18 @@ def test_overwriting_a_file_aborts_its_download(node: ServedNode, www: Path) -> 
         assert download.status == 200 and download.length
     connection.close()
     file.unlink()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size_bytes", [1 << 20, HASHED_BYTES_MAX + 1], ids=["whole", "sliced"])
+def test_growing_file_is_delivered(node: ServedNode, www: Path, size_bytes: int) -> None:
+    (file := www / f"{size_bytes}.log").write_bytes(random.Random(1).randbytes(size_bytes))
+    with ThreadPoolExecutor() as pool, file.open("ab", buffering=0) as stream:
+        bodies = pool.submit(lambda: [node.get(f"/{file.name}")[2] for _ in range(4)])
+        while wait([bodies], 0.02).not_done:
+            stream.write(b"one more line\n")
+    content = file.read_bytes()
+    assert all(len(body) >= size_bytes and content.startswith(body) for body in bodies.result())
 
 
 @pytest.mark.slow
@@ -301,6 +349,9 @@ def test_nodes_with_different_timestamps_agree_and_show_a_change(tmp_path: Path)
             os.utime(write(tmp_path / f"www{node}/index.html", text), (node, node))
 
     copy("old")
+    video = random.Random(1).randbytes(HASHED_BYTES_MAX + 1)
+    for node_id in (1, 2, 3):  # Each node has its own tag for this one.
+        (tmp_path / f"www{node_id}/video.mp4").write_bytes(video)
     with Cluster(
         tmp_path, node_args=lambda n: ("--origin", f"file://{tmp_path}/www{n}")
     ) as cluster:
@@ -314,3 +365,8 @@ def test_nodes_with_different_timestamps_agree_and_show_a_change(tmp_path: Path)
             "the change",
             poll_s=0.2,
         )
+
+        for number, each in enumerate(nodes):
+            part = get(each, "/video.mp4", host="a", range=f"bytes={number}0000000-{number}0000009")
+            assert part[2] == video[number * 10**7 :][:10]
+        assert all(get(n, "/video.mp4", host="a")[2] == video for n in nodes)

@@ -5,6 +5,7 @@
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const date = @import("../date.zig");
+const directory_tags = @import("directory_tags.zig");
 const entity_tag = @import("entity_tag.zig");
 const hop_by_hop = @import("../hop_by_hop.zig");
 const http_headers = @import("../headers.zig");
@@ -43,13 +44,14 @@ pub const Validators = struct {
 // `single` and `values`, so that a hit can use the request parser's index.
 
 /// Whether a GET or HEAD for a stored 2xx gets a 304 (RFC 9110 section 13.2.2, RFC 9111 section
-/// 4.3.2).
+/// 4.3.2). The date of a directory's file must be equal, as in nginx.
 pub fn isNotModified(request: anytype, stored: Validators, now_s: i64) bool {
     if (request.has("if-none-match")) {
         return entity_tag.listMatches(request.values("if-none-match"), stored.etag);
     }
     const since_text = request.single("if-modified-since") orelse return false;
     const since_s = date.parseSigned(since_text, now_s) orelse return false;
+    if (directory_tags.isFile(stored.etag)) return stored.modified_s == since_s;
     return (stored.modified_s orelse stored.date_s orelse return false) <= since_s;
 }
 

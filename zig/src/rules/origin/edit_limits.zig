@@ -8,6 +8,7 @@
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const date = @import("../../http/date.zig");
+const directory_tags = @import("../../http/caching/directory_tags.zig");
 const http_headers = @import("../../http/headers.zig");
 const classification = @import("../../http/classification.zig");
 const vary = @import("../../http/caching/vary.zig");
@@ -30,9 +31,9 @@ const year_2020_s = 1_577_836_800;
 /// The widest caching that a header rule may grant a response: any cache, browsers only, or none.
 pub const Scope = enum { shared, browser, none };
 
-/// Return `.none` for errors and uncacheable methods, and `.browser` if the origin's response may
-/// be personal. Set-Cookie is not considered. `keyed` are the request headers in the site's cache
-/// key.
+/// Return `.none` for errors, fallback pages and uncacheable methods, and `.browser` if the
+/// origin's response may be personal. Set-Cookie is not considered. `keyed` are the request headers
+/// in the site's cache key.
 pub fn classify(
     scratch: *Scratch,
     request: CacheRequest,
@@ -42,7 +43,8 @@ pub fn classify(
 ) Scratch.Error!Scope {
     if (!classification.isCacheable(request.method) or
         !classification.isHeuristicallyCacheable(status) or
-        !classification.isNonError(status))
+        !classification.isNonError(status) or
+        directory_tags.isFallback(response))
     {
         return .none;
     }

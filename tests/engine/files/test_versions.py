@@ -1,0 +1,81 @@
+"""A response has one version of a file, whatever happens to the file while it is being sent."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from starlette.types import Message
+
+from neuro.files import versions
+from neuro.files.responses import DirectoryApp
+
+CONTENT = b"old\n" * 200_000
+
+
+def append(file: Path) -> None:
+    with file.open("ab") as stream:
+        stream.write(b"more\n" * 20_000)
+
+
+def rename(file: Path) -> None:
+    """Replace the file by one with the same size, time and ends."""
+    (new := file.with_name("new")).write_bytes(CONTENT[:400_000] + b"!" + CONTENT[400_001:])
+    os.utime(new, (1, 1))
+    new.replace(file)
+
+
+HARMLESS: dict[str, Callable[[Path], object]] = {
+    "append": append,
+    "rename": rename,
+    "delete": Path.unlink,
+}
+OVERWRITES: dict[str, Callable[[Path], object]] = {
+    "same size": lambda file: file.write_bytes(b"new\n" * 200_000),
+    "longer": lambda file: file.write_bytes(b"new\n" * 300_000),
+    "shorter": lambda file: file.write_bytes(b"new\n"),
+}
+
+
+@pytest.fixture(params=["hashed", "large"])
+def file(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    if request.param == "large":
+        monkeypatch.setattr(versions, "HASHED_BYTES_MAX", len(CONTENT) - 1)
+    (tmp_path / "file").write_bytes(CONTENT)
+    os.utime(tmp_path / "file", (1, 1))
+    return tmp_path / "file"
+
+
+async def download(file: Path, change: Callable[[Path], object]) -> tuple[bytes, bytes]:
+    """Change the file after the first chunk, and return the tag and the bytes that were sent."""
+    messages: list[Message] = []
+
+    async def send(message: Message) -> None:
+        messages.append(message)
+        if len(messages) == 2:
+            change(file)
+
+    scope = {"type": "http", "method": "GET", "raw_path": b"/file", "headers": []}
+    root = os.open(file.parent, os.O_PATH)
+    with contextlib.suppress(OSError, ExceptionGroup):
+        await DirectoryApp(root, "")(scope, asyncio.Queue[Message]().get, send)
+    os.close(root)
+    return dict(messages[0]["headers"])[b"etag"], b"".join(each["body"] for each in messages[1:])
+
+
+@pytest.mark.parametrize("name", HARMLESS)
+async def test_download_has_the_announced_bytes(file: Path, name: str) -> None:
+    assert (await download(file, HARMLESS[name]))[1] == CONTENT
+
+
+@pytest.mark.parametrize("name", OVERWRITES)
+async def test_download_of_an_overwritten_file_is_incomplete(file: Path, name: str) -> None:
+    assert len((await download(file, OVERWRITES[name]))[1]) < len(CONTENT)
+
+
+async def test_similar_replacement_has_another_tag(file: Path) -> None:
+    assert (await download(file, rename))[0] != (await download(file, Path.unlink))[0]
