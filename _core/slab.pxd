@@ -50,7 +50,8 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_cache_request:
         uint64_t hash, bytes
-        uint32_t wall_s, lifetime_s, fetch_time_us, kind
+        uint32_t wall_s, lifetime_s, fetch_time_us
+        uint16_t kind, client
 
     ctypedef struct nc_eviction_state:
         uint64_t lease_counts[5]

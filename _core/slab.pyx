@@ -388,7 +388,7 @@ cdef class Slab:
     def admit(self, bytes key not None, uint64_t size_bytes, *, uint32_t fetch_time_us,
               uint32_t lifetime_s, uint8_t kind=0):
         cdef nc_cache_request request = nc_cache_request(
-            self.hash(key)[0], size_bytes, 0, lifetime_s, fetch_time_us, kind)
+            self.hash(key)[0], size_bytes, 0, lifetime_s, fetch_time_us, kind, 0)
         return RATINGS[nc_slab_admit(self.open_pointer(), &request)]
 
     def eviction(self):

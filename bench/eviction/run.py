@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import random
 import sys
 from itertools import product
 from pathlib import Path
@@ -22,6 +23,7 @@ from bench.prediction.log_formats import read_log
 from bench.results import write_section
 from neuro import native
 from neuro.learning.eviction.traces import Scenario, count_distinct_bytes, simulate
+from tests.engine.slab import traffic_changes
 from tests.engine.slab.slab_driver import store_fetched
 
 if TYPE_CHECKING:
@@ -69,7 +71,7 @@ def replay_in_slab(workload: Workload, mebibytes: int, weights: bytes | None) ->
     slab, hits = native.Slab(mebibytes << 20, hash_key=(1, 2)), []
     slab.set_policy("latency", weights)
     length_max = (mebibytes << 20) // 4
-    for number, size, _, _, fetch_time_us, kind in workload.requests.tolist():
+    for number, size, _, _, fetch_time_us, kind, _ in workload.requests.tolist():
         key, length = b"/%d" % number, size - _OBJECT_HEADER_BYTES
         hits.append((found := slab.acquire(key)) is not None)
         if found is not None:
@@ -117,6 +119,19 @@ def measure(directory: Path, actor: bytes) -> dict[str, dict[str, NDArray[np.flo
     return tables
 
 
+def measure_recovery(actor: bytes) -> tuple[str, float]:
+    """Return a table of the misses after each change of traffic, and the highest ratio to LRU."""
+    lines, ratios = ["| Change | LRU | Formula | PPO |", "|---|---:|---:|---:|"], []
+    for name, make_change in traffic_changes.CHANGES.items():
+        change = make_change(random.Random(2))
+        lru = traffic_changes.count_lru_misses(change)
+        own = [traffic_changes.count_slab_misses(change, weights) for weights in (None, actor)]
+        cells = " | ".join(f"{count:,} ({count / lru:.1f})" for count in own)
+        lines.append(f"| {name.capitalize()} | {lru:,} | {cells} |")
+        ratios.append(max(own) / lru)
+    return "\n".join(lines), max(ratios)
+
+
 def check_targets(tables: dict[str, dict[str, NDArray[np.float64]]]) -> Iterator[tuple[str, bool]]:
     """Yield each target, and whether it is met."""
     for name, changes in tables["latency"].items():
@@ -149,11 +164,15 @@ def main(arguments: list[str] | None = None) -> int:
         print("PPO against the formula:", *map("{} {:+.1f}%".format, METRICS, changes))
         return 0
     tables = measure(options.traces, actor)
-    for name, rows in tables.items():
-        print(f"{name}:", text := format_table("Log", rows), sep="\n")
+    texts = {name: format_table("Log", rows) for name, rows in tables.items()}
+    texts["recovery"], lru_ratio = measure_recovery(actor)
+    for name, text in texts.items():
+        print(f"{name}:", text, sep="\n")
         if options.write:
             write_section("eviction.md", name, text)
     missed = [target for target, is_met in check_targets(tables) if not is_met]
+    if lru_ratio > traffic_changes.LRU_RATIO_MAX:
+        missed.append("the misses after a change of traffic are close to those of LRU")
     print(*(f"MISSED: {target}" for target in missed), sep="\n")
     return int(bool(missed))
 

@@ -8,6 +8,7 @@ measurement per fetch. Logs without sizes get random ones with a median of 22 kB
 from __future__ import annotations
 
 import lzma
+import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
@@ -91,4 +92,5 @@ def make_workload(log: Sequence[log_formats.Request]) -> Workload:
     requests["fetch_time_us"] = 1_000 * latency_ms * random.lognormal(-0.08, 0.4, len(log))
     requests["kind"] = IS_PAGE * is_page + HAS_QUERY * np.array(["?" in each.url for each in log])
     requests["hash"] = random.integers(1, 1 << 63, len(sizes))[keys]
+    requests["client"] = [zlib.crc32(request.client.encode()) & 0xFFFF for request in log]
     return Workload(requests, latency_ms)

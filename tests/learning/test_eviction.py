@@ -128,12 +128,12 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
         with served(tmp_path, "--origin", origin.url, *limit) as node:
             slow = pool.submit(request, node.edge, "GET", "/slow")
             wait_until(lambda: origin.count(b"/slow"), "the origin has the first request")
-            for _ in range(3):
+            for _ in range(2):
                 assert node.get("/queued")[0] == 200
             since_release_ms = 1_000 * (time.monotonic() - released_s[0])
             assert slow.result()[2] == b"ab"
             (_, slow_ms), (count, queued_ms) = explain("/slow"), explain("/queued")
-    assert count == 3
+    assert count == 2
     assert slow_ms > 950
     assert queued_ms < 1.1 * since_release_ms + 1  # Fetch times are rounded.
 

@@ -523,7 +523,8 @@ typedef struct nc_cache_request {
     uint32_t wall_s;
     uint32_t lifetime_s; /* for how long a new copy can be served */
     uint32_t fetch_time_us;
-    uint32_t kind; /* NC_KIND_* */
+    uint16_t kind;   /* NC_KIND_* */
+    uint16_t client; /* a hash of its address, or 0 if that is unknown */
 } nc_cache_request;
 
 typedef struct nc_eviction_state {

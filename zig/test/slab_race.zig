@@ -94,7 +94,7 @@ fn readOne(shared: *Shared, reader: u32, random: std.Random) void {
     const found = shared.slab.find(hash, key.bytes());
     var pinned: ?*Object = null;
     if (found) |object| {
-        shared.slab.touch(object);
+        shared.slab.touch(object, .unknown);
         if (numberOf(object.key()) != number) fault(shared);
         _ = shared.hits.fetchAdd(1, .monotonic);
         if (random.int(u8) < 40) {

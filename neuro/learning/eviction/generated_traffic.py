@@ -10,7 +10,8 @@ with and without a query. Each kind mixes four patterns:
 - Objects that are requested once, as by a crawler, either all the time or during one scan.
 - Repeated requests shortly after a first one, as in a session.
 
-Some kinds are polled at regular intervals instead.
+Some kinds are polled at regular intervals instead. Some change suddenly: a release replaces their
+objects by new ones of another size, or a burst makes new objects look popular for a moment.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 _START_S: Final = 1_700_000_000
 _SCAN_SHARE: Final = 0.25
 _POLLING_SHARE: Final = 0.1
+_RELEASE_SHARE: Final = 0.15
+_BURST_SHARE: Final = 0.1
 _TIME_STEPS: Final = 1 << 30
 """Until a trace is sorted, `wall_s` holds the time in this many steps."""
 _GOALS: Final[tuple[Goal, ...]] = ("latency", "latency", "latency", "hits", "bytes")
@@ -54,6 +57,8 @@ def _draw_kind(random: Generator, kind: int, count: int) -> Trace:
     objects, times = draw(random, int(count * (1 - repeat_probability)) + 1)
     delay = _draw_log_uniform(random, 1e-4, 2e-2)
     objects, times = _add_repeats(random, objects, times, repeat_probability, delay)
+    if random.random() < _BURST_SHARE:
+        objects, times = _add_burst(random, objects, times)
     is_inside = (times >= 0) & (times < 1)
     _, objects, counts = np.unique(objects[is_inside], return_inverse=True, return_counts=True)
 
@@ -72,6 +77,10 @@ def _draw_kind(random: Generator, kind: int, count: int) -> Trace:
     noise = random.lognormal(0, random.uniform(0.1, 0.5), len(objects))
     requests["fetch_time_us"] = np.minimum(fetch_us[objects] * noise, 6e7)
     requests["kind"] = kind
+    if random.random() < _RELEASE_SHARE:
+        is_new = times[is_inside] > random.uniform(0.2, 0.8)
+        requests["hash"][is_new] += 1
+        requests["bytes"][is_new] = requests["bytes"][is_new] * _draw_log_uniform(random, 0.1, 10)
     return requests
 
 
@@ -126,6 +135,16 @@ def _add_repeats(
         all_objects.append(objects)
         all_times.append(times)
     return np.concatenate(all_objects), np.concatenate(all_times)
+
+
+def _add_burst(
+    random: Generator, objects: NDArray[np.int64], times: NDArray[np.float64]
+) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
+    """Add new objects, each of which gets up to 32 requests in a row and none afterward."""
+    count = int(len(objects) * random.uniform(0.1, 0.5))
+    added = -1 - np.arange(count) // random.integers(2, 33)
+    added_times = random.random() + np.linspace(0, _draw_log_uniform(random, 1e-3, 0.1), count)
+    return np.concatenate([objects, added]), np.concatenate([times, added_times])
 
 
 def _draw_log_uniform(random: Generator, low: float, high: float) -> float:

@@ -18,7 +18,8 @@ REQUEST: Final = np.dtype(
         ("wall_s", "u4"),
         ("lifetime_s", "u4"),
         ("fetch_time_us", "u4"),
-        ("kind", "u4"),
+        ("kind", "u2"),
+        ("client", "u2"),
     ]
 )
 """Mirrors `nc_cache_request` in zig/include/neurocache.h."""

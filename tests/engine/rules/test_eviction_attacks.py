@@ -101,3 +101,17 @@ async def test_request_directives_do_not_remove_a_fresh_response(
         await edge.get(b"/", b"Cache-Control: no-cache")
         assert (await edge.get(b"/")).body == b"stored"
         assert origin.counts[b"/"] == 3
+
+
+async def test_repeated_hits_of_one_client_count_once(start_edge: Any, origin: Any) -> None:
+    async with start_edge(origin.url, trusted_proxies=("127.0.0.1",)) as edge:
+        counts = []
+        for path, clients in ((b"/one", [1] * 20), (b"/many", range(20))):
+            origin.gives(path, b"stored", FRESH)
+            for client in clients:
+                await edge.get(path, b"X-Forwarded-For: 192.0.2.%d" % client)
+            found = edge.slab.acquire(b"http://site.test" + path, touch=False)
+            counts.append(found.usage()["access_count"])
+            found.release()
+    # A new minute may begin, and two addresses may have the same tag.
+    assert counts[0] <= 4 and counts[1] >= 16

@@ -10,6 +10,7 @@ import pytest
 
 from neuro._core.slab import Simulator, Slab, pretrained_eviction_weights
 from neuro.errors import InvalidArgument
+from tests.engine.slab import traffic_changes
 from tests.engine.slab.slab_driver import MIB, put, request_object, store_fetched
 
 REQUEST = struct.Struct("QQIIII")
@@ -118,6 +119,22 @@ def test_pages_move_to_the_size_class_whose_objects_are_requested() -> None:
         hits = [request_object(slab, key, size) for key in rng.choices(keys, k=8_000)]
         assert sum(hits[-500:]) > 450, size
     slab.close()
+
+
+@pytest.mark.parametrize("name", traffic_changes.CHANGES)
+def test_misses_after_a_change_of_traffic_are_close_to_those_of_lru(
+    weights: bytes | None, name: str
+) -> None:
+    change = traffic_changes.CHANGES[name](random.Random(1))
+    misses_max = traffic_changes.LRU_RATIO_MAX * traffic_changes.count_lru_misses(change)
+    assert traffic_changes.count_slab_misses(change, weights) <= misses_max
+
+
+@pytest.mark.parametrize("weights", [pretrained_eviction_weights()], ids=["actor"])
+def test_a_loop_that_exceeds_the_cache_keeps_its_hits(slab: Slab) -> None:
+    """LRU would miss every request, so the recent share must stay closed."""
+    hits = [request_object(slab, key) for key in make_keys(b"", 700) * 12]
+    assert sum(hits[-2_100:]) > 0.3 * 2_100
 
 
 def test_a_pinned_large_object_does_not_block_the_queue(slab: Slab) -> None:

@@ -19,12 +19,15 @@ pub const Ghost = struct {
     history: History = .{},
     /// Whether the request that will store the object is already part of the history.
     is_counted: bool = false,
+    /// Whether the policy has evicted or rejected the object.
+    is_declined: bool = false,
 };
 
 /// An entry with frequency 0 is empty.
 const Entry = packed struct(u128) {
-    tag: u31,
+    tag: u30,
     is_counted: bool,
+    is_declined: bool,
     frequency: u16,
     /// The high half of an f32.
     gap: u16,
@@ -82,12 +85,16 @@ pub const Ghosts = struct {
         defer entry.frequency = 0;
         self.entry_count -= 1;
         const gap: f32 = @bitCast(@as(u32, entry.gap) << 16);
-        return .{ .is_counted = entry.is_counted, .history = .{
+        return .{ .is_counted = entry.is_counted, .is_declined = entry.is_declined, .history = .{
             .frequency = entry.frequency,
             .first_tick = entry.first_tick,
             .last_tick = entry.last_tick,
             .gap_ticks = std.math.lossyCast(u32, gap),
         } };
+    }
+
+    pub fn markDeclined(self: *Ghosts, hash: u64) void {
+        if (self.find(hash)) |entry| entry.is_declined = true;
     }
 
     pub fn put(self: *Ghosts, hash: u64, ghost: Ghost, now_tick: u32) void {
@@ -98,6 +105,7 @@ pub const Ghosts = struct {
         entry.* = .{
             .tag = tagOf(hash),
             .is_counted = ghost.is_counted,
+            .is_declined = ghost.is_declined,
             .frequency = ghost.history.frequency,
             .gap = @intCast(@as(u32, @bitCast(gap)) >> 16),
             .first_tick = ghost.history.first_tick,
@@ -106,7 +114,7 @@ pub const Ghosts = struct {
     }
 };
 
-fn tagOf(hash: u64) u31 {
+fn tagOf(hash: u64) u30 {
     return @truncate(hash ^ hash >> 32);
 }
 

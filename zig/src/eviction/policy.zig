@@ -8,7 +8,8 @@
 //! out of a full cache. A hit only writes a count and a time (usage.zig).
 //!
 //! Without an actor, a formula takes its place: GDSF with the value `(frequency * cost / size)^3`.
-//! It is the baseline in all comparisons.
+//! It is the baseline in all comparisons. After a change of traffic, recent_share.zig overrides
+//! both.
 //!
 //! The policy only names victims; the caller removes and frees them. Objects are reached through a
 //! store (list.zig). Calls must be serialized. See docs/development/internals/eviction.md.
@@ -21,17 +22,21 @@ const observation = @import("observation.zig");
 const eviction_usage = @import("usage.zig");
 const Actor = eviction_actor.Actor;
 const Candidate = observation.Candidate;
+const Features = eviction_actor.Features;
 const Ghost = @import("ghosts.zig").Ghost;
 const Ghosts = @import("ghosts.zig").Ghosts;
 const History = eviction_usage.History;
 const Ranks = @import("priority_queues.zig").Ranks;
 const Recent = eviction_usage.Recent;
+const RecentShare = @import("recent_share.zig").RecentShare;
 const Traits = miss_cost.Traits;
 const leases = eviction_actor.leases;
 
 /// Reviews per victim, after which the head of the queue leaves without one.
 const reviews_max = 2048;
 const pinned_max = 2048;
+/// Objects that enter the recent share per victim, after which the oldest one in it leaves.
+const kept_max = 16_384;
 const conversions_per_insert = 8;
 /// A ghost is forgotten after this many ticks per stored object, and `ghost_ticks_min` at least.
 const ghost_ticks_per_object = 25;
@@ -42,6 +47,8 @@ const counted_ghost_ticks_min = 1 << 16;
 const first_request_weight = 0.6;
 /// The number of requests from which an object's own rate is trusted; see `isProtected`.
 const protected_frequency = 4;
+/// This many consecutive misses for unknown keys are a scan.
+const scan_misses = 256;
 /// The rent that is guaranteed for each of its requests, and in total, in miss costs.
 const protected_rent_per_request = 0.25;
 const protected_rent_max = 3.9;
@@ -64,6 +71,7 @@ pub const Policy = struct {
     cost: miss_cost.MissCost = .{},
     traffic: observation.Traffic = .{},
     ranks: Ranks = .{},
+    recent_share: RecentShare = .{},
     ghosts: Ghosts,
     capacity_bytes: u64,
     object_count: u64 = 0,
@@ -71,6 +79,8 @@ pub const Policy = struct {
     /// How often the actor has chosen each lease.
     lease_counts: [leases.len]u64 = @splat(0),
     review_count: u64 = 0,
+    /// The misses since the last one for a key with a history.
+    unknown_misses: u32 = 0,
     /// The highest queue that may still hold objects of the formula, or 0.
     unconverted_queue: u16 = 0,
 
@@ -114,14 +124,20 @@ pub const Policy = struct {
 
     /// Count a miss. The result is the argument for `admits`.
     pub fn countMiss(self: *Policy, request: Request) Candidate {
-        var history = self.recall(request.hash).history;
-        self.countNew(&history, request.traits);
+        const history = self.countNew(self.recall(request.hash), request.traits, request.bytes);
         self.ghosts.put(request.hash, .{ .history = history, .is_counted = true }, self.now());
         return self.describe(history, request.traits, request.bytes, request.lifetime_s);
     }
 
+    /// Whether a full cache stores a missed object.
+    pub fn admits(self: *Policy, hash: u64, candidate: *const Candidate) bool {
+        if (self.recent_share.includes(self.now()) or self.isWorthStoring(candidate)) return true;
+        self.ghosts.markDeclined(hash);
+        return false;
+    }
+
     /// Whether a missed object is worth more than the objects that it would displace.
-    pub fn admits(self: *Policy, candidate: *const Candidate) bool {
+    fn isWorthStoring(self: *Policy, candidate: *const Candidate) bool {
         const actor = &(self.actor orelse {
             const rank = self.ranks.floor + self.computeFormula(candidate);
             if (rank >= self.ranks.lowestRank()) return true;
@@ -146,12 +162,21 @@ pub const Policy = struct {
         return if (self.now() -% ghost.history.last_tick > ticks_max) .{} else ghost;
     }
 
-    fn countNew(self: *Policy, history: *History, traits: Traits) void {
+    /// Advance the clock for a request, and return the history of its key.
+    fn countNew(self: *Policy, ghost: Ghost, traits: Traits, bytes: u64) History {
+        var history = ghost.history;
         const wall_s = self.clock.wall_s.load(.monotonic);
         self.clock.tick.store(self.now() +% 1, .monotonic);
         self.traffic.recordTick(self.ranks.floor, wall_s, self.object_count);
-        self.traffic.countRequest(history, traits.kind, self.now());
+        self.unknown_misses = if (history.frequency == 0) self.unknown_misses +| 1 else 0;
+        if (bytes <= self.capacity_bytes) self.recent_share.recordMiss(.{
+            .last_tick = if (history.frequency == 0) null else history.last_tick,
+            .is_avoidable = ghost.is_declined,
+            .bytes = bytes,
+        }, self.now(), self.used_bytes);
+        self.traffic.countRequest(&history, traits.kind, self.now());
         self.cost.recordRequest(traits, history.frequency);
+        return history;
     }
 
     // ------------------------------------------------------------ stored objects
@@ -168,7 +193,7 @@ pub const Policy = struct {
         } else if (node.traits.kind.is_checked) {
             if (known.history.frequency == 0) known.history.last_tick = self.now();
         } else if (!known.is_counted or known.history.frequency == 0) {
-            self.countNew(&known.history, node.traits);
+            known.history = self.countNew(known, node.traits, store.bytes(ref));
         }
         const usage = store.usage(ref);
         usage.setRecent(self.clock.stamp(usage.recent().hits));
@@ -183,24 +208,57 @@ pub const Policy = struct {
 
     /// Remove an object, whether it is released or not, and keep its history.
     pub fn remove(self: *Policy, store: anytype, ref: u32, removal: Removal) void {
-        if (store.usage(ref).queue != eviction_usage.Usage.released) self.ranks.remove(store, ref);
+        const is_released = store.usage(ref).queue == eviction_usage.Usage.released;
+        if (!is_released) self.ranks.remove(store, ref);
         const history, _ = self.countHits(store, ref);
-        const ghost: Ghost = .{ .history = history, .is_counted = removal == .replaced };
-        self.ghosts.put(store.hash(ref), ghost, self.now());
+        self.ghosts.put(store.hash(ref), .{
+            .history = history,
+            .is_counted = removal == .replaced,
+            .is_declined = is_released,
+        }, self.now());
         self.object_count -= 1;
         self.used_bytes -|= store.bytes(ref);
     }
 
-    /// Review objects at the head of the queue until one gets no lease, and return that one. It is
-    /// released: still stored, but in no queue. Returns null if all candidates are pinned.
+    /// Return an object that has no lease and is not in the recent share. It is released: still
+    /// stored, but in no queue. Returns null if all candidates are pinned.
     pub fn release(self: *Policy, store: anytype) ?u32 {
+        if (self.ranks.popUnranked(store)) |ref| {
+            if (!self.reviewReleased(store, ref) and !self.keepIfRecent(store, ref)) return ref;
+        }
+        var reviews_left: u32 = reviews_max;
+        for (0..kept_max) |_| {
+            const ref = self.findUnleased(store, &reviews_left) orelse {
+                // The recent objects do not fit, so LRU would miss them too.
+                self.recent_share.close(self.now());
+                break;
+            };
+            if (!self.keepIfRecent(store, ref)) return ref;
+            self.review_count += 1;
+        }
+        while (self.ranks.popUnranked(store)) |ref| {
+            if (!store.isPinned(ref)) return ref;
+            _ = self.review(store, ref, .{ .lease_min = shortest_lease });
+        }
+        return null;
+    }
+
+    /// Move an object that is in no queue to the recent share, and return whether it belongs there.
+    fn keepIfRecent(self: *Policy, store: anytype, ref: u32) bool {
+        const is_requested = store.node(ref).frequency != 0;
+        const is_kept = is_requested and self.recent_share.includes(store.usage(ref).recent().tick);
+        if (is_kept) self.ranks.pushUnranked(store, ref);
+        return is_kept;
+    }
+
+    /// Review objects at the head of the queue until one gets no lease, and return that one.
+    fn findUnleased(self: *Policy, store: anytype, reviews_left: *u32) ?u32 {
         // Pinned objects are set aside, because a low value would put them at the head again.
         var pinned: [pinned_max]u32 = undefined;
         var pinned_count: usize = 0;
         defer for (pinned[0..pinned_count]) |ref| {
             _ = self.review(store, ref, .{ .lease_min = shortest_lease });
         };
-        var reviews_left: u32 = reviews_max;
         while (pinned_count < pinned_max) {
             const ref = self.ranks.pop(store) orelse break;
             if (store.isPinned(ref)) {
@@ -209,8 +267,8 @@ pub const Policy = struct {
                 continue;
             }
             const usage = store.usage(ref);
-            reviews_left -= 1;
-            if ((usage.lease == 0 and usage.recent().hits == 0) or reviews_left == 0) return ref;
+            reviews_left.* -|= 1;
+            if ((usage.lease == 0 and usage.recent().hits == 0) or reviews_left.* == 0) return ref;
             if (!self.review(store, ref, .{})) return ref;
         }
         return null;
@@ -232,11 +290,12 @@ pub const Policy = struct {
         }
     }
 
-    /// Review a released object that has been hit. Returns false if it stays released.
+    /// Decide again on a released object, which may have been hit. Returns false if it stays
+    /// released.
     pub fn reviewReleased(self: *Policy, store: anytype, ref: u32) bool {
-        const is_pinned = store.isPinned(ref);
-        if (!is_pinned and store.usage(ref).recent().hits == 0) return false;
-        return self.review(store, ref, .{ .lease_min = if (is_pinned) shortest_lease else 0 });
+        if (store.isPinned(ref)) return self.review(store, ref, .{ .lease_min = shortest_lease });
+        if (store.usage(ref).recent().hits == 0) return false;
+        return self.review(store, ref, .{}) or self.keepIfRecent(store, ref);
     }
 
     const Review = struct { is_new: bool = false, lease_min: u8 = 0 };
@@ -273,7 +332,8 @@ pub const Policy = struct {
         if (history.frequency == 1) chosen = @min(chosen, shortest_lease);
         // An upload that is read must not leave before a newer one that is not.
         const is_read_upload = traits.fetch_time == .none and recent.hits != 0;
-        var guaranteed: u8 = if (isProtected(&candidate, &features)) protected_lease else 0;
+        const is_scan = self.unknown_misses >= scan_misses;
+        var guaranteed: u8 = if (isProtected(&candidate, &features, is_scan)) protected_lease else 0;
         if (is_read_upload) guaranteed = expected_lease;
         usage.lease = @max(options.lease_min, guaranteed, chosen);
         usage.rent_granted +|= @intFromFloat(leases[usage.lease] / leases[1]);
@@ -330,7 +390,7 @@ pub const Policy = struct {
         };
     }
 
-    fn observe(self: *Policy, candidate: *const Candidate) eviction_actor.Features {
+    fn observe(self: *Policy, candidate: *const Candidate) Features {
         return self.traffic.observe(candidate, .{
             .floor = self.ranks.floor,
             .tick = self.now(),
@@ -347,15 +407,14 @@ pub const Policy = struct {
     }
 };
 
-/// Whether an object stays whatever the actor chooses: its repeated requests have paid off, and its
-/// rent since the last one is small compared with their number. A scan makes every other object
-/// look idle, and an actor may be poorly trained.
-fn isProtected(candidate: *const Candidate, features: *const eviction_actor.Features) bool {
+/// Whether an object stays whatever the actor chooses: its repeated requests have paid off or
+/// compete only with a scan, and its rent since the last one is small compared with their number.
+/// A scan makes every other object look idle, and an actor may be poorly trained.
+fn isProtected(candidate: *const Candidate, features: *const Features, is_scan: bool) bool {
     const frequency: f32 = @floatFromInt(candidate.history.frequency);
     const rent_max = @min(protected_rent_per_request * frequency, protected_rent_max);
-    return frequency >= protected_frequency and
-        candidate.rent_granted < rent_max and
-        observation.hasPaidOff(features);
+    const has_paid_off = frequency >= protected_frequency and observation.hasPaidOff(features);
+    return candidate.rent_granted < rent_max and (has_paid_off or (is_scan and frequency > 1));
 }
 
 fn saveHistory(store: anytype, ref: u32, history: History) void {

@@ -17,6 +17,8 @@ const Usage = @import("usage.zig").Usage;
 const dropped_bits = 20;
 const queue_count = 1 << (31 - dropped_bits);
 const value_max = 1e30;
+/// The queue for objects without a rank. Its number is that of no finite value.
+const unranked = queue_count - 1;
 const never = std.math.inf(f64);
 
 pub const Ranks = struct {
@@ -35,6 +37,21 @@ pub const Ranks = struct {
         const list = &self.queues[queue];
         list.pushNewest(store, ref);
         if (list.oldest == ref) self.refresh(store, queue);
+    }
+
+    /// Insert an object that `pop` never returns.
+    pub fn pushUnranked(self: *Ranks, store: anytype, ref: u32) void {
+        store.usage(ref).queue = unranked;
+        store.usage(ref).rank = never;
+        self.queues[unranked].pushNewest(store, ref);
+    }
+
+    /// Remove the oldest object of `pushUnranked`.
+    pub fn popUnranked(self: *Ranks, store: anytype) ?u32 {
+        const ref = self.queues[unranked].oldest;
+        if (ref == 0) return null;
+        self.remove(store, ref);
+        return ref;
     }
 
     pub fn remove(self: *Ranks, store: anytype, ref: u32) void {

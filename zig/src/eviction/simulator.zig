@@ -8,6 +8,7 @@ const actor = @import("actor.zig");
 const exploration = @import("exploration.zig");
 const eviction_policy = @import("policy.zig");
 const Candidate = @import("observation.zig").Candidate;
+const ClientTag = @import("usage.zig").ClientTag;
 const Node = @import("list.zig").Node;
 const Policy = eviction_policy.Policy;
 const Removal = eviction_policy.Removal;
@@ -26,7 +27,8 @@ pub const Request = extern struct {
     lifetime_s: u32,
     fetch_time_us: u32,
     /// See `Kind` in miss_cost.zig.
-    kind: u32,
+    kind: u16,
+    client: ClientTag = .unknown,
 
     pub fn toMiss(self: *const Request) eviction_policy.Request {
         return .{
@@ -91,7 +93,9 @@ pub const Simulator = struct {
         self.totals.requests += 1;
         self.totals.fetch_time_us +|= request.fetch_time_us;
         if (self.refs.get(request.hash)) |ref| {
-            _ = self.usage(ref).recordHit(&self.policy.clock);
+            if (self.usage(ref).recordHit(&self.policy.clock, request.client)) |last_tick| {
+                self.policy.recent_share.lru.recordRequest(last_tick, self.bytes(ref));
+            }
             if (request.wall_s < self.uselessFrom(ref)) {
                 self.settle(ref, 1);
                 return true;

@@ -8,6 +8,20 @@ const Atomic = std.atomic.Value;
 
 /// With a higher limit, hits on a popular object would only make threads contend for a cache line.
 const hits_max = 31;
+/// One client's consecutive hits count once in each period of this length. Many visitors may share
+/// an address, so they must not count once forever.
+const repeat_period_s = 60;
+
+/// A keyed hash of a client's address.
+pub const ClientTag = enum(u16) {
+    /// Each of these hits counts. They come from peers or the node itself, or are for Vary markers.
+    unknown = 0,
+    _,
+
+    pub inline fn of(hash: u64) ClientTag {
+        return @fromBackingInt(@max(1, @as(u16, @truncate(hash))));
+    }
+};
 
 /// Every hit reads this, so it has a cache line of its own.
 pub const Clock = struct {
@@ -25,7 +39,13 @@ pub const Clock = struct {
 };
 
 /// The hits that the policy has not counted yet, and the time of the last request.
-pub const Recent = packed struct(u64) { hits: u8, unused: u24 = 0, tick: u32 };
+pub const Recent = packed struct(u64) {
+    hits: u8,
+    /// Who sent the last of these hits, and in which period of `repeat_period_s`.
+    client: ClientTag = .unknown,
+    period: u8 = 0,
+    tick: u32,
+};
 
 /// The requests for a key that the policy has counted. It outlives the copies of the object.
 pub const History = struct {
@@ -62,14 +82,22 @@ pub const Usage = extern struct {
         self.recent_word.store(@bitCast(value), .monotonic);
     }
 
-    /// Record a hit. Returns false if that changes nothing, as with most hits on a popular object.
-    /// Of two concurrent hits, one may be lost.
-    pub inline fn recordHit(self: *Usage, clock: *const Clock) bool {
+    /// Record a hit, and return the tick of the previous request. Returns null if nothing changes,
+    /// as with most hits on a popular object. Of two concurrent hits, one may be lost.
+    pub inline fn recordHit(self: *Usage, clock: *const Clock, client: ClientTag) ?u32 {
         const before = self.recent();
-        const after = clock.stamp(@min(before.hits +| 1, hits_max));
-        if (after == before) return false;
+        var after = before;
+        after.tick = clock.tick.load(.monotonic);
+        if (before.hits < hits_max) {
+            after.client = client;
+            after.period = @truncate(clock.wall_s.load(.monotonic) / repeat_period_s);
+            const is_repeated =
+                client != .unknown and client == before.client and after.period == before.period;
+            if (before.hits == 0 or !is_repeated) after.hits += 1;
+        }
+        if (after == before) return null;
         self.setRecent(after);
-        return true;
+        return before.tick;
     }
 
     /// Return the uncounted hits, and reset their count.

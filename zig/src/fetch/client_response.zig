@@ -208,7 +208,7 @@ pub fn sendCached(
         abi_types.bump(&loop.stats.hits_native, @intFromBool(!miss.input.isForPeer()));
     }
     attachBody(&miss.input, command, object);
-    if (object.state() == .live) loop.slab.touch(object);
+    if (object.state() == .live) loop.slab.touch(object, miss.input.clientTag());
     report.recordLocalResponse(miss, command, options.reason);
     sendWithBody(miss, command);
     miss.finishUnlessSliced();

@@ -197,7 +197,7 @@ fn serve(
         background.revalidate(miss, found.object.?);
     }
     // Variants are unreachable without their marker.
-    if (found.marker) |marker| miss.loop().slab.touch(marker);
+    if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     const is_collapsed = miss.collapsing.wait_count > 0 or found.isFilling();
     const outcome: client_response.Outcome = if (is_collapsed)
         .COLLAPSED
@@ -225,7 +225,7 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool
     }
     if (verdict != .serve) return verdict == .query;
     background.revalidate(miss, found.object.?);
-    if (found.marker) |marker| miss.loop().slab.touch(marker);
+    if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     try client_response.sendCached(miss, scratch, found.object.?, .{
         .outcome = .STALE,
         .reason = .stale_by_budget,

@@ -549,7 +549,9 @@ fn headOfRevalidated(
 
 fn sendRevalidated(miss: *Miss, head: *Command, reason: Reason) void {
     miss.loop().slab.markRevalidated(miss.cache.stale.?);
-    if (!miss.input.is_background) miss.loop().slab.touch(miss.cache.stale.?);
+    if (!miss.input.is_background) {
+        miss.loop().slab.touch(miss.cache.stale.?, miss.input.clientTag());
+    }
     client_response.sendStored(miss, head, miss.cache.stale.?, reason);
     miss.finishUnlessSliced();
 }

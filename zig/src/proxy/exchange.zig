@@ -13,6 +13,7 @@ const exchange_state = @import("exchange_state.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const peer_requests = @import("peer_requests.zig");
 const Account = @import("event_loop_context.zig").Account;
+const ClientTag = @import("../eviction/usage.zig").ClientTag;
 const CookielessKind = @import("../rules/access/cookieless.zig").Kind;
 const Decision = rule_table.Decision;
 const Blob = @import("request_events.zig").Blob;
@@ -219,5 +220,10 @@ pub const Exchange = struct {
     /// it.
     pub fn closeAfter(self: *Exchange) void {
         if (!self.disposition.isEnd()) self.disposition = .linger;
+    }
+
+    /// Identify the client for the eviction policy. A peer stands for many clients.
+    pub inline fn clientTag(self: *const Exchange) ClientTag {
+        return if (self.peer.is_node) .unknown else .of(self.client.hash);
     }
 };

@@ -151,7 +151,7 @@ pub fn select(
     }
     if (!corruption_check.isServable(loop.slab, primary, loop.stats.requests)) return null;
     // Variants are unreachable without their marker, so every access also touches the marker.
-    if (!loop.is_dry_run) loop.slab.touch(primary);
+    if (!loop.is_dry_run) loop.slab.touch(primary, .unknown);
     if (!site.key.hasDerivedHeaders()) {
         return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
     }
@@ -260,7 +260,7 @@ pub fn serveHit(
     exchange.dictionary.awaits_delta = delivery != null and delivery.?.body == .missing_delta;
     if (exchange.dictionary.awaits_delta) return false;
     const delta = if (delivery) |*planned| planned.createBody(loop, exchange, length) else null;
-    loop.slab.touch(object);
+    loop.slab.touch(object, exchange.clientTag());
     abi_types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
     var access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },

@@ -12,6 +12,7 @@ const purge = @import("../slab/purge/purge.zig");
 const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const request_events = @import("request_events.zig");
 const memory_account = @import("../memory_account.zig");
+const ClientTag = @import("../eviction/usage.zig").ClientTag;
 const Exchange = @import("exchange.zig").Exchange;
 const Layout = @import("../slab/slice_layout.zig").Layout;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
@@ -46,6 +47,7 @@ pub fn open(
         .at = first,
         .end = end,
         .hit_count = loop.stats.requests,
+        .client = exchange.clientTag(),
     };
     if (!cursor.areLaterSlicesStored(loop.slab)) return null;
     var part = cursor.take(loop.slab) orelse return null;
@@ -89,6 +91,7 @@ const Cursor = struct {
     end: u64,
     /// Selects the slices whose checksums are spot-checked.
     hit_count: u64,
+    client: ClientTag,
 
     pub fn isDone(self: *const Cursor) bool {
         return self.at == self.end;
@@ -113,7 +116,7 @@ const Cursor = struct {
     pub fn take(self: *Cursor, slab: *Slab) ?Part {
         const part = self.peek(slab) orelse return null;
         if (!corruption_check.isServable(slab, part.object, self.hit_count)) return null;
-        slab.touch(part.object);
+        slab.touch(part.object, self.client);
         self.hit_count += 1;
         self.at += part.end - part.first;
         return part;

@@ -72,12 +72,12 @@ pub fn rate(slab: *Slab, hash: u64, known_bytes: ?u64) Rating {
 
 pub fn decide(slab: *Slab, request: Request, may_reject: bool) Rating {
     const eviction = &slab.eviction;
-    if (eviction.sample.includes(request.hash)) eviction.addToSample(request);
+    if (eviction.sample.includes(request.hash)) eviction.addToSample(request, .unknown);
     slab.lock();
     defer slab.unlock();
     const candidate = eviction.policy.countMiss(request);
     const must_displace = may_reject and !fitsSpareSpace(slab, request.bytes);
-    if (must_displace and !eviction.policy.admits(&candidate)) {
+    if (must_displace and !eviction.policy.admits(request.hash, &candidate)) {
         eviction.rejection_count += 1;
         return if (candidate.history.frequency == 1) .cold else .rejected;
     }

@@ -149,7 +149,7 @@ pub fn acquire(slab: *Slab, key: []const u8, is_access: bool) ?*Object {
         slab.unpin(object);
         return null;
     }
-    if (is_access) slab.touch(object);
+    if (is_access) slab.touch(object, .unknown);
     slab.counters.lookup_hits.add(1);
     return object;
 }

@@ -51,6 +51,7 @@ pub const Hash = object_layout.Hash;
 pub const Object = object_layout.Object;
 pub const State = object_layout.State;
 const revalidation_rounds = @import("revalidation_rounds.zig");
+const ClientTag = @import("../eviction/usage.zig").ClientTag;
 const Pins = @import("../arena/access_counters.zig").Pins;
 const Usage = @import("../eviction/usage.zig").Usage;
 const Location = object_layout.Location;
@@ -376,8 +377,8 @@ pub const Slab = struct {
     }
 
     /// Record a hit for the eviction policy. The cache file is not written.
-    pub inline fn touch(self: *Slab, object: *Object) void {
-        self.eviction.touch(self, object);
+    pub inline fn touch(self: *Slab, object: *Object, client: ClientTag) void {
+        self.eviction.touch(self, object, client);
         self.maintenance.activity.notify();
     }
 

@@ -347,7 +347,7 @@ pub const Transfer = struct {
                 if (slice.isDamaged()) return .blocked;
                 return .{ .unverified = .{ .number = number, .slice = slice } };
             }
-            slab.touch(slice);
+            slab.touch(slice, self.input.clientTag());
         }
         const offset = span.offset - self.file.spanOf(number).offset;
         // Only written bytes of the own fill are queued, so the response survives if that fill

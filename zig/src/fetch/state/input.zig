@@ -12,6 +12,7 @@ const sys = @import("../../sys.zig");
 const Address = @import("../../net/remote_address.zig").Address;
 const CacheRequest = @import("../../rules/origin/request_rules.zig").CacheRequest;
 const Causes = @import("../../rules/origin/miss_causes.zig").Causes;
+const ClientTag = @import("../../eviction/usage.zig").ClientTag;
 const Context = @import("context.zig").Context;
 const Headers = @import("../../http/headers.zig").Headers;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
@@ -95,6 +96,13 @@ pub const Input = struct {
             &event.client_address,
             (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes],
         );
+    }
+
+    /// Return the same as `Exchange.clientTag`, also after the client has left.
+    pub fn clientTag(self: *const Input) ClientTag {
+        const event = &self.event.event;
+        const address: Address = .{ .family = event.client_family, .bytes = event.client_address };
+        return if (self.isForPeer()) .unknown else .of(address.hash(self.loop().slab));
     }
 
     /// Whether this is a background request of this node or of a peer.

@@ -198,7 +198,7 @@ pub const CacheFill = struct {
             return self.reason == .peer or
                 admission.admits(slab, &self.objects.response, !is_needed);
         };
-        slab.touch(stale);
+        slab.touch(stale, self.input.clientTag());
         return true;
     }
 

@@ -15,6 +15,7 @@ const slot_allocator = @import("../../arena/slot_allocator.zig");
 const actor = @import("../../eviction/actor.zig");
 const eviction_list = @import("../../eviction/list.zig");
 const policy = @import("../../eviction/policy.zig");
+const ClientTag = @import("../../eviction/usage.zig").ClientTag;
 const Object = @import("../../arena/object_layout.zig").Object;
 const RequestSample = @import("../../eviction/request_sample.zig").RequestSample;
 const Slab = @import("../slab.zig").Slab;
@@ -101,22 +102,24 @@ pub const Eviction = struct {
         self.sample.deinit();
     }
 
-    pub inline fn touch(self: *Eviction, slab: *Slab, object: *Object) void {
-        const is_recorded = slab.usageOf(object).recordHit(&self.policy.clock);
-        if (is_recorded and self.sample.includes(object.hash)) self.sampleHit(slab, object);
+    pub inline fn touch(self: *Eviction, slab: *Slab, object: *Object, client: ClientTag) void {
+        const last_tick = slab.usageOf(object).recordHit(&self.policy.clock, client) orelse return;
+        const lru = &self.policy.recent_share.lru;
+        if (lru.isChangedBy(last_tick)) lru.recordRequest(last_tick, footprint(slab, object));
+        if (self.sample.includes(object.hash)) self.sampleHit(slab, object, client);
     }
 
-    noinline fn sampleHit(self: *Eviction, slab: *Slab, object: *const Object) void {
+    noinline fn sampleHit(self: *Eviction, slab: *Slab, object: *Object, client: ClientTag) void {
         self.addToSample(.{
             .hash = object.hash,
             .bytes = footprint(slab, object),
             .traits = object.traits,
             .lifetime_s = Lifetimes.of(object).uselessFrom() -| object.born(),
-        });
+        }, client);
     }
 
     /// Record a request whose key is part of the sample. Thread-safe.
-    pub fn addToSample(self: *Eviction, request: policy.Request) void {
+    pub fn addToSample(self: *Eviction, request: policy.Request, client: ClientTag) void {
         var kind = request.traits.kind;
         kind.is_checked = false;
         self.sample.add(.{
@@ -126,6 +129,7 @@ pub const Eviction = struct {
             .lifetime_s = request.lifetime_s,
             .fetch_time_us = @intFromFloat(request.traits.fetch_time.microseconds()),
             .kind = @as(u8, @bitCast(kind)),
+            .client = client,
         });
     }
 
