@@ -11,6 +11,7 @@ them. A dry run therefore shows what a revision would newly reject, but not what
 
 from __future__ import annotations
 
+import functools
 import struct
 from collections import Counter, deque
 from itertools import compress, islice
@@ -185,14 +186,22 @@ def replay(
             made[id(site)] = make_rules(site)
         return _predict_handling(site, made[id(site)], request)
 
+    @functools.cache
+    def find_change(authority: bytes) -> tuple[SiteSettings | None, SiteSettings | None] | None:
+        before, after = (table.find(authority) for table in tables)
+        return None if before is after or before == after else (before, after)
+
+    @functools.cache  # Most requests are for a few popular URLs.
+    def describe(request: RequestSummary) -> str:
+        if (sites := find_change(request.authority)) is None:
+            return ""
+        return _compare(evaluate(sites[0], request), evaluate(sites[1], request), locators)
+
     totals, counts = Counter[str](), Counter[tuple[str, str]]()
     examples: dict[tuple[str, str], str] = {}
     for request in seen:
         totals[request.kind] += 1
-        before, after = (table.find(request.authority) for table in tables)
-        if before is not after and (
-            text := _compare(evaluate(before, request), evaluate(after, request), locators)
-        ):
+        if text := describe(request):
             counts[request.kind, text] += 1
             if request.kind == "hits":
                 url = (request.authority + request.target.partition(b"?")[0])[:_EXAMPLE_LENGTH_MAX]
