@@ -270,7 +270,12 @@ def _run(flags: dict[str, str], config_file: Path | None) -> int:
 
     fd, _, user = os.environ.pop(protocol.CHANNEL_VARIABLE, "").partition(":")
     load = functools.partial(
-        load_config, flags, dict(os.environ), config_file=config_file, directory=Path.cwd()
+        load_config,
+        flags,
+        dict(os.environ),
+        config_file=config_file,
+        directory=Path.cwd(),
+        accepts_site_faults=True,
     )
     values, file = load_node_values(flags, os.environ, config_file)
     if fd:

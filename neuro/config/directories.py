@@ -15,7 +15,7 @@ from neuro.errors import UnitError
 from neuro.util.served_directory import DIRECTORIES_MAX, ServedDirectory, ServedSocket
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
 
     from neuro.config.schema import Config
 
@@ -49,26 +49,12 @@ def restrict_socket(config: Config, url: str) -> ServedSocket | None:
     return ServedSocket(path, tuple(map(str, config.node.directories))) if path else None
 
 
-def collect_sockets(config: Config) -> tuple[ServedSocket, ...]:
-    """Return the sockets of all origins and shields, without reading the file system."""
-    urls = dict.fromkeys(
-        entry.url
-        for site in config.sites
-        for entries in (site.shield, site.origins, *(route.origins for route in site.route))
-        for entry in entries
-    )
-    return tuple(socket for url in urls if (socket := restrict_socket(config, url)))
-
-
-def find_local_origin_errors(
-    directories: Collection[ServedDirectory], sockets: Iterable[ServedSocket]
-) -> list[str]:
-    """Return a message for each directory and socket that must not be an origin."""
-    if len(directories) > DIRECTORIES_MAX:
-        fix = "use their parent directory in routes with a `base_path`"
-        return [f"origins: the directories exceed the limit of {DIRECTORIES_MAX}; {fix}"]
-    errors = [each.find_error() for each in directories] + [each.find_error() for each in sockets]
-    return [f"origins: {error}" for error in errors if error]
+def find_directory_limit_error(config: Config) -> str | None:
+    """Return an error message if the sites have too many directory origins."""
+    if len(collect_directories(config)) <= DIRECTORIES_MAX:
+        return None
+    fix = "use their parent directory in routes with a `base_path`"
+    return f"origins: the directories exceed the limit of {DIRECTORIES_MAX}; {fix}"
 
 
 def list_argument_paths(

@@ -2,7 +2,8 @@
 
 When a configuration has been applied, the content that was read for it is kept. A worker that
 replaces a crashed one starts from that content, whatever has happened to the files since. Files
-outside the snapshot are always read from disk.
+outside the snapshot are always read from disk. A running site also keeps the content of a file that
+has become unusable; see `verify`.
 """
 
 from __future__ import annotations
@@ -19,11 +20,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
+SITES_GROUP: Final = "sites"
 _Files = dict[str, tuple[bytes, int]]
 """Content and `st_mode` by path."""
 _Reads = list[tuple[str, bytes, int]]
 """Path, content and `st_mode` of each read."""
 _recorded_reads: Final[ContextVar[_Reads | None]] = ContextVar("recorded_reads", default=None)
+_is_verifying: Final = ContextVar("is_verifying", default=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,7 @@ class ConfigFiles:
         self._latest: _Files = {}
         self._kept: dict[str, _Files] = {}
         self._replayed: _Files = {}
+        self._unusable: set[str] = set()
         self.is_replaying = False
 
     def watch(self, on_change: Callable[[], None]) -> None:
@@ -59,16 +63,39 @@ class ConfigFiles:
 
     def read_with_mode(self, file: str, bytes_max: int) -> tuple[bytes, int]:
         """Return up to `bytes_max` bytes of a file and its `st_mode`, or raise `OSError`."""
-        if (entry := self._replayed.get(file)) is None:
+        if (entry := self._find_substitute(file)) is None:
             with open(file, "rb") as stream:  # noqa: PTH123 (avoids a `Path` for each file)
                 status = os.fstat(stream.fileno())
                 # A read with a limit first allocates that much memory.
                 is_small = stat.S_ISREG(status.st_mode) and 0 < status.st_size < bytes_max
                 entry = stream.read(-1 if is_small else bytes_max), status.st_mode
-        self._latest[file] = entry
+        if not _is_verifying.get():
+            self._latest[file] = entry
         if (reads := _recorded_reads.get()) is not None:
             reads.append((file, *entry))
         return entry
+
+    def _find_substitute(self, file: str) -> tuple[bytes, int] | None:
+        if file in self._unusable and not _is_verifying.get():
+            return self._kept.get(SITES_GROUP, {}).get(file)
+        return self._replayed.get(file)
+
+    @contextlib.contextmanager
+    def verify(self, file: Path) -> Iterator[None]:
+        """Let the block validate a site's file, without recording what it reads.
+
+        If the block raises, other reads get the kept content until a later validation succeeds.
+        """
+        token = _is_verifying.set(True)
+        try:
+            yield
+        except Exception:
+            self._unusable.add(str(file))
+            raise
+        else:
+            self._unusable.discard(str(file))
+        finally:
+            _is_verifying.reset(token)
 
     @contextlib.contextmanager
     def record_reads(self) -> Iterator[_Reads]:

@@ -23,9 +23,7 @@ from typing import TYPE_CHECKING, Any
 from neuro.config.demo_mode import find_demo_errors
 from neuro.config.directories import (
     PERMIT_KEY,
-    collect_directories,
-    collect_sockets,
-    find_local_origin_errors,
+    find_directory_limit_error,
     list_argument_paths,
 )
 from neuro.config.file_import import (
@@ -56,7 +54,7 @@ from neuro.config.rule_sources import RuleLocator, SitesText
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
 from neuro.config.shared_sections import digest_settings, extract_shared
-from neuro.config.sites.conditions import GEO_SETTINGS, find_geo_conditions
+from neuro.config.site_dependencies import SiteDependencies, SiteFault
 from neuro.config.sites.site_loader import (
     SITES_KEY,
     describe_sites,
@@ -70,7 +68,7 @@ from neuro.errors import ConfigError, UnitError
 from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from neuro.config.option_declaration import FormattedValue, Option
     from neuro.config.sites.schema import SiteConfig
@@ -160,6 +158,31 @@ class LoadedConfig:
         """Return a copy with `Config.lacks_revision` set or cleared."""
         return replace(self, config=replace(self.config, lacks_revision=is_missing))
 
+    def with_down_sites(self, titles: Iterable[str]) -> LoadedConfig:
+        """Return the configuration with these `Config.down_sites`."""
+        if (down := frozenset(titles)) == self.config.down_sites:
+            return self
+        return replace(self, config=replace(self.config, down_sites=down))
+
+    def list_dependencies(self) -> SiteDependencies:
+        """Return what the sites need from this host."""
+        return SiteDependencies(self.config, self.sites_text.text if self.sites_text else "")
+
+    def describe_errors(self, faults: Iterable[SiteFault]) -> list[str]:
+        """Return a message with the file and line for each fault that is an error."""
+        errors = [each for each in faults if each.is_error]
+        sites = {site.title: site for site in self.config.sites} if errors else {}
+        locate = self.make_rule_locator().locate_setting
+        return [
+            f"{locate(sites[each.site], each.key)}: {each.reason}" if each.site else each.reason
+            for each in errors
+        ]
+
+    def require_dependencies(self) -> LoadedConfig:
+        """Return the configuration, or raise `ConfigError` if a site lacks something here."""
+        _reject(self.describe_errors(self.list_dependencies().find_faults()))
+        return self
+
     def make_rule_locator(self) -> RuleLocator:
         """Return a locator for the site rules of this configuration."""
         sources = {item.option.path: item.source for item in self.values}
@@ -239,6 +262,7 @@ def load_config(
     *,
     config_file: Path | None = None,
     directory: Path | None = None,
+    accepts_site_faults: bool = False,
 ) -> LoadedConfig:
     """Read, merge and validate the configuration of a node.
 
@@ -248,6 +272,7 @@ def load_config(
         environ: The environment variables of the process.
         config_file: The file named by `--config`, which must exist.
         directory: Directory to search for `neurocache.toml`. Defaults to the working directory.
+        accepts_site_faults: Whether to skip `LoadedConfig.require_dependencies`.
 
     Raises:
         ConfigError: The configuration is invalid. The exception lists all errors.
@@ -258,6 +283,11 @@ def load_config(
     if file is not None:
         _read_file(state, file, base)
     _read_arguments(state, flags, environ, base)
+    loaded = _merge_saved_revision(state, file)
+    return loaded if accepts_site_faults else loaded.require_dependencies()
+
+
+def _merge_saved_revision(state: _LoadState, file: Path | None) -> LoadedConfig:
     complete = _copy(state)
     _fill_defaults(complete)
     values = complete.values
@@ -343,15 +373,10 @@ def _use_revision(state: _LoadState, shared: SharedText) -> tuple[str, ...]:
     return tuple(overridden)
 
 
-def _find_missing_databases(state: _LoadState) -> list[str]:
-    text = state.sites_text.text if state.sites_text else ""  # Saves a scan of thousands of sites.
-    return [
-        f"{state.sites_source}: {SITES_KEY}: a rule tests `{key}`, which requires `{setting}`"
-        for key, setting in GEO_SETTINGS.items()
-        if state.values[setting] is None
-        and key in text
-        and any(key in find_geo_conditions(site) for site in state.sites)
-    ]
+def _reject(errors: Sequence[str]) -> None:
+    if count := len(errors):
+        text = f"the configuration has {count} error{'s' if count > 1 else ''}"
+        raise ConfigError(text, faults=tuple(errors))
 
 
 def _finish(
@@ -390,14 +415,7 @@ def _finish(
         )
         sites = join_sites(state.values, state.sites)
         state.errors.extend(find_demo_errors(values["cluster.name"], sites))
-        if runs_file:  # Each node checks a revision against its own files.
-            state.errors.extend(_find_missing_databases(state))
-    if state.errors:
-        count = len(state.errors)
-        raise ConfigError(
-            f"the configuration has {count} error{'s' if count > 1 else ''}",
-            faults=tuple(state.errors),
-        )
+    _reject(state.errors)
     effective = tuple(
         EffectiveValue(option, state.values[option.path], state.sources[option.path])
         for option in OPTIONS
@@ -405,14 +423,8 @@ def _finish(
     sites = join_sites(state.values, state.sites)
     private_files = (file, *local.own.list_secret_files()) if file else ()
     config = replace(_build_config(state.values, sites), private_files=private_files)
-    # A link that has changed must not prevent the recovery from a crash. The file server checks it.
-    is_new_file = runs_file and not config_files.is_replaying
-    if is_new_file and (
-        errors := find_local_origin_errors(
-            collect_directories(config).values(), collect_sockets(config)
-        )
-    ):
-        raise ConfigError("an origin's directory or socket is not usable", faults=tuple(errors))
+    if error := find_directory_limit_error(config):
+        _reject([error])
     return LoadedConfig(
         config, effective, file, local, shared, state.sites_text, file_state, overridden
     )

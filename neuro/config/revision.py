@@ -41,6 +41,7 @@ DIRECTORY_NAME: Final = "config"
 """Subdirectory of the data directory that holds the saved revision and its files."""
 SAVED_FILE_NAME: Final = "revision"
 _FILES_NAME: Final = "files"
+_MISSING_NAME: Final = "missing"
 _LOCAL_OPTION: Final = "cache.object_bytes_max"  # Each node opens its slab with this value.
 _NEEDS_PARSING: Final = ("certificates", "\\u", "\\U", "\\x", '"""', "'''")
 """Text that may reference a file without matching `FILE_KEY_PATTERN`. An escape can spell any key,
@@ -99,7 +100,7 @@ class SharedText:
 
     def _make_placeholder(self, named: str) -> Path:
         """Return a path that does not exist, and is different for each name."""
-        return self.directory / "missing" / hash_bytes(named.encode()) / _local_file_name(named)
+        return self.directory / _MISSING_NAME / hash_bytes(named.encode()) / _local_file_name(named)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +171,11 @@ class Revision:
                 content_hash = hash_bytes(msgpack.packb(sorted(inside.items())))
                 local_paths[named] = root / content_hash / _local_file_name(named)
         return SharedText(name, self.text, root, local_paths, number, digest, bundled)
+
+
+def is_placeholder(file: Path) -> bool:
+    """Whether a path stands for a file that a revision names, and neither contains nor may read."""
+    return file.parts[-5:-2] == (DIRECTORY_NAME, _FILES_NAME, _MISSING_NAME)
 
 
 def hash_bytes(data: bytes) -> str:

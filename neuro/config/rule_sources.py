@@ -18,6 +18,7 @@ from neuro.config.option_declaration import accepts_single, subtables_of
 from neuro.config.sites.recipe_merge import locate_in_recipe, trace_rule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY
+from neuro.config.toml_table import format_key_path
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -117,6 +118,19 @@ class RuleLocator:
             is_array = path in lines or path[:2] not in lines
         name = f"[{SITES_KEY}.{table}]"
         return RuleSource(f"[{name}]" if is_array else name, location)
+
+    def locate_setting(self, site: SiteConfig, setting: str) -> str:
+        """Return `FILE:LINE: site[N].KEY` for a setting as `find_files` spells it."""
+        if not (self._text and (lines := self._get_lines(site))):
+            return f"site `{site.title}`: {setting}".removesuffix(": ")
+        path: KeyPath = (SITES_KEY,)
+        for part in filter(None, setting.split(".")):
+            if not part.isdecimal():
+                path += (part,)
+            elif (*path, "0") in lines or path[2:] or not accepts_single(SiteConfig, path[1]):
+                path += (str(int(part) - 1),)
+        key = format_key_path((SITES_KEY, str(self._positions[site.hosts]), *path[1:]))
+        return f"{self._text.name}:{find_nearest_line(lines, path)}: {key}"
 
     def find_recipe_source(self, site: SiteConfig, key: str) -> str | None:
         """Return `recipe NAME:LINE` if the recipe sets `key`, as `describe_sites` spells it."""

@@ -429,6 +429,8 @@ class Config:
     """The node's own file and the secrets that it names, even if the revision does not use them."""
     lacks_revision: bool = False
     """Whether the node responds with 503, because `sites` may lack the revision's access rules."""
+    down_sites: frozenset[str] = frozenset()
+    """Titles of the sites that respond with 503, because something that they need is unusable."""
 
 
 SECTIONS: dict[str, type[Any]] = {

@@ -84,7 +84,7 @@ class TableReader:
                 hint = f"; did you mean `{near[0]}`?" if near else ""
                 if reason := getattr(table_type, "KEY_HINTS", {}).get(name):
                     hint = f"; {reason}"
-                self.errors.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
+                self.errors.append(f"{self._where(*at)}: unknown key `{format_key_path(at)}`{hint}")
         for key in keys.values():
             if key.is_required and key.key not in value:
                 self.add_error((*path, key.key), "required key is missing", at=path)
@@ -97,7 +97,7 @@ class TableReader:
 
     def add_error(self, path: tuple[str, ...], reason: str, *, at: tuple[str, ...] = ()) -> None:
         """Record an error for the key at `path`. If `at` is given, report the line of that key."""
-        self.errors.append(f"{self._where(*(at or path))}: {_dotted(path)}: {reason}")
+        self.errors.append(f"{self._where(*(at or path))}: {format_key_path(path)}: {reason}")
 
     def _read_key(self, key: Option, item: object, values: dict[str, Any], *path: str) -> None:
         try:
@@ -146,7 +146,7 @@ def _path_without_indices(path: tuple[str, ...]) -> str:
     return ".".join(part for part in path if not part.isdecimal())
 
 
-def _dotted(path: tuple[str, ...]) -> str:
+def format_key_path(path: tuple[str, ...]) -> str:
     """Return a dotted path with 1-based array indices, such as `site[1].key.query`."""
     text = ""
     for part in path:

@@ -199,7 +199,7 @@ def _find_etcd_errors(values: Values, *, format_error: Any) -> Iterator[str]:
 
 
 def _find_file_errors(values: Values, *, format_error: Any) -> Iterator[str]:
-    files = ("objects.token_file", "origin.tls_ca_file", "etcd.password_file")
+    files = ("objects.token_file", "etcd.password_file")
     for path in (*files, *_TLS_FILES, *_ETCD_FILES):
         file: Path | None = values[path]
         if file is None:

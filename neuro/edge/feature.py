@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from neuro.config import Config
+    from neuro.config.site_dependencies import SiteFault
     from neuro.engine.settings import EdgeSettings, SiteSettings
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
@@ -82,6 +83,10 @@ class Feature(Service):
         """Delay a shutdown while clients move to other nodes. The node is already unready."""
 
     # --------------------------------------------------------------- sites
+
+    async def find_site_faults(self, config: Config, /) -> Iterable[SiteFault]:
+        """Return what it cannot provide to single sites. `prepare` must not fail for these."""
+        return ()
 
     def install_sites(self, settings: EdgeSettings, table: SiteTable, /) -> None:
         """Follow a site table that has just become active. Must not fail."""

@@ -1,7 +1,7 @@
 """Loads the GeoIP databases that site rules need into the engine, and reloads changed files.
 
-A rule without its database would admit or reject the wrong clients. Such a configuration is
-therefore rejected, and a database that has been loaded stays in use until a valid one replaces it.
+A rule without its database would admit or reject the wrong clients. Its site is therefore
+down, and a database that has been loaded stays in use until a valid one replaces it.
 """
 
 from __future__ import annotations
@@ -54,6 +54,16 @@ class GeoDatabases(Service):
             await self._load(key)
             self._changed_ns[key] = changed_ns
             self._task = self._task or keep_running(self._watch, "reload GeoIP databases")
+
+    async def find_errors(self, keys: Iterable[str]) -> dict[str, str]:
+        """Like `require`, but return why each unusable database cannot be loaded."""
+        errors = {}
+        for key in keys:
+            try:
+                await self.require([key])
+            except ConfigError as error:
+                errors[key] = error.message
+        return errors
 
     async def _lifespan(self) -> AsyncIterator[None]:
         yield

@@ -13,7 +13,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro import native
-from neuro.config.directories import find_local_origin_errors
 from neuro.edge.engine_fetches import EngineFetches
 from neuro.edge.geo_databases import GeoDatabases
 from neuro.edge.router import Router
@@ -25,7 +24,6 @@ from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.engine.event_dispatcher import Dispatcher
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.synthetic_responses import text_headers
-from neuro.errors import ConfigError
 from neuro.origins.health_store import HealthStore
 from neuro.origins.origin_set import OriginSet
 from neuro.origins.pool import OriginPool, Upstreams
@@ -152,7 +150,7 @@ class EdgeService(Service):
         self._file_writers = contextlib.AsyncExitStack()  # `release` stops them early.
         self._pollers = contextlib.AsyncExitStack()  # They must not use an engine that is stopping.
         self._background = BackgroundTasks()
-        self._geo = GeoDatabases(engine, settings)
+        self.geo = GeoDatabases(engine, settings)
         self._buffer_monitor = BufferMonitor(
             engine, settings.listen.buffer_bytes_max, self.access.activity
         )
@@ -168,7 +166,7 @@ class EdgeService(Service):
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self._background, self._pollers:
-            for service in (self.upstreams.file_servers, self._geo, self.access):
+            for service in (self.upstreams.file_servers, self.geo, self.access):
                 await self._pollers.enter_async_context(service)
             yield
         for pool in self._pools.values():
@@ -219,7 +217,7 @@ class EdgeService(Service):
             ConfigError, OSError: As for `prepare`.
         """
         table = self._make_table(self.settings, self._site_id_file.load())
-        await self._geo.require(table.geo_conditions)
+        await self.geo.require(table.geo_conditions)
         self._site_id_file.save(table.ids)
         async with self._file_writers:
             await self._file_writers.enter_async_context(self._health)
@@ -242,7 +240,7 @@ class EdgeService(Service):
             OSError: An error page is no longer readable.
         """
         table = await asyncio.to_thread(self._make_table, settings)
-        await self._geo.require(table.geo_conditions)
+        await self.geo.require(table.geo_conditions)
         await asyncio.to_thread(table.encode, self._text_every)
         if not self.is_serving.is_set():
             return partial(self._install_later, settings)
@@ -263,14 +261,10 @@ class EdgeService(Service):
     async def check(self, settings: EdgeSettings) -> None:
         """Validate settings without applying them, raising the same errors as `prepare`.
 
-        The compiled rules are cached, which speeds up the following reload. A directory or socket
-        that is not permitted is an error only here; after a reload, its origin would be down.
+        The compiled rules are cached, which speeds up the following reload.
         """
-        local = (settings.directories, settings.sockets)
-        if errors := await asyncio.to_thread(find_local_origin_errors, *local):
-            raise ConfigError("; ".join(errors), faults=tuple(errors))
         table = await asyncio.to_thread(self._make_table, settings)
-        await self._geo.require(table.geo_conditions)
+        await self.geo.require(table.geo_conditions)
 
     async def probe_origin(self, settings: OriginSettings) -> str:
         """Connect to an origin as a fetch would. Return the error, or an empty string."""

@@ -217,6 +217,7 @@ class SiteSettings:
     hsts_s: int = 0  # `max-age` of the HSTS header; 0 omits it.
     # Replaces the rules hash on a canary node, so its objects are not shared.
     canary_hash: bytes = b""
+    down_site: SiteConfig | None = None  # The configured site, if `rules` only responds with 503.
 
     @property
     def title(self) -> str:
@@ -359,8 +360,6 @@ class EdgeSettings:
     cdn_id: str = "neurocache-1"  # Identifies this node in CDN-Loop (RFC 8586).
     prediction: PredictionSettings | None = None  # None disables prefetch and refresh-ahead.
     excluded_urls: tuple[str, ...] = ()  # `patterns.exclude`, also if prediction is disabled.
-    directories: tuple[ServedDirectory, ...] = ()  # The `file://` origins of all sites.
-    sockets: tuple[ServedSocket, ...] = ()  # The `unix:` origins of all sites.
     geo_file: Path | None = None
     asn_file: Path | None = None
     access_text_every: int = 0  # The access log records 1 in N requests; 0 disables it.

@@ -64,6 +64,12 @@ def invalidates_cache(old: SiteSettings | None, new: SiteSettings | None) -> boo
     """Whether objects cached under the old site settings may be wrong under the new ones."""
     if old is None or new is None or old.rules is None or new.rules is None:
         return True
+    if old.down_site and new.down_site:
+        configured = (
+            replace(each, rules=each.down_site, down_site=None, canary_hash=b"")
+            for each in (old, new)
+        )
+        return invalidates_cache(*configured)
     if changes_origin_requests(old, new):
         return True
     if _get_cacheability_rules(old.rules) != _get_cacheability_rules(new.rules):

@@ -126,13 +126,14 @@ class SiteSampler:
         """Start counting the responses of the canary phase from now."""
         self._start = self._read()
 
-    def sample(self) -> tuple[SiteCanaryCounts, ...]:
+    def sample(self, down_sites: Collection[str] = ()) -> tuple[SiteCanaryCounts, ...]:
         """Return response counts from before and during the canary phase, per selected site.
 
         Only the `SITES_MAX` sites with the most errors are listed. A last item holds the sum of all
-        selected sites.
+        selected sites. The errors of `down_sites` are not caused by the revision, and are omitted.
         """
         during = self._read().since(self._start, self._titles) if self._start else {}
+        during = {title: each for title, each in during.items() if title not in down_sites}
         named = (title for title in during if title != _NO_SITE)
         worst = heapq.nlargest(SITES_MAX, named, key=lambda title: during[title][::-1])
         return (

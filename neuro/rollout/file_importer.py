@@ -214,7 +214,9 @@ class FileImporter:
         return Revision("")
 
     async def _bundle(self) -> Revision:
-        return await asyncio.to_thread(_bundle, self._loaded)
+        unusable, entry = await self._reloader.list_unusable_files(), self._active_entry
+        active = await self._read(entry) if unusable and entry else Revision("")
+        return await asyncio.to_thread(_bundle, self._loaded, unusable, active)
 
     async def _update_copies(self, stable: Entry) -> Revision | None:
         """Return the active revision with this node's files, if they have changed and differ."""
@@ -264,12 +266,19 @@ def _digest_file(file: Path) -> str | None:
         return None
 
 
-def _bundle(loaded: LoadedConfig) -> Revision:
-    """Return the file's shared sections, with the referenced files that may be replicated."""
+def _bundle(loaded: LoadedConfig, unusable: set[Path], active: Revision) -> Revision:
+    """Return the file's shared sections, with the referenced files that may be replicated.
+
+    The `active` revision's copy takes the place of an `unusable` file, so other nodes keep theirs.
+    """
     own, files, left_bytes = loaded.own, dict[str, bytes](), COPIED_BYTES_MAX
     shares_secrets = not loaded.is_single_node and is_cluster_traffic_private(loaded.config)
+    paths, uses = own.find_permitted_files(own.text), revisions.find_file_uses(own.text)
     for name, is_secret in revisions.find_referenced_files(own.text).items():
-        if shares_secrets or not is_secret:
+        copy = active.files_under(name) if paths[name] in unusable else None
+        if copy and uses[name] == revisions.find_file_uses(active.text).get(name):
+            files |= {name + rest: data for rest, data in copy.items()}
+        elif shares_secrets or not is_secret:
             with contextlib.suppress(ConfigError):  # A node that needs the copy reports it.
                 found = revisions.read_referenced(name, own.directory, left_bytes)
                 files |= found

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+    from pathlib import Path
 
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
@@ -23,7 +24,12 @@ class ConfigReloader(Protocol):
     def loaded(self) -> LoadedConfig:
         """The active configuration."""
 
-    async def preview_cluster_config(self, shared: SharedText) -> LoadedConfig:
+    async def list_unusable_files(self) -> set[Path]:
+        """Return the files and directories that cause the faults of sites."""
+
+    async def preview_cluster_config(
+        self, shared: SharedText, *, is_proposal: bool = False
+    ) -> LoadedConfig:
         """Merge the cluster configuration `shared` with the local settings, without applying it."""
 
     async def apply_cluster_config(self, shared: SharedText) -> None:

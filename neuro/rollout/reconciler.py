@@ -157,12 +157,15 @@ class Reconciler:
             node: each for node, each in self.revision_store.read_reports().items() if node in live
         }
 
-    async def check(self, revision: Revision, name: str, *, probes_origins: bool) -> CheckResult:
+    async def check(
+        self, revision: Revision, name: str, *, probes_origins: bool, is_proposal: bool = True
+    ) -> CheckResult:
         """Validate a configuration revision on this node without activating it; return its effects.
 
         Args:
             name: Name of the revision in error messages.
             probes_origins: Whether new origins must accept a connection.
+            is_proposal: Whether to reject the site faults that the revision introduces.
 
         Raises:
             ConfigError: The revision cannot be used on this node.
@@ -170,8 +173,9 @@ class Reconciler:
         parts = self._parts
         try:
             shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
-            await asyncio.to_thread(_require_files, revision, self._reloader.loaded)
-            loaded = await self._reloader.preview_cluster_config(shared)
+            # Without its revision, a node cannot tell which sites the new one changes.
+            is_proposal &= not self._reloader.loaded.config.lacks_revision
+            loaded = await self._reloader.preview_cluster_config(shared, is_proposal=is_proposal)
             for feature in parts.features:
                 await feature.prepare(loaded.config)
             old = await self._build_settings()
@@ -364,7 +368,11 @@ class Reconciler:
             loaded = self._reloader.loaded
             is_own = entry.is_import and entry.settings_digest == loaded.own.digest
             if not (is_own and loaded.file_state.runs_file):
-                result = await self.check(revision, name, probes_origins=has_canary)
+                # The import of a cluster's first file is like a start.
+                is_proposal = bool(state.stable) or not entry.is_import
+                result = await self.check(
+                    revision, name, probes_origins=has_canary, is_proposal=is_proposal
+                )
             self._sampler.select(result.site_titles)
         except ConfigError as error:
             problem = _describe(error)
@@ -457,7 +465,7 @@ class Reconciler:
         self._counted_s = now_s
         if is_watching and self._watched is not None:
             canary_elapsed_s = int(now_s - self._watched[1])
-            samples = self._sampler.sample()
+            samples = self._sampler.sample(self._reloader.loaded.config.down_sites)
             self._report = replace(self._report, canary_elapsed_s=canary_elapsed_s, samples=samples)
 
     async def _advance(self, version: int, state: State) -> None:
@@ -501,14 +509,7 @@ class Reconciler:
         name = f"revision {entry.number}"
         revision = await self.revision_store.decode(entry, packed)
         shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
-        await asyncio.to_thread(_require_files, revision, self._reloader.loaded)
         return replace(shared, number=entry.number, digest=entry.digest), packed
-
-
-def _require_files(revision: Revision, loaded: LoadedConfig) -> None:
-    """Raise `ConfigError` for a referenced file that is neither included nor permitted here."""
-    permitted = loaded.own.find_permitted_files(revision.text)
-    revisions.complete_files(revision.text, revision.files, revision, permitted)
 
 
 def _describe_overrides(revision: Revision, loaded: LoadedConfig) -> tuple[str, ...]:
@@ -519,10 +520,12 @@ def _describe_overrides(revision: Revision, loaded: LoadedConfig) -> tuple[str, 
     ]
     for name in own.find_permitted_files(revision.text):
         copy = {name + rest: data for rest, data in revision.files_under(name).items()}
-        if copy and copy != revisions.read_referenced(
-            name, own.directory, revisions.FILES_BYTES_MAX
-        ):
-            found.append(f"node {node} uses its own `{name}`, which differs from the revision's")
+        with contextlib.suppress(ConfigError):  # An unreadable file is a fault of its site.
+            limit = revisions.FILES_BYTES_MAX
+            if copy and copy != revisions.read_referenced(name, own.directory, limit):
+                found.append(
+                    f"node {node} uses its own `{name}`, which differs from the revision's"
+                )
     return tuple(found[:OVERRIDES_MAX])
 
 

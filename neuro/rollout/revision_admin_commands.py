@@ -275,9 +275,13 @@ class RevisionCommands:
         """Build the revision of a push. As in an import, a single node omits its own secrets."""
         own = self._parts.reloader.loaded.own
         permitted, is_secret = own.find_permitted_files(text), find_referenced_files(text)
-        kept = dict(complete_files(text, files, stable, permitted).files)
+        optional = {*permitted, *find_referenced_files(stable.text)}
+        kept = dict(complete_files(text, files, stable, optional).files)
         for name in filter(is_secret.get, permitted if is_alone and kept else ()):
-            local = read_referenced(name, own.directory, FILES_BYTES_MAX)
+            try:
+                local = read_referenced(name, own.directory, FILES_BYTES_MAX)
+            except ConfigError:
+                continue  # This is a fault of the site that needs the file.
             if local.items() <= kept.items():  # Validation reports a copy that differs.
                 for path in local:
                     del kept[path]

@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.option_declaration import find_files
-from neuro.config.revision import make_config_error
+from neuro.config.site_dependencies import check_ca_file
 from neuro.config.sites.schema import SITE_FILE_KEYS
+from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -44,7 +45,7 @@ def find_replaced_files(old: FileDigests, new: FileDigests) -> Iterator[tuple[st
     A row is (setting name, file path, file path followed by "(new content)").
     """
     for setting, (file, digest) in new.items():
-        if setting in old and old[setting][0] == file and old[setting][1] != digest:
+        if setting in old and old[setting][0] == file and digest not in (old[setting][1], b""):
             yield setting, str(file), f"{file} (new content)"
 
 
@@ -54,20 +55,17 @@ def digest_origin_cas(config: Config, previous: Mapping[Path | None, bytes]) -> 
     The result is keyed by path, with None for the system's trust store.
 
     Args:
-        previous: The result for the active configuration.
-
-    Raises:
-        ConfigError: A file has changed since `previous`, and is no longer usable.
+        previous: The result for the active configuration. A file that has become unusable keeps
+            its digest, so that its origins keep the certificates that they have loaded.
     """
     digests = CaDigests()
     for file in {each.tls_ca_file for site in config.sites for each in site.origin_sets}:
         digests[file] = _digest_system_store() if file is None else _digest_file(file)
         if file is not None and previous.get(file, digests[file]) != digests[file]:
             try:
-                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
-            except OSError as error:
-                text = f"tls_ca_file: cannot load `{file}`: expected certificates in PEM format"
-                raise make_config_error(text) from error
+                check_ca_file(file)
+            except (ConfigError, OSError):
+                digests[file] = previous[file]
     return digests
 
 

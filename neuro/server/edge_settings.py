@@ -19,7 +19,6 @@ from neuro.config.cache_sizing import (
 from neuro.config.directories import (
     Directories,
     collect_directories,
-    collect_sockets,
     restrict_socket,
 )
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
@@ -81,6 +80,7 @@ _UNAVAILABLE_SITE = SiteConfig(
     hosts=(DEFAULT_HOST,),
     respond=(RespondRule(status=503, body="This node has no usable configuration\n"),),
 )
+_DOWN_RESPONSE = RespondRule(status=503, body="This site is temporarily unavailable\n")
 
 
 class EdgeSettingsBuilder:
@@ -104,7 +104,7 @@ class EdgeSettingsBuilder:
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
         """Build the edge settings for `config` with `make_edge_settings`. Safe in any thread."""
         if config.lacks_revision:
-            config = replace(config, sites=(_UNAVAILABLE_SITE,))
+            config = replace(config, sites=(_UNAVAILABLE_SITE,), down_sites=frozenset())
         https = (config.https.hsts_ms, should_redirect_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
@@ -138,8 +138,6 @@ def make_edge_settings(
         lacks_revision=config.lacks_revision,
         listen=_make_listen_settings(config),
         sites=_make_sites(config, known, cas or {}, directories),
-        directories=tuple(directories.values()),
-        sockets=collect_sockets(config),
         object_api=ObjectApiSettings(
             config.objects,
             token=tokens.write,
@@ -199,9 +197,25 @@ def _make_sites(
 ) -> tuple[SiteSettings, ...]:
     reusable = {id(site.rules): site for site in known}
     return tuple(
-        reusable.get(id(site)) or _make_site(config, site, cas, directories)
+        _make_down_site(config, site)
+        if site.title in config.down_sites
+        else reusable.get(id(site)) or _make_site(config, site, cas, directories)
         for site in config.sites
     )
+
+
+def _make_down_site(config: Config, site: SiteConfig) -> SiteSettings:
+    """Build a site without origins that responds with 503. Purges still find the cached objects."""
+    rules = SiteConfig(
+        hosts=site.hosts,
+        name=site.name,
+        key=site.key,
+        purge=site.purge,
+        prediction=False,
+        respond=(_DOWN_RESPONSE,),
+    )
+    # No peer that serves the site has this hash, so each fetches from the origin instead.
+    return replace(_make_site(config, rules, {}, {}), down_site=site, canary_hash=b"down")
 
 
 def _make_site(

@@ -259,6 +259,8 @@ def make_banner(config: Config, services: NodeServices) -> str:
         lines.append(f"  edge    {edge}  in front of {config.origin.url}")
     else:
         lines.append(f"  edge    {edge}  for {', '.join(_name_sites(config))}")
+    broken = services.reloader.availability.broken_sites[:_SITES_NAMED_MAX]
+    lines += [f"  down    {each['site']}: {each['reason']}" for each in broken if each["is_down"]]
     if config.https.certificates == AUTO:
         ca_file = config.node.data_dir / LOCAL_CA_FILE
         lines.append(f"  https   on the same port; clients must trust the local CA {ca_file}")

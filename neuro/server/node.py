@@ -38,6 +38,7 @@ from neuro.server.reports.readiness import ClusterServices, NodeReadiness
 from neuro.server.reports.services import Identity, Monitors, NodeServices
 from neuro.server.reports.stats_sampler import StatsSampler
 from neuro.server.request_history import RequestHistory
+from neuro.server.site_availability import SiteAvailability
 from neuro.server.startup_resources import (
     DataDirectory,
     RestoreLogger,
@@ -55,7 +56,7 @@ from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.util.clock import SystemClock
 from neuro.util.listener import describe_bind_error
-from neuro.util.service import Commit, Service
+from neuro.util.service import Commit, Service, run_tasks
 from neuro.util.tasks import wait_until
 from neuro.util.units import Address
 
@@ -111,7 +112,7 @@ class Node(Service):
 
     Raises:
         StartError: A service failed to start. The error includes a fix.
-        ConfigError: A token, certificate or other file that the configuration names is unusable.
+        ConfigError: A token or another file that the whole node needs is unusable.
         NativeError: The native library is missing or has another version.
     """
 
@@ -137,7 +138,12 @@ class Node(Service):
         self._features = Features()
         self._changes = HandoverChanges(link)
         self._reloader = Reloader(
-            loaded, load, self._apply, self._features, self._changes.report_reload
+            loaded,
+            load,
+            self._apply,
+            self._features,
+            SiteAvailability(self._features, lambda: self._edge if self._has_edge else None),
+            self._changes.report_reload,
         )
         self._directory = DataDirectory(loaded.config.node.data_dir)
         self._failures = UnhandledErrorCounter(self._clock)
@@ -186,6 +192,7 @@ class Node(Service):
             if (error := self._reloader.loaded.revision_error) is not None:
                 raise error
             check_takeover(config)
+            await self._reloader.check_edited_file()
             preloaded = _preload_features(config, has_data_directory=False)
         if self._link is not None:
             await self._link.wait_for_takeover()
@@ -301,7 +308,13 @@ class Node(Service):
             shared = SharedCache(lambda: self._config, edge, control, features)
         cluster = ClusterServices(MembershipAdmin(control), control, shared)
         readiness = NodeReadiness(
-            lambda: self._config, edge, cluster, capacity, features, lambda: monitor.is_unregistered
+            lambda: self._config,
+            edge,
+            cluster,
+            capacity,
+            features,
+            lambda: monitor.is_unregistered,
+            availability=self._reloader.availability,
         )
         sampler = StatsSampler(history, edge)
         monitor: MemberMonitor = MemberMonitor(
@@ -310,6 +323,7 @@ class Node(Service):
             sampler.health,
             self._clock,
             find_reasons=readiness.find_member_reasons,
+            list_down_sites=lambda: self._config.down_sites,
             dns=features.find(DnsStates),
         )
         return NodeServices(
@@ -345,7 +359,10 @@ class Node(Service):
         for feature in self._features:
             await feature.finish_start(is_first_worker=is_first_worker)
         async with self._reloader.lock:  # A revision must not commit while the sites are installed.
+            await self._reloader.check_sites()
             await self._request_stack.enter_async_context(self._edge.serve())
+            self._reloader.availability.keep_files()
+        await self._service_stack.enter_async_context(run_tasks(self._reloader.watch_sites))
         await self._service_stack.enter_async_context(self.services.monitors.sampler)
         if (shared := self.services.cluster.shared) is not None:
             await self._service_stack.enter_async_context(shared)

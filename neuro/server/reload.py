@@ -9,7 +9,9 @@ conflict with one; see `neuro.rollout.file_importer`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
@@ -21,8 +23,11 @@ from neuro.config.shared_sections import digest_settings
 from neuro.config.toml_table import hide_error_details
 from neuro.errors import ConfigError
 from neuro.server.config_file_digests import digest_named_files, find_replaced_files
+from neuro.server.site_availability import REPORTED_MAX, Assessment, SiteAvailability
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
     from neuro.edge.feature import Features
@@ -35,6 +40,10 @@ _LIVE_PREFIXES: Final = (
     *("admin.purge_from", "zone.", "edge.trust_forwarded_host", "node.directories"),
 )
 _FIXED_OPTION: Final = "cache.object_bytes_max"  # Fixed when the slab is opened.
+SITE_CHECK_S: Final = 10.0
+DOWN_SITE_CHECK_S: Final = 1.0
+"""Interval of the check while a site is down, unless that exceeds `_CHECK_SHARE_MAX`."""
+_CHECK_SHARE_MAX: Final = 0.1
 _UNSET: Final = FormattedValue("", is_public=True)
 
 Change = tuple[str, FormattedValue, FormattedValue]
@@ -96,6 +105,7 @@ class Reloader:
         load: Callable[[], LoadedConfig],
         apply: Callable[[Config], Awaitable[None]],
         features: Features,
+        availability: SiteAvailability,
         on_reload: Callable[[], None] = lambda: None,
     ) -> None:
         self._loaded = loaded
@@ -106,6 +116,10 @@ class Reloader:
         self.lock = asyncio.Lock()
         """Held while a configuration is being applied."""
         self._features = features
+        self.availability = availability
+        self._has_down_site = asyncio.Event()
+        self.error = ""
+        """Why the last reload was rejected, without private values; empty if it was not."""
 
     @property
     def _importer(self) -> FileImporter | None:
@@ -122,14 +136,63 @@ class Reloader:
         """The active configuration."""
         return self._loaded
 
-    async def preview_cluster_config(self, shared: SharedText) -> LoadedConfig:
+    async def preview_cluster_config(
+        self, shared: SharedText, *, is_proposal: bool = False
+    ) -> LoadedConfig:
         """Merge the cluster configuration `shared` with the local settings, without applying it.
 
         Raises:
-            ConfigError: The merged configuration is invalid.
+            ConfigError: The merged configuration is invalid, or a proposal introduces a site fault.
         """
-        loaded = await asyncio.to_thread(self._loaded.with_shared, shared)
-        return replace(loaded, config=_merge(self._loaded.config, loaded.config))
+        assessment = await self._assess(await asyncio.to_thread(self._loaded.with_shared, shared))
+        loaded = assessment.loaded
+        if not is_proposal:
+            return loaded
+        assessment.reject_introduced_errors()
+        # A new directory that does not exist is left to the connection check, which is optional.
+        edited = {each.site for each in assessment.introduced}
+        edited -= {each.site for each in assessment.faults if each.is_error}
+        return loaded.with_down_sites(loaded.config.down_sites - edited)
+
+    async def list_unusable_files(self) -> set[Path]:
+        """Return the files and directories that cause the faults of sites."""
+        assessment = await self.availability.assess(self._loaded, self._loaded)
+        return {file for fault in assessment.faults for file in fault.files}
+
+    async def check_edited_file(self) -> None:
+        """Raise `ConfigError` if a restart would apply an edit of the file that breaks a site."""
+        loaded = self._loaded
+        if loaded.file_state is FileState.AHEAD:
+            try:
+                active = await asyncio.to_thread(loaded.with_shared, loaded.shared)
+            except ConfigError:
+                return  # The revision does not fit the new settings, so nothing can be compared.
+            (await self.availability.assess(active, loaded)).reject_introduced_errors()
+
+    async def check_sites(self) -> None:
+        """Check what the sites need, and load those that are repaired. The caller holds `lock`."""
+        assessment = await self.availability.assess(self._loaded, self._loaded)
+        is_repaired = not set(self.availability.faults) <= set(assessment.faults)
+        if is_repaired or assessment.loaded is not self._loaded:
+            await self._activate(assessment)
+        else:
+            self.availability.commit(assessment)
+
+    async def watch_sites(self) -> None:
+        """Repeat `check_sites` until cancelled."""
+        elapsed_s = 0.0
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(SITE_CHECK_S):
+                    await self._has_down_site.wait()
+                    await asyncio.sleep(max(DOWN_SITE_CHECK_S, elapsed_s / _CHECK_SHARE_MAX))
+            async with self.lock:
+                started_s = time.monotonic()
+                try:
+                    await self.check_sites()
+                except (ConfigError, OSError) as error:
+                    _log.warning("site check failed", extra={"reason": str(error)})
+                elapsed_s = time.monotonic() - started_s
 
     async def apply_cluster_config(self, shared: SharedText) -> None:
         """Apply the cluster configuration `shared` to the running node.
@@ -162,8 +225,9 @@ class Reloader:
 
     def keep_files(self) -> None:
         """Record the files that were just applied as the ones to use after a crash."""
-        named = [file for file, _ in self._files.values()]
+        named = [file for path, (file, _) in self._files.items() if not path.startswith("site.")]
         config_files.keep("settings", filter(None, (self._loaded.file, *named)))
+        self.availability.keep_files()
 
     def describe_settings(self) -> list[Setting]:
         """Return each option's value and source, and whether it can change without a restart."""
@@ -186,6 +250,8 @@ class Reloader:
         """
         async with self.lock:
             report = await self._run(is_dry_run=is_dry_run)
+        if not is_dry_run:
+            self.error = "" if report.is_applied else hide_error_details(report.errors[0])
         if report.is_applied and self._importer is not None:
             report = await self._await_revision(self._importer, report)
         if report.is_applied and report.errors:
@@ -214,17 +280,27 @@ class Reloader:
             "the change applies only to this node until the cluster accepts it as a revision: see "
             "`neurocache ctl config history`"
         )
-        return replace(report, warnings=(text,))
+        return replace(report, warnings=(text, *report.warnings))
 
     async def _run(self, *, is_dry_run: bool) -> ReloadReport:
         try:
             loaded, report = await asyncio.to_thread(self._read)
+            assessment = await self._assess(loaded)
+            # Under a revision, the reload changes no site, and may revoke a directory.
+            if loaded.file_state.runs_file and not self._loaded.config.lacks_revision:
+                assessment.reject_introduced_errors()
+            _reject_unusable_files(assessment, report)
         except ConfigError as error:
             return ReloadReport(False, errors=error.faults or (error.message,))
+        faults = (
+            f"site `{each.site}`: {each.reason}" if each.site else each.reason
+            for each in assessment.faults[:REPORTED_MAX]
+        )
+        report = replace(report, warnings=(*report.warnings, *faults))
         if is_dry_run:
             return report
         try:
-            await self._put(loaded)
+            await self._activate(assessment)
         except (ConfigError, OSError) as error:
             return replace(report, errors=(str(error),))
         self.keep_files()
@@ -262,13 +338,36 @@ class Reloader:
             report = replace(report, warnings=(text,))
         return new, report
 
+    async def _assess(self, loaded: LoadedConfig) -> Assessment:
+        return await self.availability.assess(self._loaded, merge_reloadable(self._loaded, loaded))
+
     async def _put(self, loaded: LoadedConfig) -> None:
-        merged = merge_reloadable(self._loaded, loaded)
+        await self._activate(await self._assess(loaded))
+
+    async def _activate(self, assessment: Assessment) -> None:
+        loaded = assessment.loaded
         files = await asyncio.to_thread(digest_named_files, loaded)
-        await self._apply(merged.config)
-        self._loaded = merged
+        await self._apply(loaded.config)
+        self._loaded = loaded
+        self.availability.commit(assessment)
+        self.availability.keep_files()
+        if loaded.config.down_sites:
+            self._has_down_site.set()
+        else:
+            self._has_down_site.clear()
         fixed = {path: file for path, file in self._files.items() if not _is_live(path)}
         self._files = {path: file for path, file in files.items() if _is_live(path)} | fixed
+
+
+def _reject_unusable_files(assessment: Assessment, report: ReloadReport) -> None:
+    """Fail a reload whose only possible purpose is to load files that are unusable."""
+    by_path = {f"site.{each.site}.{each.key}": each for each in assessment.faults if each.files}
+    changed = [path for path, _, _ in report.changes]
+    if by_path.keys() >= set(changed):
+        faults = [by_path[path] for path in changed]
+        if not assessment.loaded.config.down_sites:  # Replaced certificates are not in the report.
+            faults += [each for each in assessment.faults if not each.site]
+        replace(assessment, introduced=tuple(faults)).reject_introduced_errors()
 
 
 def merge_reloadable(active: LoadedConfig, loaded: LoadedConfig) -> LoadedConfig:

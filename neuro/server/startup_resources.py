@@ -33,7 +33,6 @@ from neuro.engine.storage import ObjectStore
 from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.errors import SlabError, SlabFull, StartError
 from neuro.server.auth_token_loader import load_tokens
-from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.supervisor.channel import Channel, Kind
 from neuro.util.atomic_files import check_free_space, replace_file
 from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
@@ -206,11 +205,11 @@ def check_takeover(config: Config) -> None:
     """Make the checks of a start that are possible while the old worker is still serving.
 
     Raises:
-        ConfigError: A token or other file that the configuration names is unusable.
+        ConfigError: A token file is unusable.
         StartError: The host has too little disk space or memory for the cache.
     """
     _check_cache_size(config)
-    EdgeSettingsBuilder("").make(config, load_tokens(config))
+    load_tokens(config)
 
 
 def probe_address(address: Address, option: str) -> None:

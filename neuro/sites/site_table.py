@@ -70,6 +70,11 @@ class _Site:
     def title(self) -> str:
         return self.settings.title
 
+    def list_origin_urls(self) -> list[str]:
+        if (down := self.settings.down_site) is not None:
+            return [origin.url for each in down.origin_sets for origin in each.origins]
+        return [origin.url for origin in self.settings.list_origins()]
+
 
 class SiteTable:
     """A node's sites by host name. It can be built in any thread but is used on the event loop."""
@@ -184,21 +189,20 @@ class SiteTable:
         """Return a site's hosts and origins for `/api/v1/site`, or None if it does not exist."""
         if (site := self._titled.get(title)) is None:
             return None
-        origins = list(dict.fromkeys(origin.url for origin in site.settings.list_origins()))
+        config = site.settings.down_site or site.settings.rules
         return {
             "schema_version": SCHEMA_VERSION,
             "name": title,
             "hosts": list(site.hosts),
-            "origins": origins,
-            "recipe": None if site.settings.rules is None else site.settings.rules.recipe,
+            "origins": list(dict.fromkeys(site.list_origin_urls())),
+            "recipe": None if config is None else config.recipe,
         }
 
     def search(self, text: str) -> list[str]:
         """Return the names of the sites with `text` in a name, host or origin. Thread-safe."""
         found = []
         for title, site in self._titled.items():
-            urls = (origin.url for origin in site.settings.list_origins())
-            if text.lower() in "\n".join((title, *site.hosts, *urls)).lower():
+            if text.lower() in "\n".join((title, *site.hosts, *site.list_origin_urls())).lower():
                 found.append(title)
         return found
 
@@ -267,13 +271,25 @@ class SiteTable:
         is_eager = is_eager or has_probes
         if config is None or is_eager:
             rules = make_rules(settings)
-            return _Site(settings, rules.hosts, rules, rules, SiteIdentity.of(rules.config))
+            return _Site(
+                settings,
+                rules.hosts,
+                rules,
+                rules,
+                SiteIdentity.of(settings.down_site or rules.config),
+            )
         inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
         seen = (inherited, settings.hsts_s, bool(config.origins), _get_shared_settings(config))
         if (shared_rules := self._shared_rules_cache.get(seen)) is None:
             neutral = replace(settings, rules=replace(config, **_PER_SITE_SETTINGS))
             shared_rules = self._shared_rules_cache[seen] = make_rules(neutral)
-        return _Site(settings, config.hosts, None, shared_rules, SiteIdentity.of(config))
+        return _Site(
+            settings,
+            config.hosts,
+            None,
+            shared_rules,
+            SiteIdentity.of(settings.down_site or config),
+        )
 
 
 def _list_files(site: SiteSettings) -> list[str]:

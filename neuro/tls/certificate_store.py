@@ -1,8 +1,8 @@
 """The certificates that the edge serves: loading, installation, reloading and expiry warnings.
 
-Changed files are reloaded, and the internal CA's certificate is renewed. If new files are unusable,
-the old certificates stay in use and the reason is logged. ACME certificates are supplied by
-`acme_issuer`.
+Changed files are reloaded, and the internal CA's certificate is renewed. An unusable file affects
+only its own names: their old certificates stay in use, and without one their sites have a fault.
+ACME certificates are supplied by `acme_issuer`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import logging
 import os
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
@@ -22,16 +23,17 @@ from neuro.cluster.pki.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.pki.cert_renewal import read_validity_periods
 from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import ACME, OFF, REQUIRED, certificate_names
+from neuro.config.site_dependencies import SiteFault
 from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.tls import internal_ca, pem_index
+from neuro.tls.certified_names import find_covering_name, read_names, save_names
 from neuro.tls.pem import FILE_BYTES_MAX, SNAPSHOT_GROUP, CertificateReader, list_files
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Sequence
-    from pathlib import Path
+    from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 
     from neuro.config import Config
     from neuro.config.file_snapshot import BundledFiles
@@ -61,6 +63,14 @@ class PreparedCertificates:
     stamp: _Stamp = ()
     reader: CertificateReader = field(default_factory=CertificateReader)
     """Passed on to the next read, so that it parses only new certificates."""
+    errors: tuple[str, ...] = ()
+    """The problems with the files that were skipped."""
+    usable: frozenset[str] = frozenset()
+    """The names of the usable certificates in the files."""
+    lost: Mapping[str, str] = field(default_factory=dict)
+    """The error for each name whose certificate is unusable."""
+    has_former: bool = False
+    """Whether `certificates` includes some that are no longer in the files."""
 
     @property
     def source(self) -> Source:
@@ -72,13 +82,13 @@ def preload_certificates(config: Config) -> PreparedCertificates | None:
     """Load the certificates without locking the data directory; return None unless they are files.
 
     Raises:
-        ConfigError: They are unusable.
+        ConfigError: The client CA file is unusable.
     """
     https = config.https
     if isinstance(https.certificates, tuple):
         names = certificate_names(https.names, config.sites)
         reader = CertificateReader(config.node.data_dir / pem_index.FILE_NAME)
-        return _read_files(https, https.certificates, names, reader)
+        return _read_files(https, https.certificates, names, reader, config.node.data_dir)
     if https.certificates != OFF:
         load_client_verification(https)
     return None
@@ -101,9 +111,24 @@ def _read_files(
     paths: Sequence[Path | BundledFiles],
     names: tuple[str, ...],
     reader: CertificateReader,
+    data_dir: Path,
+    former: Sequence[ServerCertificate] = (),
 ) -> PreparedCertificates:
+    """Load the usable certificates, and take those that are unusable from `former`."""
     stamp, clients = _stamp(config), load_client_verification(config)
-    return PreparedCertificates(config, names, tuple(reader.read(paths)), clients, stamp, reader)
+    found, errors, failed = reader.read_usable(paths)
+    usable = frozenset(name for each in found for name in each.served.names)
+    lost: dict[str, str] = {}
+    if errors:
+        expected = read_names(data_dir).union(*(each.served.names for each in former))
+        reasons = dict.fromkeys(expected, errors[0]) | dict(failed)
+        lost = {name: reason for name, reason in reasons.items() if name not in usable}
+    kept = [each for each in former if not found or lost.keys() & each.served.names]
+    # The first certificate is the default, and stays so.
+    served = (*kept, *found) if kept and kept[0] is former[0] else (*found, *kept)
+    return PreparedCertificates(
+        config, names, served, clients, stamp, reader, errors, usable, lost, bool(kept)
+    )
 
 
 def create_ca_early(config: Config) -> None:
@@ -164,11 +189,29 @@ class CertificateStore(Service):
             self._issued[host] = [each for each in exact or wildcard if each not in own]
         return self._issued[host]
 
+    def find_site_faults(self, config: Config) -> list[SiteFault]:
+        """Return the problems with certificate files, and the sites that they affect. Blocks."""
+        source = config.https.certificates
+        if not isinstance(source, tuple) or not (prepared := self._prepare(config)).errors:
+            return []
+        files = tuple(each for each in source if isinstance(each, Path))
+        faults = [SiteFault("", "", error, files) for error in prepared.errors]
+        for site in config.sites:
+            hosts = (host for host in site.hosts if not find_covering_name(host, prepared.usable))
+            lost = (find_covering_name(host, prepared.lost) for host in hosts)
+            reasons = [prepared.lost[name] for name in lost if name]
+            if site.is_default and not prepared.usable:
+                reasons += prepared.errors
+            if reasons:
+                reason = f"its certificate is unusable: {reasons[0]}"
+                faults.append(SiteFault(site.title, "hosts", reason))
+        return faults
+
     async def prepare(self, config: Config) -> PreparedCertificates:
         """Load and validate the configured certificates, without serving them yet.
 
         Raises:
-            ConfigError: They are unusable. The error lists each problem with its fix.
+            ConfigError: The client CAs or the node's own CA are unusable.
         """
         prepared = await asyncio.to_thread(self._prepare, config)
         if prepared.certificates is not self._current.certificates:
@@ -195,10 +238,15 @@ class CertificateStore(Service):
         except ConfigError:
             self._current = before
             raise
-        self._error, self._rejected_stamp = "", ()
+        self._rejected_stamp = ()
+        self._set_error("; ".join(prepared.errors))
+        save_names(self._data_dir, (*prepared.usable, *prepared.lost))
         client_cas = prepared.config and prepared.config.client_ca_file
         other = str(client_cas or "")
-        config_files.keep(SNAPSHOT_GROUP, [name for name, *_ in prepared.stamp if name != other])
+        if not prepared.has_former:  # Otherwise, only the previous snapshot has all certificates.
+            config_files.keep(
+                SNAPSHOT_GROUP, [name for name, *_ in prepared.stamp if name != other]
+            )
         config_files.keep("client CAs", [client_cas] if client_cas else [])
         remarks = [remark for each in prepared.certificates for remark in each.remarks]
         for remark in remarks[:REMARKS_LOGGED_MAX]:
@@ -277,7 +325,8 @@ class CertificateStore(Service):
         if source == OFF:
             return PreparedCertificates(config, names, (), reader=reader)
         if isinstance(source, tuple):
-            return _read_files(config, source, names, reader)
+            former = self._current.certificates if self._current.source == source else ()
+            return _read_files(config, source, names, reader, self._data_dir, former)
         stamp, clients = _stamp(config), load_client_verification(config)
         try:
             # With ACME, this serves until the first issuance, and for local names afterward.
@@ -311,16 +360,19 @@ class CertificateStore(Service):
                 return  # A configuration reload happened meanwhile.
             self.install(prepared)
         except ConfigError as error:
-            # This may be transient: key and certificate mismatch until both files are replaced.
             self._rejected_stamp = stamp
-            if error.message != self._error:
-                _log.warning(
-                    "certificate reload failed, keeping current certificates",
-                    extra={"reason": error.message},
-                )
-            self._error = error.message
+            self._set_error(error.message)
             return
-        _log.info("certificates reloaded", extra={"names": [each.title for each in self.served]})
+        if not prepared.errors:
+            names = [each.title for each in self.served]
+            _log.info("certificates reloaded", extra={"names": names})
+
+    def _set_error(self, error: str) -> None:
+        if error and error != self._error:
+            _log.warning(
+                "certificate reload failed, keeping current certificates", extra={"reason": error}
+            )
+        self._error = error
 
     def _describe_expiry(self) -> Iterator[CertificateDocument]:
         """Yield the validity of the server certificates and of the client CA certificates."""

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.system.local_table import LocalTable
 from neuro.cluster.system.mirrored_table import MirroredTable
 from neuro.cluster.system.table import is_cluster_traffic_private
+from neuro.config.revision import make_config_error
 from neuro.config.sections.https import ACME, select_acme_names
 from neuro.edge.feature import Feature
 from neuro.errors import StartError
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.cluster.system.table import SystemTable
     from neuro.config import Config
+    from neuro.config.site_dependencies import SiteFault
     from neuro.edge.service import EdgeService
     from neuro.telemetry.schemas.status import Alert
     from neuro.telemetry.stat_declarations import Stats
@@ -98,7 +100,11 @@ class TlsFeature(Feature):
     def preload(cls, config: Config, *, has_data_directory: bool) -> PreparedCertificates | None:
         if has_data_directory:
             create_ca_early(config)
-        return preload_certificates(config)
+        prepared = preload_certificates(config)
+        if prepared and not prepared.certificates and not has_data_directory:
+            # The previous process can continue, whereas this one could serve no site over HTTPS.
+            raise make_config_error(*prepared.errors)
+        return prepared
 
     async def _lifespan(self) -> AsyncIterator[None]:
         edge, config, enter = self._edge, self._config, self._stack.enter_async_context
@@ -140,6 +146,9 @@ class TlsFeature(Feature):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLUSTER_WAIT_S):
                     await self._table.wait_current()
+
+    async def find_site_faults(self, config: Config, /) -> list[SiteFault]:
+        return await asyncio.to_thread(self._certificates.find_site_faults, config)
 
     async def prepare(self, config: Config) -> Commit:
         return partial(self._install, config, await self._certificates.prepare(config))

@@ -137,10 +137,20 @@ class _Found:
     issuers_by_file: dict[str, list[_Certificate]] = field(default_factory=dict)
     keys: list[tuple[_Block, _Key]] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
+    failed: dict[str, str] = field(default_factory=dict)
+
+
+class UsableCertificates(NamedTuple):
+    """The certificates that could be loaded, and the problems with all other input."""
+
+    certificates: list[ServerCertificate]
+    errors: tuple[str, ...]
+    failed: Mapping[str, str]
+    """The error for each name of a certificate that was parsed, but cannot be served."""
 
 
 class CertificateReader:
-    """Loader of server certificates that reuses the work of its last successful read.
+    """Loader of server certificates that reuses the work of its last read.
 
     With an `index_file`, it also reuses the work of an earlier process.
     """
@@ -149,7 +159,7 @@ class CertificateReader:
         self._index_file = index_file
         self._known: _Parsed = {}
         self.parsed_count = 0
-        """Number of server certificates that had to be parsed, in all successful reads."""
+        """Number of server certificates that had to be parsed, in all reads."""
 
     def read(self, paths: Sequence[Path | BundledFiles]) -> list[ServerCertificate]:
         """Load the server certificates from PEM files and directories, in the order of `paths`.
@@ -157,6 +167,13 @@ class CertificateReader:
         Raises:
             ConfigError: Some input is unusable. The error lists every problem with its fix.
         """
+        served, errors, _ = self.read_usable(paths)
+        if errors:
+            raise ConfigError("cannot load the certificates: " + "; ".join(errors), faults=errors)
+        return served
+
+    def read_usable(self, paths: Sequence[Path | BundledFiles]) -> UsableCertificates:
+        """Like `read`, but skip the input that is unusable."""
         index_file = self._index_file
         found = _Found(
             self._known, read_index(index_file) if index_file and not self._known else {}
@@ -168,20 +185,15 @@ class CertificateReader:
             else:
                 for file in _list_files(path, found.errors):
                     _read_file(file, found)
-        served = _join(found) if not found.errors else []
+        served = _join(found)
         if not served and not found.errors:
             found.errors.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
-        if found.errors:
-            raise ConfigError(
-                "cannot load the certificates: " + "; ".join(found.errors),
-                faults=tuple(found.errors),
-            )
         count = sum(isinstance(each, _Certificate) and not each.is_ca for each in found.new)
         self.parsed_count += count
         self._known = found.parsed
         if index_file and count and len(served) >= INDEX_CERTIFICATES_MIN:
             write_index(index_file, _make_index(found.parsed))
-        return served
+        return UsableCertificates(served, tuple(found.errors), found.failed)
 
 
 def read_certificates(paths: Sequence[Path | BundledFiles]) -> list[ServerCertificate]:
@@ -286,11 +298,11 @@ def _read_blocks(file: str, data: bytes, found: _Found, *, is_public: bool) -> N
     if len(data) > FILE_BYTES_MAX:
         found.errors.append(f"`{file}` is larger than 1 MiB: expected a PEM certificate or key")
         return
-    count = 0
+    count, error_count = 0, len(found.errors)
     for block in _split(file, data, found.errors, is_public=is_public):
         count += 1
         _read_block(block, found)
-    if not count and not found.errors:
+    if not count and len(found.errors) == error_count:
         found.errors.append(
             f"`{file}` is not in PEM format (no `-----BEGIN` line); convert a DER file with "
             f"`openssl x509 -inform der -in {file} -out NEW.pem`"
@@ -485,10 +497,16 @@ def _join(found: _Found) -> list[ServerCertificate]:
     hosts: dict[bytes, set[str]] = {}
     keys = {key.public_key: (block, key) for block, key in found.keys}
     new = {each.pem for each in found.new}
+    certified = {leaf.public_key for _, leaf in found.leaves}
+    unused = [block for block, key in found.keys if key.public_key not in certified]
+    has_read_errors, rejected = bool(found.errors), set[bytes]()
     for block, leaf in found.leaves:
         name = leaf.public_key
         if name not in keys:
-            found.errors.append(_explain_missing_key(block, leaf, found))
+            reason = _explain_missing_key(block, leaf, unused)
+            found.failed |= dict.fromkeys(leaf.names, reason)
+            found.errors += [] if has_read_errors else [reason]  # Those are the likely cause.
+            rejected.add(leaf.pem)
             continue
         chain = _find_chain(leaf, found.issuers_by_file.get(block.file, ()), found.issuers)
         key_block, key = keys[name]
@@ -497,12 +515,17 @@ def _join(found: _Found) -> list[ServerCertificate]:
             file = key_block.file
             remarks.append(f"the private key in `{file}` is world-readable: run `chmod 600 {file}`")
         one = _assemble(chain, key, block.location, *remarks)
-        if key.pem in new or any(each.pem in new for each in chain):
-            found.errors += _try_handshake(one)
+        is_new = key.pem in new or any(each.pem in new for each in chain)
+        if is_new and (reason := next(_try_handshake(one), "")):
+            found.failed |= dict.fromkeys(leaf.names, reason)
+            found.errors.append(reason)
+            rejected.add(leaf.pem)
+            continue
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
-    for block, key in found.keys:
-        if key.public_key not in served and not found.errors:
-            found.errors.append(f"`{block.location}`: no certificate matches this private key")
+    if unused and not found.errors:
+        found.errors.append(f"`{unused[0].location}`: no certificate matches this private key")
+    if rejected:  # A known certificate would skip the handshake in the next read.
+        found.parsed = {at: each for at, each in found.parsed.items() if each.pem not in rejected}
     return [each for certificates in served.values() for each in certificates]
 
 
@@ -533,12 +556,12 @@ def _add_newer(known: list[ServerCertificate], hosts: set[str], one: ServerCerti
     known.append(one)
 
 
-def _explain_missing_key(block: _Block, leaf: _Certificate, found: _Found) -> str:
+def _explain_missing_key(block: _Block, leaf: _Certificate, unused_keys: Sequence[_Block]) -> str:
     title = ", ".join(leaf.names[:3])
     title = title or x509.load_pem_x509_certificate(leaf.pem).subject.rfc4514_string()
-    if len(found.keys) == 1:
+    if len(unused_keys) == 1:
         return (
-            f"the private key in `{found.keys[0][0].location}` does not match the certificate in "
+            f"the private key in `{unused_keys[0].location}` does not match the certificate in "
             f"`{block.location}` ({title}): use the key that the certificate was issued for"
         )
     return (

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import httpx
 
-from tests.applications.harness import ENCODINGS, PROGRAM, Installation, make_folder
+from tests.applications.harness import ENCODINGS, Installation, make_folder
 from tests.support.cluster import Cluster
 from tests.support.node_process import DEADLINE_S, ServedNode
 from tests.support.ports import reserve_port
+from tests.support.program import PROGRAM
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

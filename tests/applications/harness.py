@@ -32,7 +32,7 @@ from tests.support.node_process import (
     wait_until,
 )
 from tests.support.ports import reserve_ports
-from tests.support.program import SOURCES
+from tests.support.program import PROGRAM
 from tests.support.programs import SEARCH_PATH
 from tests.support.repository import ROOT
 
@@ -45,8 +45,6 @@ HERE = Path(__file__).parent
 FETCHED = ROOT / "build/out/applications"
 DEBIAN = FETCHED / "debian"
 ENCODINGS = ("gzip, deflate, br, zstd", "gzip, deflate, br", "gzip, deflate", "identity")
-PROGRAM = shlex.split(os.environ.get("TEST_PROGRAM", "")) or SOURCES
-"""The source tree, unless `TEST_PROGRAM` has the absolute path of a single binary."""
 PASSWORD = "wonderland"
 LONG_S = 280
 """Timeout for a build or an installation on a busy host."""

@@ -22,6 +22,9 @@ kv) # run a real cluster with random faults for SOAK_MINUTES (60) and check ever
 stress) # run a node under guard pages with a faulty origin, TLS, HTTP/2 and HTTP/3 for SOAK_MINUTES (60), and verify every byte; SOAK_ARGS="--nodes 3" runs a cluster
     $python -m tests.soak.stress mixed --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
+sites) # apply 2,000 random site edits, rollbacks, file deletions, restarts and kills, and compare all responses with those of a new node; SOAK_ARGS="--nodes 3" runs a cluster
+    $python -m tests.soak.sites ${SOAK_ARGS:-}
+    ;;
 differential) # send 200,000 requests to real origins with and without a node, in all pairs of features, and compare the results; needs nginx
     $python -m tests.applications.differential ${SOAK_ARGS:-}
     ;;

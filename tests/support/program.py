@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from pathlib import Path
 
@@ -11,6 +12,8 @@ import pytest
 from tests.support.repository import ROOT
 
 SOURCES = (sys.executable, "-m", "neuro.cli.main")
+PROGRAM = shlex.split(os.environ.get("TEST_PROGRAM", "")) or SOURCES
+"""The source tree, unless `TEST_PROGRAM` has the absolute path of a single binary."""
 ONE_FILE = ROOT / "dist" / "neurocache"
 
 

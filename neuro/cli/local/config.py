@@ -112,7 +112,10 @@ def init(
 
 def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     """Render a file that sets the `chosen` options and lists defaults as comments."""
-    defaults = {value.option.path: value.value for value in load_config({}, {}).values}
+    defaults = {
+        value.option.path: value.value
+        for value in load_config({}, {}, accepts_site_faults=True).values
+    }
     values: dict[str, Any] = {**defaults, **chosen}
     if "node.cache_size" not in chosen:
         values["node.cache_size"] = values["node.memory"] or values["node.cache_size"]
@@ -242,11 +245,12 @@ def validate(
     if args and not args[0].startswith("-"):
         args = ["--config", *args]
     loaded = _load(args or ())
-    if loaded.own.digest and not loaded.file_state.runs_file:
-        try:
-            loaded = loaded.with_shared(None)
-        except ConfigError as error:
-            _fail_invalid(error)
+    try:
+        loaded.require_dependencies()
+        if loaded.own.digest and not loaded.file_state.runs_file:
+            loaded = loaded.with_shared(None).require_dependencies()
+    except ConfigError as error:
+        _fail_invalid(error)
     from neuro.tls.certificate_store import validate_certificates  # noqa: PLC0415  (slow import)
 
     try:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import typer
@@ -52,7 +51,7 @@ def load(args: Sequence[str]) -> LoadedConfig:
         ConfigError: The configuration is invalid.
     """
     flags, config_file = read_flags(args)
-    loaded = load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
+    loaded = load_config(flags, dict(os.environ), config_file=config_file, accepts_site_faults=True)
     if loaded.revision_error is not None:
         faults = "; ".join(loaded.revision_error.faults)
         print_warnings([f"the node's saved revision is unusable with these settings: {faults}"])
@@ -86,7 +85,7 @@ def load_running(args: Sequence[str]) -> RunningConfig:
             own = found.describe()
             differing = [one for one in OPTIONS if running[one.path] not in (own[one.path], HIDDEN)]
             flags |= {option.flag or option.path: str(running[option.path]) for option in differing}
-            found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
+            found = load_config(flags | given, dict(os.environ), accepts_site_faults=True)
     except ConfigError:
         return RunningConfig(loaded, _INCOMPLETE, given, is_complete=False)
     except (AdminError, ValueError, KeyError, TypeError):

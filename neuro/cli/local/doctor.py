@@ -119,8 +119,15 @@ def _load_and_check(args: Sequence[str]) -> tuple[list[CheckResult], LoadedConfi
         return [
             CheckResult("fail", "configuration", str(fault), fix) for fault in error.faults
         ], None
+    faults = loaded.list_dependencies().find_faults()
+    # Origins have their own check.
+    results = [
+        CheckResult("fail", "site", f"{each.site}: {each.reason}")
+        for each in faults
+        if each.key != "origins"
+    ]
     configuration = CheckResult("ok", "configuration", source)
-    return [*list_locations(loaded), configuration, *run_checks(loaded.config)], loaded
+    return [*list_locations(loaded), configuration, *results, *run_checks(loaded.config)], loaded
 
 
 def _print(results: Sequence[CheckResult]) -> None:

@@ -57,6 +57,8 @@ _FIXES: Final = {
     "config_missing": "wait for the cluster configuration; `neurocache ctl config history` shows "
     "any errors",
     "config_file_not_applied": "`neurocache ctl config reload` prints the cause and the fix",
+    "site_down": "`neurocache ctl status` names the site, the cause and the fix",
+    "site_at_risk": "`neurocache ctl status` names the site, the cause and the fix",
     "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "
     "push the configuration",
     "public_url_unusable": "give the node a certificate for the host of `sharing.public_url`, or "
@@ -203,7 +205,9 @@ def check_node(config: Config) -> CheckResult | None:
         return CheckResult("fail", "node", f"not ready: {', '.join(reasons)}", fix)
     text = f"ready at {address}, with warnings: {', '.join(warnings)}"
     # A failed Raft member does not recover without an operator.
-    return CheckResult("fail" if "store_ended" in warnings else "warn", "node", text, fix)
+    return CheckResult(
+        "fail" if {"store_ended", "site_down"} & {*warnings} else "warn", "node", text, fix
+    )
 
 
 def check_ports(config: Config) -> Iterator[CheckResult]:
@@ -396,7 +400,11 @@ def check_buckets(config: Config) -> Iterator[CheckResult]:
         if (file := origin.bucket.credentials_file) is None:
             continue
         title = f"{origin.url.rstrip('/')}/{origin.bucket.name}"
-        if (problem := diagnose(origin, read_credentials(file))) is None:
+        try:
+            credentials = read_credentials(file)
+        except ConfigError:
+            continue  # This is reported as a fault of the site.
+        if (problem := diagnose(origin, credentials)) is None:
             yield CheckResult("ok", "bucket", f"{title} accepts signed requests")
         else:
             yield CheckResult("fail", "bucket", f"{title}: {problem[0]}", problem[1])

@@ -260,7 +260,7 @@ def check(settings: Settings, sites: str = "", shared: SharedText | None = None)
         text = render(settings | tls | {"cluster.managed_ca": "true"}) + sites
         file.write_text(text, encoding="utf-8")
         loaded = load_config({}, {}, config_file=file, directory=Path(directory))
-        return loaded.with_shared(shared).config
+        return loaded.with_shared(shared).require_dependencies().config
 
 
 def probe(config: Config) -> None:

@@ -12,7 +12,7 @@ from neuro.config import load_config
 from neuro.errors import NeuroCacheError, StartError
 from neuro.server.config_file_digests import digest_named_files
 from neuro.server.supervisor.privileges import change_owner, find_user, switch_user
-from neuro.tls.certificate_store import preload_certificates
+from neuro.tls.certificate_store import validate_certificates
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -71,7 +71,7 @@ def _find_obstacle(file: Path, values: Mapping[str, Any], name: str) -> str:
 def _check_files(file: Path) -> None:
     loaded = load_config({}, {}, config_file=file)
     config = loaded.config
-    preload_certificates(config)
+    validate_certificates(config.https)
     named = [path for path, _ in digest_named_files(loaded).values()]
     needed = dict.fromkeys(
         filter(None, (*named, config.node.geo_file, config.node.asn_file)), os.R_OK

@@ -47,6 +47,8 @@ class MemberReport:
     """Whether the node has left, so that its absence is not a fault. Set by the node when it shuts
     down, or by an operator. It has no effect on a Raft voter.
     """
+    down_sites: tuple[str, ...] = ()
+    """Sites that respond with 503 on the node, because something that they need is unusable."""
 
     def to_bytes(self) -> bytes:
         """Encode the report as JSON."""

@@ -267,11 +267,14 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     # A node without any site gets its host names with its first revision.
     if not names and (sites or values["origin.url"] or not values["cluster.enabled"]):
         yield "`acme` requires host names; add `--site HOST=ORIGIN`, or set `https.names`"
-    has_dns = any(values[key] for key in ("zone.name", "acme_dns.provider", "acme_dns.hook"))
-    for name in select_acme_names(names, values["https.acme_directory"]):
-        if name.startswith("*.") and not has_dns:
-            yield (
-                f"the wildcard `{name}` requires the DNS-01 challenge, which needs `--zone`, "
-                "`acme_dns.provider` or `acme_dns.hook`; set one, or list each host with "
-                "`https.names`"
-            )
+    if not any(values[key] for key in ("zone.name", "acme_dns.provider", "acme_dns.hook")):
+        yield from find_wildcard_errors(values["https.names"], values["https.acme_directory"])
+
+
+def find_wildcard_errors(names: Sequence[str], directory: str) -> Iterator[str]:
+    """Yield an error message for each name that a node without DNS-01 cannot order."""
+    for name in select_acme_names([name for name in names if name.startswith("*.")], directory):
+        yield (
+            f"the wildcard `{name}` requires the DNS-01 challenge, which needs `--zone`, "
+            "`acme_dns.provider` or `acme_dns.hook`; set one, or list each host with `https.names`"
+        )

@@ -3,14 +3,11 @@
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
-import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.file_snapshot import config_files
 from neuro.config.option_declaration import FileUse, option, tables
-from neuro.config.secret import read_secret
 from neuro.config.sites.conditions import (
     METHODS,
     NETWORKS,
@@ -21,7 +18,6 @@ from neuro.config.sites.conditions import (
 )
 from neuro.config.sites.site_value_types import RATE, Network, Rate
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE, choice
-from neuro.errors import ConfigError
 
 PAGE_LOAD_BURST = 300
 """Requests that a browser may send at once for a large page, such as a gallery."""
@@ -70,11 +66,6 @@ class AccessRule(RequestRule):
         file=FileUse("rules", is_secret=True),
         is_public=True,
     )
-
-    def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if the password file is invalid, unreadable or world-readable."""
-        if self.password_file is not None and (error := check_password_file(self.password_file)):
-            yield "password_file", error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -161,23 +152,6 @@ class ChallengeRule(RequestRule):
     )
 
 
-def check_password_file(file: Path) -> str | None:
-    """Return an error message if `file` is not a valid basic auth password file, otherwise None."""
-    try:
-        text = read_secret(file, bytes_min=PASSWORD_BYTES_MIN).reveal()
-        mode = config_files.read_mode(file)
-    except ConfigError as error:
-        return error.message
-    except OSError as error:
-        return f"`{file}` cannot be read: {error.strerror}"
-    name, _, password = text.partition(":")
-    if not name or not password:
-        return f"`{file}` must contain one line `NAME:PASSWORD`"
-    if mode & stat.S_IROTH:
-        return f"`{file}` is world-readable; run `chmod 600 {file}`"
-    return None
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SigningKey:
     """A key for signed URLs. List several keys to rotate them without downtime."""
@@ -197,22 +171,6 @@ class SigningKey:
         file=FileUse("rules", is_secret=True),
         is_public=True,
     )
-
-    def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if the key file is invalid, unreadable or world-readable."""
-        try:
-            read_secret(self.file)
-            mode = config_files.read_mode(self.file)
-        except ConfigError as error:
-            yield "file", error.message
-        except OSError as error:
-            yield "file", f"`{self.file}` cannot be read: {error.strerror}"
-        else:
-            if mode & stat.S_IROTH:
-                yield (
-                    "file",
-                    f"`{self.file}` is world-readable; run `chmod 600 {self.file}`",
-                )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -79,16 +79,11 @@ class BucketConfig:
         return self.credentials_file is not None
 
     def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if the bucket is not identified or the credentials are unusable."""
+        """Yield (key, message) if the bucket is not identified or has no credentials."""
         if bool(self.name) == self.virtual_hosted:
             yield "name", "set either `name`, or `virtual_hosted = true` if it is in the host name"
         if self.credentials_file is None:
             yield "credentials_file", "required key is missing"
-            return
-        try:
-            read_credentials(self.credentials_file)
-        except ConfigError as error:
-            yield "credentials_file", error.message
 
 
 NO_BUCKET: Final = BucketConfig()

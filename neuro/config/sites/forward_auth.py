@@ -94,8 +94,7 @@ class ForwardAuthRule(RequestRule):
         )
 
     def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) for headers that cannot be copied, and for a missing CA file."""
-        yield from self.server.find_origin_errors()
+        """Yield (key, message) for headers that cannot be copied."""
         for name in self.copy_headers:
             if name.lower().replace("_", "-") in _NOT_COPIED:
                 yield "copy_headers", f"`{name}` is not an identity header; remove it"

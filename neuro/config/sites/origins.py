@@ -266,7 +266,7 @@ class OriginsConfig:
     bucket: BucketConfig = table(BucketConfig, CacheEffect.ORIGIN_REQUEST)
 
     def find_origin_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) for conflicting keys, and for missing origins or CA file."""
+        """Yield (key, message) for conflicting keys, and for missing origins."""
         if not self.origins:
             yield "origins", "no origin is listed; add at least one"
         elif not any(origin.weight for origin in self.origins):
@@ -277,8 +277,6 @@ class OriginsConfig:
             yield "pass_host", "would let clients select another bucket; remove it"
         if self.bucket.is_enabled and any(directory_of(each.url) for each in self.origins):
             yield "bucket", "cannot be combined with a `file://` origin; remove one of them"
-        if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
-            yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

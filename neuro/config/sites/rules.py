@@ -13,7 +13,6 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
-from neuro.config.file_snapshot import config_files
 from neuro.config.option_declaration import FileUse, option, tables
 from neuro.config.sites.conditions import (
     STATUSES,
@@ -537,13 +536,8 @@ class ErrorPage(ResponseRule):
         return status in (502, 504) if self.replace_origin is None else self.replace_origin
 
     def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if a status is below 400, or the file is unreadable or too large."""
+        """Yield (key, message) if there is no status, or one is below 400."""
         if not self.status:
             yield "status", "the list is empty; add a status such as 404 or `5xx`"
         if any(item.low < 400 for item in self.status):
             yield "status", "a status below 400 cannot have an error page; list only 4xx and 5xx"
-        try:
-            if len(config_files.read(self.file, ERROR_PAGE_BYTES_MAX + 1)) > ERROR_PAGE_BYTES_MAX:
-                yield "file", f"`{self.file}` is larger than 1 MiB"
-        except OSError as error:
-            yield "file", f"`{self.file}` cannot be read: {error.strerror}"

@@ -487,7 +487,7 @@ class SiteConfig(OriginsConfig):
         return (self, *self.route, *(rule.server for rule in self.forward_auth))
 
     def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) for conflicting keys, and missing hosts, origins or CA file."""
+        """Yield (key, message) for conflicting keys, and missing hosts or origins."""
         if not self.hosts:
             yield "hosts", "the list is empty; add a host, or `*` for all hosts"
         if self.origins:

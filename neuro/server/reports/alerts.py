@@ -95,6 +95,8 @@ def evaluate_alerts(
     store = status["store"]
     by_page: list[tuple[str, Iterable[Row]]] = [
         ("cluster", _check_node(status)),
+        ("sites", _check_sites(status)),
+        ("configuration", _check_reload(status)),
         ("", _check_failures(status)),
         ("cache?tab=objects", _check_cache(status)),
         ("cluster", _check_members(status)),
@@ -107,6 +109,26 @@ def evaluate_alerts(
     ]
     found = [alert for page, rows in by_page for alert in make_alerts(page, rows)]
     return sorted([*found, *of_features], key=lambda row: row["level"] != "error")
+
+
+def _check_sites(status: Status) -> Iterator[Row]:
+    broken = status.get("broken_sites", ())
+    for each in broken:
+        site, reason = each["site"], each["reason"]
+        if each["is_down"]:
+            yield "error", f"site {site} is down (503): {reason}", "neurocache doctor"
+        else:
+            yield "warning", f"site {site} is at risk: {reason}", "neurocache doctor"
+    for member in status["members"]:
+        if str(member["node"]) != status["id"] and (sites := member.get("down_sites")):
+            text = f"sites down (503) on node {member['node']}: {', '.join(sites)}"
+            yield "error", f"{text}; that node's status has the fix", "neurocache ctl status"
+
+
+def _check_reload(status: Status) -> Iterator[Row]:
+    if error := status.get("reload_error"):
+        text = f"the last reload was rejected, so the previous configuration runs: {error}"
+        yield "warning", text, "neurocache ctl config reload"
 
 
 def _check_failures(status: Status) -> Iterator[Row]:

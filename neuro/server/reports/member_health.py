@@ -65,6 +65,7 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
     for node, role in sorted(view.roles.items()):
         report, reasons, origins = view.find_report(node), list[str](), list[str]()
         state = _find_absence(view, node)
+        down_sites = [] if state else list(report.down_sites)
         if state is None:
             reasons = list(report.reasons)
             if view.is_current and node in view.purges_behind:
@@ -83,6 +84,7 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
                 "state": state,
                 "reasons": reasons,
                 "unreachable_origins": origins,
+                "down_sites": down_sites,
                 "region": last.region or None,
                 "version": version or None,
                 "dns": view.dns.get(node),

@@ -22,7 +22,7 @@ from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.lifecycle.membership_admin import Control
@@ -39,6 +39,7 @@ LOG_LAG_MAX: Final = 10_000
 """Raft entries that a member may lag behind: a few seconds of writes at full speed."""
 PURGE_LAG_POLLS: Final = 10
 """Polls within which a member must apply a purge: 5 s, where it normally takes milliseconds."""
+SITES_REPORTED_MAX: Final = 8
 ORIGINS_REPORTED_MAX: Final = 32
 LEAVE_TIMEOUT_S: Final = 3.0
 """How long a stopping node tries to report that it leaves: enough for one Raft election."""
@@ -68,6 +69,7 @@ class MemberMonitor(Service):
         clock: Clock,
         *,
         find_reasons: Callable[[], Sequence[str]],
+        list_down_sites: Callable[[], Iterable[str]] = tuple,
         dns: DnsStates | None,
     ) -> None:
         self._node, self._region = config.node.id, config.node.region or ""
@@ -79,6 +81,7 @@ class MemberMonitor(Service):
         self._origins = origins
         self._clock = clock
         self._find_reasons = find_reasons
+        self._list_down_sites = list_down_sites
         self._dns = dns
         self._leases: Mapping[int, NodeRecord] = {}  # At the previous poll.
         self._seen_ms: dict[int, int] = {}  # Unix time of each member's last sign of life.
@@ -187,6 +190,7 @@ class MemberMonitor(Service):
             version=neuro.__version__,
             region=self._region,
             reasons=tuple(self._find_reasons()),
+            down_sites=tuple(sorted(self._list_down_sites())[:SITES_REPORTED_MAX]),
             origins_down=tuple(sorted(self._origins.down)[:ORIGINS_REPORTED_MAX]),
             origins_up=tuple(sorted(self._origins.confirmed_up)[:ORIGINS_REPORTED_MAX]),
             has_no_origin=self._origins.are_all_down,

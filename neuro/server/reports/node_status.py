@@ -26,7 +26,12 @@ from neuro.telemetry.schemas.counters import (
 from neuro.telemetry.schemas.kv_stats import StoreStats
 from neuro.telemetry.schemas.member_health import MemberStats
 from neuro.telemetry.schemas.node_stats import EdgeCounters, SizeClass, SlabCounters
-from neuro.telemetry.schemas.status import CertificateFiles, ControlPlane, SupervisorState
+from neuro.telemetry.schemas.status import (
+    CertificateFiles,
+    ControlPlane,
+    SiteFaultStats,
+    SupervisorState,
+)
 from neuro.telemetry.site_metrics import SiteStats
 from neuro.telemetry.stat_declarations import copy_stats
 
@@ -70,6 +75,8 @@ def describe_status(services: NodeServices) -> Status:
         "supervisor": services.describe_supervisor(),
         "edge": {"address": str(identity.edge_address), **copy_stats(EdgeCounters, engine)},
         "site_count": len(services.reloader.loaded.config.sites),
+        "broken_sites": services.reloader.availability.broken_sites,
+        "reload_error": services.reloader.error or None,
         "certificates": [] if cluster.control is None else cluster.control.describe_certificates(),
         "admin": {"address": str(identity.admin_address)},
         "cache": describe_cache(engine, slab),
@@ -127,6 +134,7 @@ def read_metrics(services: NodeServices) -> Iterator[Stats]:
     yield SupervisorState, services.describe_supervisor()
     yield EdgeStats, edge.stats()
     yield SiteStats, edge.read_site_counts().stats()
+    yield SiteFaultStats, {"down": len(services.reloader.loaded.config.down_sites)}
     yield SamplingStats, edge.access.stats()
     yield SlabStats, services.store.slab.stats()
     yield UpstreamStats, {"origins": origins}

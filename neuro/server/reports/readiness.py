@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.server.cache_sharing_service import SharedCache
     from neuro.server.reports.capacity_monitor import CapacityMonitor
+    from neuro.server.site_availability import SiteAvailability
     from neuro.telemetry.schemas.member_health import MemberHealth
 
 _log = logging.getLogger("neuro.server")
@@ -51,7 +52,10 @@ class NodeReadiness:
         capacity: CapacityMonitor,
         features: Features,
         is_unregistered: Callable[[], bool],
+        *,
+        availability: SiteAvailability,
     ) -> None:
+        self._availability = availability
         self._get_config = get_config
         self._node_id = get_config().node.id
         self._edge = edge
@@ -115,6 +119,8 @@ class NodeReadiness:
         """Return the codes of problems that do not make the node unready."""
         warnings = self._find_lag_warnings()
         warnings += [code for each in self._features for code in each.find_warnings()]
+        broken = self._availability.broken_sites
+        warnings += ["site_down" if each["is_down"] else "site_at_risk" for each in broken]
         control = self._cluster.control
         if control and control.plane.system.list_full():
             warnings.append("system_table_full")
@@ -122,6 +128,7 @@ class NodeReadiness:
         for member in members:
             if member["node"] != self._node_id:
                 warnings.append(_MEMBER_WARNINGS.get(member["state"], ""))
+                warnings.append("site_down" if member.get("down_sites") else "")
             elif member["unreachable_origins"]:
                 warnings.append("no_origin")
         return [code for code in dict.fromkeys(warnings) if code]

@@ -18,7 +18,14 @@ from neuro.telemetry.schemas.node_stats import (
     SlabCounters,
 )
 from neuro.telemetry.schemas.stats import Point
-from neuro.telemetry.schemas.status import Admin, Alert, CertificateFile, Failures, SupervisorState
+from neuro.telemetry.schemas.status import (
+    Admin,
+    Alert,
+    BrokenSite,
+    CertificateFile,
+    Failures,
+    SupervisorState,
+)
 
 
 class Slab(SlabCounters, Capacity):
@@ -48,6 +55,8 @@ class Status(TypedDict):
     supervisor: NotRequired[SupervisorState | None]
     edge: Edge
     site_count: NotRequired[int]
+    broken_sites: NotRequired[Annotated[list[BrokenSite], "At most 100, those that are down first"]]
+    reload_error: NotRequired[Annotated[str | None, "Why the last reload was rejected"]]
     certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
     admin: Admin
     cache: Cache

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal, get_args
+from typing import Annotated, Final, Literal, NotRequired, get_args
 
 from typing_extensions import TypedDict
 
@@ -43,6 +43,7 @@ class MemberHealth(TypedDict):
         "Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind`",
     ]
     unreachable_origins: Annotated[list[str], "The origins that cause `no_origin`, at most 32"]
+    down_sites: NotRequired[Annotated[list[str], "Its sites that respond with 503, at most 8"]]
     region: Annotated[
         str | None,
         Gauge(

@@ -91,6 +91,22 @@ class Failures(TypedDict):
     last_ago_s: float
 
 
+class BrokenSite(TypedDict):
+    """A site that needs a file, directory, certificate or name that is unusable on this node."""
+
+    site: str
+    is_down: Annotated[bool, "Whether it responds with 503, instead of using what it has loaded"]
+    reason: Annotated[str, "The cause and the fix"]
+
+
+class SiteFaultStats(TypedDict):
+    """The number of broken sites."""
+
+    down: Annotated[
+        int, Gauge("sites_down", "Sites that respond with 503, because a dependency is unusable")
+    ]
+
+
 class Alert(TypedDict):
     """A problem that needs an operator's attention."""
 

@@ -38,7 +38,9 @@ def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
     )
     loaded = load_config({"--data": str(directory)}, {}, directory=directory)
     with pytest.raises(ConfigError) as caught:
-        loaded.with_shared(Revision(text).to_shared_text(directory, "revision 7"))
+        loaded.with_shared(
+            Revision(text).to_shared_text(directory, "revision 7")
+        ).require_dependencies()
     return caught.value.faults
 
 
@@ -61,7 +63,7 @@ def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("the node's own")
     page = f'[[site.error_page]]\nstatus = [404]\nfile = "{tmp_path}/token"\n'
     (fault,) = find_faults(tmp_path, "", site("a.test", page))
-    assert "cannot be read" in fault
+    assert "is not part of the revision" in fault
 
 
 def test_a_file_of_the_node_is_permitted_only_for_the_same_setting(tmp_path: Path) -> None:

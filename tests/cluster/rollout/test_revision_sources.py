@@ -343,7 +343,7 @@ def test_member_serves_neither_an_aborted_file_nor_without_its_revision(cluster:
     assert read_versions(cluster) == {"1"} and read_file_error(cluster)
 
 
-def test_restored_node_is_unavailable_until_it_has_its_secret_files(
+def test_restored_site_is_down_until_it_has_its_secret_files(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = write_version(cluster, 1, "1", '[site.access]\npassword_file = "users"\n')
@@ -363,8 +363,9 @@ def test_restored_node_is_unavailable_until_it_has_its_secret_files(
     member = ("--cluster-id", "new", "--node", "1")
     assert not main(["ctl", "cluster", "restore", backup, str(data / "raft"), *member])
     cluster.spawn(1, "--set", "cluster.name=new", "--origin", cluster.origin.url)
-    assert_unavailable(cluster)
-    wait_until(lambda: "`users`" in str(cluster.read_status(1)["revision"]), "the reason")
+    cluster.wait_until_ready()
+    assert [get_page(cluster, 1, "/v", host)[0] for host in (HOST, "other.test")] == [503, 200]
+    assert "`users`" in str(cluster.read_status(1)["broken_sites"])
     away.rename(file)
     post(cluster, "reload")
     cluster.wait_until_ready()

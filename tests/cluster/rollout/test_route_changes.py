@@ -40,7 +40,11 @@ PAGE = build_response(b"routed", b"Cache-Control: max-age=600")
 
 def load(text: str) -> Config:
     loaded = load_config({"--data": "/nowhere"}, {})
-    return loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), "text")).config
+    return (
+        loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), "text"))
+        .require_dependencies()
+        .config
+    )
 
 
 def make(text: str) -> EdgeSettings:
@@ -67,7 +71,7 @@ def route_to(origin: RecordingOrigin) -> str:
         (f'{SITE}{ROUTE}cookies = ["beta"]\n', "add `cache = false`"),
         (f'{SITE}{ROUTE}methods = ["POST"]\n', "add `cache = false`"),
         (f'{SITE}{ROUTE}pass_host = true\norigin_host = "a.test"\n', "cannot be combined"),
-        (f'{SITE}{ROUTE}tls_ca_file = "missing.pem"\n', "is not a file"),
+        (f'{SITE}{ROUTE}tls_ca_file = "missing.pem"\n', "file not found"),
         *(
             (f'{SITE}{ROUTE}base_path = "{path}"\n', "route[1].base_path")
             for path in ("a", "/", "/a/", "//a", "/a/../b", "/..", "/a?b", "/$1", "/a b", "/a\\n")

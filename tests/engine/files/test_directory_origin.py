@@ -250,7 +250,7 @@ async def test_hung_server_is_replaced_for_the_waiting_request(
 @pytest.mark.slow
 def test_missing_directory_is_reported_without_a_request(tmp_path: Path) -> None:
     with served(tmp_path, "--origin", f"file://{tmp_path}/www") as node:
-        wait_until(lambda: "no_origin" in str(node.get_json("/readyz")), "a warning", poll_s=0.2)
+        wait_until(lambda: "site_down" in str(node.get_json("/readyz")), "a warning", poll_s=0.2)
 
 
 def test_deployment_fails_no_request(node: ServedNode, home: Path) -> None:
@@ -312,7 +312,7 @@ def test_forbidden_link_does_not_prevent_recovery_from_a_crash(
 ) -> None:
     point(home / "current", Path("/etc"))
     node.replace_worker(signal.SIGKILL)
-    assert node.get("/passwd")[0] == 502
+    assert node.get("/passwd")[0] == 503
     point(home / "current", www)
     wait_until(lambda: node.get("/uncached")[0] == 200, "the origin recovers", poll_s=0.2)
 

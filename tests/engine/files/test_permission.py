@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config.directories import collect_directories, find_local_origin_errors
 from neuro.config.load import load_config
 from neuro.config.revision import Revision
 from neuro.errors import ConfigError
@@ -123,5 +122,5 @@ def test_revision_cannot_publish_a_secret_by_dropping_its_site(tmp_path: Path) -
     flags = {"--data": str(tmp_path / "data")}
     loaded = load_config(flags, {}, config_file=write(tmp_path / "node.toml", own))
     shared = Revision(site % f"file://{tmp_path}/www").to_shared_text(tmp_path, "revision 2")
-    directories = collect_directories(loaded.with_shared(shared).config)
-    assert "would publish" in str(find_local_origin_errors(directories.values(), ()))
+    faults = loaded.with_shared(shared).list_dependencies().find_faults()
+    assert "would publish" in str(faults)

@@ -79,4 +79,4 @@ def test_revision_uses_a_socket_only_while_the_node_permits_it(tmp_path: Path, u
         wait_until(lambda: node.get("/")[0] == 204, pushed)
         file.write_text("")
         post("reload")
-        assert node.get("/")[0] == 502
+        assert node.get("/")[0] == 503

@@ -8,8 +8,10 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.site_loader import read_sites
+from neuro.config import load_config
+from neuro.config.site_edits import add_site
 from neuro.engine.explain_query import parse_explain_query
+from neuro.errors import ConfigError
 from neuro.sites.compiler import PASSWORD_GUESSES as GUESSES
 from neuro.sites.compiler import THROTTLE_BURST as BURST
 from tests.engine.overload.overloaded_edge import OverloadedSite, open_overloaded_site
@@ -154,5 +156,8 @@ def test_a_rule_that_cannot_work_names_its_fix(tmp_path: Path, tables: Any, fix:
     (tmp_path / "open").write_text("team:open-sesame")
     (tmp_path / "open").chmod(0o644)
     site = {"hosts": ["*"], "origins": ["http://localhost"], **tables}
-    (fault,) = read_sites([site], lambda *_path: "", tmp_path.joinpath)[1]
+    (tmp_path / "neurocache.toml").write_text(add_site("", site))
+    with pytest.raises(ConfigError) as raised:
+        load_config({}, {}, directory=tmp_path)
+    (fault,) = raised.value.faults
     assert fix in fault

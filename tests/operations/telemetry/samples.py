@@ -42,7 +42,12 @@ from neuro.telemetry.schemas.counters import (
 )
 from neuro.telemetry.schemas.kv_stats import StoreStats
 from neuro.telemetry.schemas.member_health import MemberStats
-from neuro.telemetry.schemas.status import CertificateFiles, ControlPlane, SupervisorState
+from neuro.telemetry.schemas.status import (
+    CertificateFiles,
+    ControlPlane,
+    SiteFaultStats,
+    SupervisorState,
+)
 from neuro.telemetry.site_metrics import (
     SiteCounts,
     SiteStats,
@@ -260,6 +265,7 @@ def collect_all() -> list[Metric]:
         (SupervisorState, {"crashes": 0, "restart_error": None}),
         (OverloadStats, overload_state() | {"shed": 0}),
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),
+        (SiteFaultStats, {"down": 0}),
         (MemberStats, {"members": evaluate_members(view)}),
         (Policy, POLICY | parts),
         (NodePageViews, {"sites": [PAGE_VIEWS]}),

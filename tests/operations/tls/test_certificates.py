@@ -150,10 +150,10 @@ async def test_an_expired_certificate_does_not_count_as_one_of_an_acme_server(
         assert manager.has_acme is is_valid
 
 
-async def test_a_configuration_that_cannot_be_used_is_rejected_as_a_whole(tmp_path: Path) -> None:
+async def test_missing_file_is_a_fault_that_belongs_to_no_single_site(tmp_path: Path) -> None:
     manager = CertificateStore(RecordingEngine(tmp_path), tmp_path)
-    with pytest.raises(ConfigError, match="No such file"):
-        await manager.prepare(config_of(tmp_path, tls="gone.pem"))
+    fault, *_ = manager.find_site_faults(config_of(tmp_path, tls="gone.pem"))
+    assert not fault.site and fault.is_error and "No such file" in fault.reason
     manager.install(await manager.prepare(config_of(tmp_path, tls="off")))
     assert manager.served == ()
 

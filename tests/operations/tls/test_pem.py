@@ -140,7 +140,7 @@ def test_a_reader_parses_only_new_certificates_and_still_finds_errors(tmp_path: 
     assert reader.read([tmp_path]) == [*first, read_certificates([tmp_path])[1]]
     assert reader.parsed_count == 2
     write(tmp_path / "b.pem", other.pem)
-    with pytest.raises(ConfigError, match="does not match"):
+    with pytest.raises(ConfigError, match=r"b\.pem:1`: no private key matches"):
         reader.read([tmp_path])
 
 

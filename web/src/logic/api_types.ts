@@ -139,6 +139,15 @@ export interface BlockRequest {
   user_agents?: string[];
 }
 
+/** A site that needs a file, directory, certificate or name that is unusable on this node. */
+export interface BrokenSite {
+  site: string;
+  /** Whether it responds with 503, instead of using what it has loaded */
+  is_down: boolean;
+  /** The cause and the fix */
+  reason: string;
+}
+
 /** Cache contents and hit ratio. */
 export interface Cache {
   objects: number;
@@ -780,6 +789,8 @@ export interface MemberHealth {
   reasons: string[];
   /** The origins that cause `no_origin`, at most 32 */
   unreachable_origins: string[];
+  /** Its sites that respond with 503, at most 8 */
+  down_sites?: string[];
   region: string | null;
   /** Null for a build that does not report it */
   version: string | null;
@@ -1781,6 +1792,10 @@ export interface Status {
   supervisor?: SupervisorState | null;
   edge: Edge;
   site_count?: number;
+  /** At most 100, those that are down first */
+  broken_sites?: BrokenSite[];
+  /** Why the last reload was rejected */
+  reload_error?: string | null;
   /** Certificates used within the cluster */
   certificates: CertificateFile[];
   admin: Admin;

@@ -20,3 +20,9 @@ test("a site is degraded if one origin fails or another node cannot reach it", (
   const texts = [["a"], ["a", "b"], ["b"], ["c"], ["d"]].map((origins) => describeHealth({ origins } as Site, status).text);
   assert.deepEqual(texts, ["ok", "degraded", "failing", "degraded", "idle"]);
 });
+
+test("a broken site is shown on every node", () => {
+  const broken_sites = [{ site: "a", is_down: true }, { site: "b", is_down: false }];
+  const status = { broken_sites, members: [{ node: 2, down_sites: ["c"] }] } as Status;
+  assert.deepEqual(["a", "b", "c"].map((name) => describeHealth({ name } as Site, status).text), ["down", "at risk", "down"]);
+});

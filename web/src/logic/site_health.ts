@@ -10,7 +10,12 @@ export interface Verdict {
 }
 
 /** Combine this node's last 30 s with the origins that any member reports as unreachable. */
-export function describeHealth(site: Site, { origins, members }: Status): Verdict {
+export function describeHealth(site: Site, { origins, members, broken_sites }: Status): Verdict {
+  const broken = broken_sites?.find((each) => each.site === site.name);
+  if (broken?.is_down) return { tone: "bad", text: "down", detail: broken.reason };
+  const down = members.filter(({ down_sites }) => down_sites?.includes(site.name));
+  if (down.length) return { tone: "bad", text: "down", detail: `On node ${down.map(({ node }) => node).join(", ")}` };
+  if (broken) return { tone: "warn", text: "at risk", detail: broken.reason };
   if (site.origins.length === 0) return { tone: "neutral", text: "no origin" };
   const own = origins.filter(({ url }) => site.origins.includes(url));
   const failing = own.filter(({ state, health }) => state !== "up" || health === "failing");
