@@ -22,6 +22,8 @@ STEADY, ALIAS, LINK, BOT = "steady.test", "alias.test", "current", "bad-bot"
 NAMES = ("a.test", "b.test", "c.test", "d.sub.test", "*.sub.test", "*")
 """The first hosts of the sites that change. `ALIAS` moves between them."""
 HOSTS = (STEADY, ALIAS, *(name for name in NAMES if "*" not in name))
+COUNTRY = "NZ"
+"""The country of the loopback addresses in the database."""
 ORIGINS = ("one", "two", "directory")
 RULES: dict[str, tuple[str, dict[str, Any]]] = {
     "none": ("", {}),
@@ -33,7 +35,10 @@ RULES: dict[str, tuple[str, dict[str, Any]]] = {
         {"error_page": [{"status": [404], "file": "error.html", "replace_origin": True}]},
     ),
     "origin CA": ("ca.pem", {"tls_ca_file": "ca.pem"}),
-    "country": ("geo.mmdb", {"respond": [{"path": ["/live"], "countries": ["NZ"], "body": "NZ"}]}),
+    "country": (
+        "geo.mmdb",
+        {"respond": [{"path": ["/live"], "countries": [COUNTRY], "body": COUNTRY}]},
+    ),
 }
 """The file that each kind of rule needs, and its settings."""
 TLS_FILES = {"a.test": "tls/a.test.key", "b.test": "tls/b.test.pem"}

@@ -10,7 +10,7 @@ One site is never edited, and receives requests during all steps.
 
 These documented differences are accepted:
 
-- A site keeps the pages that it has cached from its earlier origins.
+- A site keeps the responses that it has cached with its earlier origins and error pages.
 - A running site keeps a file that is deleted. Without its directory, it may respond with 502 or 504.
 - A reload without any change reports a certificate that it cannot read again.
 """
@@ -35,7 +35,7 @@ from typing import Any
 from tests.soak import site_model as model
 from tests.soak.site_model import LINK, STEADY, Response, Site, Sites
 from tests.support.cluster import Cluster
-from tests.support.node_process import ServedNode, request, served, wait_until
+from tests.support.node_process import SLOW_POLL_S, ServedNode, request, served, wait_until
 from tests.support.program import PROGRAM
 
 REFERENCE_EVERY = 200
@@ -44,7 +44,7 @@ MISSING_MAX = 3
 _SIZES = ("16MiB", "24MiB", "48MiB")
 RESTART_FAILED = "restart failed, keeping the previous version"
 _GATEWAY_ERRORS = (502, 504)
-_POLL_S = 0.02
+_POLL_S = 0.1
 
 
 class Lifecycle:
@@ -54,7 +54,7 @@ class Lifecycle:
         self._cluster, self._deployment, self._random = cluster, deployment, random.Random(seed)
         self._sites = model.FIRST_SITES
         self._history: list[tuple[int, Sites]] = [(1, self._sites)]
-        self._origins = {name: {site.origin} for name, site in self._sites.items()}
+        self._versions = {name: {site} for name, site in self._sites.items()}
         self._missing = {node: set[str]() for node in cluster.ids}
         self._down = {node: set[str]() for node in cluster.ids}
         self._sizes = dict.fromkeys(cluster.ids, _SIZES[0])
@@ -111,7 +111,8 @@ class Lifecycle:
         self.steps[-1] += f" {text}"
 
     def _differ(self, text: str) -> None:
-        self.differences.append(f"step {len(self.steps)}: {text}")
+        if not any(each.endswith(text) for each in self.differences):
+            self.differences.append(f"step {len(self.steps)}: {text}")
 
     # -- Changes of the configuration.
 
@@ -168,8 +169,8 @@ class Lifecycle:
         self.counts["rejected changes"] += bool(error)
         if number and not error:
             self._history.append((number, sites))
-            self._sites, used = sites, self._origins
-            self._origins = {n: {site.origin, *used.get(n, ())} for n, site in sites.items()}
+            self._sites, used = sites, self._versions
+            self._versions = {n: {site, *used.get(n, ())} for n, site in sites.items()}
 
     def _submit(self, node: int, path: str, body: dict[str, Any]) -> tuple[int, str]:
         """Return the number of the new revision, and why it was rejected."""
@@ -204,7 +205,7 @@ class Lifecycle:
             return newest >= number and not history["next"] and running == wanted
 
         nodes = self._cluster.nodes.values()
-        wait_until(lambda: all(map(is_settled, nodes)), "all nodes run the active revision")
+        wait_until(lambda: all(map(is_settled, nodes)), "the end of the rollout", poll_s=0.04)
         self._rollouts = history
         return history
 
@@ -255,7 +256,11 @@ class Lifecycle:
         def has_failed() -> bool:
             return len(target.find_all(RESTART_FAILED)) > failures
 
-        wait_until(lambda: has_failed() or len(target.find_all("ready")) > count, "the restart")
+        wait_until(
+            lambda: has_failed() or len(target.find_all("ready")) > count,
+            "the restart",
+            poll_s=SLOW_POLL_S,
+        )
         if has_failed():
             self._differ(f"the restart fails: {target.find_all(RESTART_FAILED)[-1]}")
         else:
@@ -296,8 +301,7 @@ class Lifecycle:
             raise error
         used = {file for name, site in self._sites.items() for file in site.list_files(name)}
         files = ", ".join(file if file in used else f"{file} (unused)" for file in missing)
-        lines = [line.strip() for line in str(error).splitlines() if not line.startswith("{")]
-        self._differ(f"node {node} does not start without {files}: {' '.join(lines) or error}")
+        self._differ(f"node {node} does not start without {files}: {_summarize_log(error)}")
         self._restore(node, missing[0])
 
     def _spawn(self, node: int) -> ServedNode:
@@ -317,11 +321,12 @@ class Lifecycle:
     @contextlib.contextmanager
     def _request_steady_site(self) -> Iterator[None]:
         def run() -> None:
-            while not is_done.wait(5 * _POLL_S):
+            while not is_done.wait(_POLL_S):
                 with self._serving_lock:
                     for node in self._serving:
                         edge, probes = self._cluster.nodes[node].edge, ("page", "uncacheable page")
-                        for probe, found in model.fetch(edge, STEADY, STEADY, probes).items():
+                        for probe in probes:  # A restart closes a connection after any response.
+                            found = model.fetch(edge, STEADY, STEADY, [probe])[probe]
                             if found != self._expected[Site()][probe]:
                                 self._differ(f"node {node}, {STEADY} during the step: {found}")
 
@@ -351,7 +356,7 @@ class Lifecycle:
             with self._run_reference(self._sites, self._missing[1]) as reference:
                 self._compare("a new node", reference, self._find_broken(1))
         except AssertionError as error:
-            self._differ(f"a new node does not start: {' '.join(str(error).split())}")
+            self._differ(f"a new node does not start: {_summarize_log(error)}")
 
     def _compare_nodes(self) -> None:
         for node, target in sorted(self._cluster.nodes.items()):
@@ -374,7 +379,7 @@ class Lifecycle:
                 each.status not in statuses for each in model.fetch(node.edge, host, None).values()
             )
 
-        wait_until(has_recovered, f"{host} recovers from {statuses}", poll_s=5 * _POLL_S)
+        wait_until(has_recovered, f"{host} recovers from {statuses}", poll_s=_POLL_S)
 
     def _compare(self, title: str, node: ServedNode, down: Collection[str]) -> None:
         for host in model.HOSTS:
@@ -385,30 +390,40 @@ class Lifecycle:
                 self._wait_for_other_status(node, host, _GATEWAY_ERRORS)
             for probe, found in model.fetch(node.edge, host, name).items():
                 self.counts["responses of down sites" if name in down else "responses"] += 1
-                expected = self._list_expected(name, probe)
+                site = None if name is None else self._sites[name]._replace(has_alias=False)
+                expected = self._expected[site][probe]
                 if name in down:
                     is_right = found.status == 503 and "/" not in found.body
                 else:
-                    is_right = found in expected or (
-                        lacks_directory and found.status in _GATEWAY_ERRORS
+                    is_right = (
+                        found == expected
+                        or self._is_cached(name, probe, found, expected)
+                        or (lacks_directory and found.status in _GATEWAY_ERRORS)
                     )
                 if not is_right:
-                    wanted = "503" if name in down else expected[0]
+                    wanted = "503" if name in down else expected
                     self._differ(f"{title}, {host} of site {name}, {probe}: {found}, not {wanted}")
             needs_certificate = name in (STEADY, *model.TLS_FILES) and host == name not in down
             if needs_certificate and not self._deployment.has_certificate(node.edge, host):
                 self._differ(f"{title} does not serve the certificate of {host}")
 
-    def _list_expected(self, name: str | None, probe: str) -> list[Response]:
-        """Return the response of a new node, and then those that the site may have cached."""
-        if name is None:
-            return [self._expected[None][probe]]
-        site = self._sites[name]._replace(has_alias=False)
-        earlier = (
-            self._expected[site._replace(origin=each)][probe] for each in self._origins[name]
-        )
-        cacheable = (each for each in earlier if "no-store" not in each.headers)
-        return [self._expected[site][probe], *cacheable]
+    def _is_cached(self, name: str | None, probe: str, found: Response, expected: Response) -> bool:
+        """Whether a request that passes the site's rules got what an earlier version has stored."""
+        if name is None or expected.status not in (200, 404) or expected.body == model.COUNTRY:
+            return False
+        versions = self._versions[name]
+        rules = {each.rule if each.rule == "error page" else "none" for each in versions}
+        earlier = {Site(each.origin, rule) for each in versions for rule in rules}
+        responses = (self._expected[site][probe] for site in earlier)
+        stored = {(each.status, each.body) for each in responses if "no-store" not in each.headers}
+        # The version header is added at delivery.
+        return (found.status, found.body) in stored and found.headers[-1] == expected.headers[-1]
+
+
+def _summarize_log(error: AssertionError) -> str:
+    """Return the error message in the log of a node that has failed to start."""
+    lines = (line.strip() for line in str(error).splitlines() if not line.startswith("{"))
+    return " ".join(lines) or str(error)
 
 
 def _get_title(name: str) -> str:
@@ -434,7 +449,7 @@ def run(
                     reported += len(new)
                     if not keeps_going:
                         break
-        except Exception as error:
+        except BaseException as error:
             error.add_note(f"seed {seed}, after these steps:\n{test.describe_state()}")
             raise
         finally:

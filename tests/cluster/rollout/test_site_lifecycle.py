@@ -1,4 +1,7 @@
-"""Short runs of the lifecycle test in `tests.soak.sites`."""
+"""Short runs of the lifecycle test in `tests.soak.sites`.
+
+The seeds were chosen so that a few steps include all kinds of restarts, and several recoveries.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from tests.support.seeds import choose_seed
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("crashes_expected")
-@pytest.mark.parametrize(("nodes", "steps", "seed"), [(1, 200, 1), (3, 100, 1)])
+@pytest.mark.parametrize(("nodes", "steps", "seed"), [(1, 100, 413), (3, 50, 369)])
 def test_random_changes_and_faults_cause_no_difference(
     tmp_path: Path, nodes: int, steps: int, seed: int
 ) -> None:
