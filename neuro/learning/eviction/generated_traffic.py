@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 _START_S: Final = 1_700_000_000
 _SCAN_SHARE: Final = 0.25
 _POLLING_SHARE: Final = 0.1
-_RELEASE_SHARE: Final = 0.15
-_BURST_SHARE: Final = 0.1
+_RELEASE_SHARE: Final = 0.05
+_BURST_SHARE: Final = 0.02
 _TIME_STEPS: Final = 1 << 30
 """Until a trace is sorted, `wall_s` holds the time in this many steps."""
 _GOALS: Final[tuple[Goal, ...]] = ("latency", "latency", "latency", "hits", "bytes")

@@ -90,6 +90,8 @@ pub const Simulator = struct {
     /// Simulate one request, and return whether it was a hit.
     pub fn access(self: *Simulator, request: *const Request) error{OutOfMemory}!bool {
         self.policy.clock.setWall(request.wall_s);
+        // The actor must learn from its own decisions, so the recent share stays closed.
+        if (self.explorer != null) self.policy.recent_share.excess = 0;
         self.totals.requests += 1;
         self.totals.fetch_time_us +|= request.fetch_time_us;
         if (self.refs.get(request.hash)) |ref| {
