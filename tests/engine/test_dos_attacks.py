@@ -57,6 +57,7 @@ def test_slow_clients_are_aborted_and_others_do_not_notice(start_target: Start) 
 
         reader = Client(target.node.edge.port, receive_bytes=4096)
         reader.send(get_large(path) * 4)
+        reader.read_head()  # The count below is also 0 until the node accepts this connection.
         wait_until(lambda: connection_count(target) == 0, "slow reader and idle ones are cut")
         reader.assert_cut()
         reader.close()
@@ -339,7 +340,8 @@ def big_body(path: bytes) -> bytes:
 def test_connections_beyond_the_limit_get_an_error(start_target: Start) -> None:
     """Attack 37."""
     with (
-        start_target("--set", "edge.connections_max=50") as target,
+        # With several threads, the last connection could be accepted before an earlier one.
+        start_target("--set", "edge.connections_max=50", "--threads", "1") as target,
         contextlib.ExitStack() as stack,
     ):
         for _ in range(50):  # These must be busy, because idle connections would be evicted.

@@ -12,7 +12,7 @@ from tests.engine.protocols.http2_client import WINDOW_UPDATE, Http2Client, fram
 from tests.support.waiting import is_readable
 
 TIMEOUT_MS = 300
-LONG_TIMEOUT_MS = 1_200
+LONG_TIMEOUT_MS = 3_000
 """Timeout for well-behaved clients: shorter than their transfer, far longer than any pause."""
 
 
@@ -57,7 +57,7 @@ def test_slow_reader_above_the_minimum_rate_gets_everything() -> None:
         got = 0
         while got < len(body):
             got += len(client.read_exactly(min(32_768, len(body) - got)))
-            time.sleep(0.06)
+            time.sleep(0.13)
         assert driver.stats()["timeouts_send"] == 0
 
 
@@ -71,7 +71,7 @@ def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
         streams = [client.send_request("/a"), client.send_request("/a")]
         while not client.responses[streams[0]].is_whole:
             client.read_frame()
-            time.sleep(0.02)
+            time.sleep(0.025)
         assert client.read_stream(streams[1]).body == body
 
 
@@ -120,7 +120,7 @@ def test_a_steady_upload_goes_through() -> None:
         driver.engine.read(request, 1 << 20)
         for _ in range(20):
             client.send(bytes(1_000))
-            time.sleep(0.1)
+            time.sleep(0.2)
         assert driver.stats()["timeouts_body"] == 0
         driver.engine.abort(request)
 

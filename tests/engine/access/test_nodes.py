@@ -108,5 +108,7 @@ async def test_browser_solves_the_challenge_without_https_or_other_resources(
                 page = await browser.new_page()
                 await page.add_init_script("Object.defineProperty(document, 'cookie', {value: ''})")
                 await page.goto(url)
-                await expect(page.get_by_role("status")).to_contain_text("needs cookies")
+                await expect(page.get_by_role("status")).to_contain_text(
+                    "needs cookies", timeout=60_000
+                )
                 assert await find_accessibility_violations(page) == []

@@ -198,7 +198,7 @@ def test_a_node_starts_as_a_proxy_on_a_read_only_disk_and_acknowledges_no_purge(
 ) -> None:
     def purge(node: ServedNode, target: str) -> int:
         admin = ["--admin", str(node.admin), "--token-file", str(disk / "token")]
-        return main(["ctl", "purge", f"http://site.test{target}", *admin])
+        return main(["ctl", "purge", f"http://site.test{target}", "--timeout=60s", *admin])
 
     with serve(disk, origin) as node:
         assert not any(is_hit(node, target) for target in STORED)

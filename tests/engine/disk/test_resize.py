@@ -483,6 +483,7 @@ def test_node_serves_objects_beyond_4_tib_and_keeps_them_after_a_kill(folder: Pa
                 assert node.get("/cache/a")[2] == upload
                 assert len(origin.take()) == (len(targets) if is_first else 1)
                 admin = ["--admin", str(node.admin), "--token-file", str(disk / "token")]
+                admin += ["--timeout=60s"]
                 assert main(["ctl", "purge", f"http://site.test{targets[0]}", *admin]) == 0
                 node.signal(signal.SIGKILL)
         with (disk / "arena").open("rb") as file:

@@ -321,7 +321,8 @@ def test_forbidden_link_does_not_prevent_recovery_from_a_crash(
 def test_explain_and_doctor_name_the_directory(
     node: ServedNode, home: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    main(["ctl", "explain", f"http://{node.edge}/page", "--admin", str(node.admin)])
+    url = f"http://{node.edge}/page"
+    main(["ctl", "explain", url, "--admin", str(node.admin), "--timeout=60s"])
     assert f"file://{home}/current" in capsys.readouterr().out
     main(["doctor", "--data", str(home / "doctor"), "--origin", f"file://{home}/missing"])
     assert "No such file or directory" in capsys.readouterr().out

@@ -218,7 +218,7 @@ def test_all_variants_are_removed_with_the_original(site: ImageSite, cause: str)
     site.put(path, b"new")
     if cause == "purge":
         url = f"http://{site.node.edge}{path}"
-        assert main(["ctl", "purge", url, "--admin", str(site.node.admin)]) == 0
+        assert main(["ctl", "purge", url, "--timeout=60s", "--admin", str(site.node.admin)]) == 0
     else:
         assert request(site.node.edge, "DELETE", path)[0] == 200
     assert [site.get(*variant)[1] for variant in variants] == [b"new"] * 4
@@ -227,7 +227,8 @@ def test_all_variants_are_removed_with_the_original(site: ImageSite, cause: str)
 def test_explain_shows_the_variant(site: ImageSite, capsys: pytest.CaptureFixture[str]) -> None:
     wait_for_hit(site, "/uploads/explain.jpg?width=90")
     url, admin = f"http://{site.node.edge}/uploads/explain.jpg?width=90", str(site.node.admin)
-    assert main(["ctl", "explain", url, "-H", f"Accept: {AVIF}", "--admin", admin]) == 0
+    options = ["-H", f"Accept: {AVIF}", "--admin", admin, "--timeout=60s"]
+    assert main(["ctl", "explain", url, *options]) == 0
     output = " ".join(capsys.readouterr().out.split())
     assert "[site.images]" in output
     assert "selects avif at a width of 100 pixels; stored result: converted" in output

@@ -174,8 +174,10 @@ TRAVERSALS = [
 
 def test_key_is_only_ever_hashed(start_target: Start, tmp_path: Path) -> None:
     """Attack 34: each spelling is a separate object, and no file is created or read."""
-    with start_target("--local-writes") as target:
-        wait_until((tmp_path / "data/https/secrets/tickets").exists, "the ticket key is stored")
+    # The request history would create its file a few seconds after the first request.
+    with start_target("--local-writes", "--set", "log.history=false") as target:
+        for name in ("https/secrets/tickets", "raft/wal-spare", "members.json"):
+            wait_until((tmp_path / "data" / name).exists, f"the node has created {name}")
         before = sorted(os.walk(tmp_path))
         for number, key in enumerate(TRAVERSALS):
             assert put(target, b"/cache/" + key, b"%d" % number).status == 201, key

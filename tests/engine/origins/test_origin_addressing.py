@@ -15,7 +15,7 @@ from neuro.config import load_config
 from neuro.errors import ConfigError
 from tests.engine.origins.threaded_server import running
 from tests.support.certificate_files import issue, write
-from tests.support.node_process import request, served
+from tests.support.node_process import request, served, wait_until
 
 
 class SaysHost(BaseHTTPRequestHandler):
@@ -57,7 +57,7 @@ def test_an_address_is_called_by_the_name_that_its_certificate_has(tmp_path: Pat
             called.clear()
             assert request(node.edge, "GET", "/", headers={"Host": host})[0] == status
             assert set(called) == {name}
-        assert "Set `tls_server_name`" in node.log_file.read_text()
+        wait_until(lambda: "Set `tls_server_name`" in node.log_file.read_text(), "the log event")
 
 
 @pytest.mark.slow

@@ -32,6 +32,8 @@ from tests.engine.origins.upstream_fixtures import (
 )
 from tests.support.waiting import wait_for
 
+SECOND_ADDRESS = "127.3.2.1"
+"""No client uses it, so no socket in TIME_WAIT can occupy the origin's port on this address."""
 CLOSING = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello"
 
 
@@ -78,24 +80,24 @@ async def test_a_silent_address_is_skipped_and_not_tried_first_again(
     origin: Any, dns: FakeDns
 ) -> None:
     origin.says(CLOSING)
-    dns.names["app.test"] = ["127.0.0.2", "127.0.0.1"]
+    dns.names["app.test"] = [SECOND_ADDRESS, "127.0.0.1"]
     pool = open_named("app.test", origin.port)
-    with silent_listener("127.0.0.2", origin.port):
+    with silent_listener(SECOND_ADDRESS, origin.port):
         assert (await fetch(pool))[0] == 200
     assert pool.read_stats()["connections_open"] == 0  # Including the attempt that lost.
-    with socket.create_server(("127.0.0.2", origin.port)):  # It would never respond.
+    with socket.create_server((SECOND_ADDRESS, origin.port)):  # It would never respond.
         assert (await fetch(pool))[0] == 200
 
 
 async def test_refused_addresses_are_skipped(origin: Any, dns: FakeDns) -> None:
     origin.says(OK)
-    dns.names["app.test"] = ["127.0.0.2", "::1", "127.0.0.1"]
+    dns.names["app.test"] = [SECOND_ADDRESS, "::1", "127.0.0.1"]
     assert (await fetch(open_named("app.test", origin.port)))[0] == 200
 
 
 @pytest.mark.parametrize(
     ("addresses", "error_type"),
-    [(["127.0.0.2", "127.0.0.3"], "connection_refused"), ([], "dns_error")],
+    [([SECOND_ADDRESS, "127.0.0.3"], "connection_refused"), ([], "dns_error")],
 )
 async def test_the_cause_of_a_failed_connection_is_reported(
     origin: Any, dns: FakeDns, addresses: list[str], error_type: str, start_proxy: StartProxy
@@ -104,9 +106,9 @@ async def test_the_cause_of_a_failed_connection_is_reported(
     assert await fetch_error(await start_proxy(f"http://app.test:{origin.port}")) == error_type
 
 
-@pytest.mark.parametrize("host", ["127.0.0.2", "hangs.test"])
+@pytest.mark.parametrize("host", [SECOND_ADDRESS, "hangs.test"])
 async def test_connecting_times_out(origin: Any, dns: FakeDns, host: str) -> None:
-    with silent_listener("127.0.0.2", origin.port), pytest.raises(UpstreamTimeout) as caught:
+    with silent_listener(SECOND_ADDRESS, origin.port), pytest.raises(UpstreamTimeout) as caught:
         await fetch(open_named(host, origin.port, connect_ms=50))
     assert (caught.value.phase, caught.value.timeout_ms) == ("connect", 50)
 
@@ -146,7 +148,7 @@ async def test_addresses_are_cached_until_a_connection_fails(
     monkeypatch.setattr("neuro.origins.resolver.LOOKUP_INTERVAL_S", 0)
     origin.says(CLOSING)
     pool = open_named("app.test", origin.port)
-    dns.names["app.test"] = ["127.0.0.2"]
+    dns.names["app.test"] = [SECOND_ADDRESS]
     assert "refused" in await pool.probe()
     dns.names["app.test"] = ["127.0.0.1"]
     async with asyncio.timeout(30):

@@ -263,6 +263,7 @@ def test_truncated_response_arrives_as_far_as_it_came_and_resets_its_stream_alon
     driver: EngineDriver, directive: bytes, size: int
 ) -> None:
     driver.put("/a", b"hello")
+    started_s = time.monotonic()
     client = connect(driver)
     stream = client.send_request("/held")
     request = driver.next_origin_request()
@@ -270,6 +271,8 @@ def test_truncated_response_arrives_as_far_as_it_came_and_resets_its_stream_alon
     request.send(head % (directive, size + 96) + LARGE[:size])
     request.close()
     response = client.read_stream(stream)
+    # The reset is delayed by 100 ms, because curl discards a response that arrives together with it.
+    assert time.monotonic() - started_s > 0.09
     assert (response.status, response.body) == (200, LARGE[:size])
     assert response.reset not in (None, NO_ERROR)
     assert client.fetch("/a").body == b"hello"

@@ -112,6 +112,7 @@ async def test_cancelled_slice_fetch_counts_until_it_ends(
     origin.gives(b"/other", b"y", FRESH)
     async with start_edge(origin.url, rules=site(1, counts), slice_bytes=SLICE) as edge:
         assert (await edge.get(b"/clip", b"Range: bytes=0-9")).status == 206
+        await until(lambda: edge.slab.stats()["objects_filling"] == 0)  # That fetch counts too.
         await request_and_cancel(edge, b"/clip", b"Range: bytes=%d-%d" % (SLICE, SLICE + 9))
         await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
         assert (await edge.get(b"/other")).status == 429

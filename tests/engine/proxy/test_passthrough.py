@@ -374,10 +374,15 @@ async def test_thousand_clients_on_a_cold_url_cause_one_request(
         await go_on.wait()
         await request.respond(body, b"Cache-Control: max-age=600")
 
-    tasks = [asyncio.create_task(edge.get(b"/cold")) for _ in range(1_000)]
+    # Connect first, because the waiters for a cold key start to fetch after 3 s.
+    clients = [await edge.connect() for _ in range(1_000)]
+    for client in clients:
+        client.send(b"GET", b"/cold")
     await until(lambda: edge.begun_count == 1_000)
     go_on.set()
-    assert all(reply.body == body for reply in await asyncio.gather(*tasks))
+    for client in clients:
+        assert (await client.read()).body == body
+        client.close()
     assert origin.counts[b"/cold"] == 1
 
 

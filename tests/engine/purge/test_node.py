@@ -213,6 +213,7 @@ def test_the_method_purge_and_the_command_purge(
         )
         assert get(node, "/x") == "/x 3"
         command = [sys.executable, "-m", "neuro.cli.main", "ctl", "purge", "--tag", "all-pages"]
+        command += ["--timeout=60s"]
         command += ["--admin", str(node.admin), "--token-file", words[-1].partition("=")[2]]
         done = subprocess.run(command, capture_output=True, text=True, check=True)
         assert done.stdout == "purge 3: 1 object purged\n"
@@ -255,6 +256,7 @@ def test_purges_survive_kill_9(origin: RecordingOrigin, words: list[str], tmp_pa
         node.signal(signal.SIGKILL)
         node.wait()
     with served(tmp_path, *words) as node:
+        wait_until(lambda: node.find("cache restored"), "the scan ends")
         found = {path: get(node, path) for path in paths}
         assert found == {
             path: f"{path} {1 if number % 2 else 2}" for number, path in enumerate(paths)

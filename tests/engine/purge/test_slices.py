@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.node_process import ServedNode, served
+from tests.support.node_process import ServedNode, served, wait_until
 from tests.support.purge_client import TOKEN, curl, purge
 from tests.support.ranges import Span, parse_range
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
@@ -109,8 +109,14 @@ def test_slices_are_there_after_a_restart(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     video = Video(origin)
-    for _ in range(2):
-        with served(tmp_path, *words) as node:
-            # The edge's port changes on each start, which would change the key.
-            assert read(node, 5 * SLICE, "-H", "Host: site.test") == b"a" * 10
+    host = ("-H", "Host: site.test")  # The edge's port changes on each start, and so would the key.
+    with served(tmp_path, *words) as node:
+        assert read(node, 5 * SLICE, *host) == b"a" * 10
+        wait_until(
+            lambda: node.get_json("/api/v1/status")[1]["cache"]["objects"] == 2,
+            "the manifest and the rest of the slice are stored",
+        )
+    with served(tmp_path, *words) as node:
+        wait_until(lambda: node.find("cache restored"), "the scan ends")
+        assert read(node, 5 * SLICE, *host) == b"a" * 10
     assert video.request_count == 1

@@ -10,7 +10,8 @@ import pytest
 from neuro.config.sites.rules import RequestHeaderRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.engine.explain_query import parse_explain_query
+from tests.support.explain import explain
+from tests.support.waiting import wait_for
 
 FRESH = b"Cache-Control: max-age=600"
 EVIL = b"X-Evil: <script>"
@@ -214,11 +215,8 @@ async def test_post_response_with_an_unkeyed_header_is_not_stored(edge: Any, ori
 async def test_explain_lists_unkeyed_headers(edge: Any, origin: Any) -> None:
     reflects(origin, b"/a", FRESH)
     await edge.get(b"/a", EVIL)
-    query: dict[str, Any] = {
-        "url": "http://site.test/a",
-        "headers": [["X-Evil", "1"], ["Accept", "*/*"]],
-    }
-    told = edge.service.explainer.explain(parse_explain_query(**query))
+    await wait_for(lambda: explain(edge, b"/a")["storability"])
+    told = explain(edge, b"/a", b"X-Evil: 1", b"Accept: */*")
     assert told["key"]["unkeyed"] == ["x-evil"]
     assert told["storability"]["reason"] == "unkeyed-header"
 
