@@ -14,6 +14,7 @@ from neuro.engine.cache.purge_rule import PurgeInvalid, parse_selector
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers, is_token
 from neuro.errors import InvalidHeaderError, NeuroCacheError
+from neuro.util.url_encoding import encode_typed_url
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -62,7 +63,7 @@ def parse_explain_query(
             f"invalid `client` {client!r:.80}: expected an IP address, such as 192.0.2.7"
         ) from error
     try:
-        key = parse_selector("url", url).text
+        key = parse_selector("url", encode_typed_url(url)).text
     except PurgeInvalid as error:
         raise ExplainInvalid(error.message) from error
     rest = key[len(SITE_PREFIX) :]

@@ -153,7 +153,7 @@ async def get_policy(services: Services) -> Json[Policy]:
 class WarmRequest(RequestModel):
     """The URL to fetch into the cache."""
 
-    url: str = Field(description="Absolute URL of one of the node's sites, percent-encoded")
+    url: str = Field(description="Absolute URL of one of the node's sites")
 
 
 @router.route("POST", "/api/v1/warm", Access.PURGE, code="warm_invalid")

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.parsing import robots
 from neuro.parsing.content_decoding import decode_start
 from neuro.parsing.references import URL_LENGTH_MAX
-from neuro.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, encode_url, parse_sitemap
+from neuro.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, parse_sitemap
+from neuro.util.url_encoding import encode_url
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable

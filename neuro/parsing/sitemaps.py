@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import codecs
 import io
-import re
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import quote
 from xml.parsers import expat
 
 if TYPE_CHECKING:
@@ -20,10 +18,6 @@ BYTES_MAX: Final = 50 << 20
 GZIP_MAGIC: Final = b"\x1f\x8b"
 _DEPTH_MAX: Final = 16
 _STEP_BYTES: Final = 1 << 20
-_SAFE: Final = "!$%&()*+,/:;=?@[]^|"
-"""Punctuation that browsers encode in neither path nor query (URL Standard, section 1.3)."""
-HTTP_URL: Final = re.compile(r"(https?://)([^/?#]*)([^#]*)", re.IGNORECASE)
-_PLAIN_URL: Final = re.compile(r"[\w.:/%-]*", re.ASCII)
 
 
 class Entry(NamedTuple):
@@ -32,24 +26,6 @@ class Entry(NamedTuple):
     url: str
     lastmod: str = ""
     is_sitemap: bool = False
-
-
-def encode_url(url: str) -> str:
-    """Return a URL as a browser sends it: an IDNA host, percent-encoding and no fragment.
-
-    An invalid URL is returned unchanged.
-    """
-    if _PLAIN_URL.fullmatch(url) or (match := HTTP_URL.match(url)) is None:
-        return url
-    scheme, authority, target = match.groups()
-    host, colon, port = authority.partition(":")
-    try:
-        authority = host.encode("idna").decode("ascii") + colon + port
-        path, mark, query = target.partition("?")
-        path, query = quote(path, _SAFE + "'"), quote(query, _SAFE + "\\`{}")
-        return scheme + authority + path + mark + query
-    except UnicodeError:
-        return url
 
 
 def parse_sitemap(data: bytes) -> Iterator[Entry]:

@@ -15,6 +15,7 @@ from neuro.engine.cache.purge_rule import (
 )
 from neuro.engine.http.caching import parse_tags
 from neuro.sites.application_tags import make_all_tag, make_overflow_tag
+from neuro.util.url_encoding import encode_typed_url, list_url_spellings
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -55,11 +56,14 @@ def parse_selectors(
     *,
     is_all: bool = False,
 ) -> tuple[Selector, ...]:
-    """Parse the selectors of a purge request to the admin API.
+    """Parse the selectors of a purge request to the admin API. URLs need not be encoded.
 
     Raises:
         PurgeInvalid: A selector is invalid, or there are none or too many.
     """
+    urls = [spelling for url in urls for spelling in list_url_spellings(url)]
+    prefixes = [spelling for url in prefixes for spelling in list_url_spellings(url)]
+    hosts = [encode_typed_url(f"http://{host}").removeprefix("http://") for host in hosts]
     lists = {"url": urls, "prefix": prefixes, "host": hosts, "tag": tags, "all": [""] * is_all}
     count = sum(map(len, lists.values()))
     if not 0 < count <= SELECTORS_MAX:

@@ -17,7 +17,8 @@ from urllib.parse import urlsplit
 
 import neuro
 from neuro.errors import NeuroCacheError
-from neuro.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, HTTP_URL, encode_url, parse_sitemap
+from neuro.parsing.sitemaps import BYTES_MAX, GZIP_MAGIC, parse_sitemap
+from neuro.util.url_encoding import HTTP_URL, encode_url
 
 SITEMAPS_MAX: Final = 1_000
 URLS_MAX: Final = 1_000_000

@@ -17,6 +17,7 @@ from neuro.cli.error_output import unescaped
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminRejected
+from neuro.util.url_encoding import encode_url
 
 if TYPE_CHECKING:
     from neuro.learning.status.prediction import WarmResult
@@ -65,7 +66,6 @@ def warm(
     uncacheable or has failed. The exit code is 1 if any has failed.
     """
     from neuro.cli.ctl.sitemaps import read_sitemap  # noqa: PLC0415 (slow import)
-    from neuro.parsing.sitemaps import encode_url  # noqa: PLC0415
 
     given = [url for each in urls or () for url in (read_sitemap(each) if each == "-" else [each])]
     given += [url for source in sitemaps or () for url in read_sitemap(source)]

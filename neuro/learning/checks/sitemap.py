@@ -34,7 +34,7 @@ from neuro.parsing.sitemap_listing import (
     Url,
     split_url,
 )
-from neuro.parsing.sitemaps import encode_url
+from neuro.util.url_encoding import encode_url
 from neuro.util.worker_process import WorkerUnavailable
 
 if TYPE_CHECKING:

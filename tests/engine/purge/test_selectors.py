@@ -9,6 +9,7 @@ import pytest
 from neuro.cli.ctl.purge import _print_result
 from neuro.engine.cache.key import primary_of, variant_key
 from neuro.engine.cache.purge_rule import PurgeInvalid, parse_selector
+from neuro.engine.explain_query import parse_explain_query
 from neuro.engine.http.caching import parse_tags
 from neuro.engine.http.headers import Headers
 from neuro.purge.request_parser import parse_method, parse_selectors
@@ -159,3 +160,14 @@ def test_a_purge_that_is_not_understood_is_not_taken_for_one_of_its_url(
 ) -> None:
     with pytest.raises(PurgeInvalid, match="prefix"):
         parse_method(f"http://h{target}", Headers(lines))
+
+
+def test_typed_urls_select_what_clients_send() -> None:
+    typed, host = "http://bücher.test/é x", "xn--bcher-kva.test"
+    sent = [f"http://{host}/%C3%A9%20x", f"http://{host}/%c3%a9%20x"]
+    assert parse_selectors([typed], [typed], ["bücher.test"]) == parse_selectors(sent, sent, [host])
+    assert parse_explain_query(typed) == parse_explain_query(sent[0])
+    assert parse_explain_query("http://h/{a}?'").target == b"/{a}?'"
+    for mistake in ("http://h/a ", "http://h/a http://h/b", "http://h/é\n", "http://h/\udce9"):
+        with pytest.raises(PurgeInvalid):
+            parse_selectors([mistake])

@@ -12,7 +12,7 @@ import pytest
 
 from neuro.cli.ctl import sitemaps
 from neuro.cli.ctl.sitemaps import SitemapInvalid, read_sitemap
-from neuro.parsing.sitemaps import encode_url
+from neuro.util.url_encoding import encode_url
 from tests.support.node_process import ServedNode, request, served, start_ctl, wait_until
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
