@@ -178,7 +178,7 @@ class AdviceCollector:
         (is_http_only,), encoded = reader.read_integers(1), reader.read_bytes()
         name, rules = encoded.strip()[:_NAME_BYTES_MAX].decode("latin-1"), site.rules
         if is_http_only and any(
-            name in rule.remove_cookies and rule.is_unconditional
+            name in rule.remove_cookies and rule.covers_cacheable_requests
             for rule in rules.config.request_headers
         ):
             self._open_window(site, authority).removed_cookies.add(name)

@@ -62,7 +62,7 @@ _OVERRIDE_TTL: Final = (
     "Unlike the default mode, it also replaces `max-age=0` and `no-cache`."
 )
 _REMOVE_COOKIES: Final = (
-    "Remove {names} from all requests to the origin. Scripts in the browser are not affected. Any "
+    "Remove {names} from GET requests to the origin. Scripts in the browser are not affected. Any "
     "client can invent a cookie, so confirm only if you know these names and the application does "
     "not read them: a login or a preference that does would stop working."
 )

@@ -183,7 +183,7 @@ def format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
     """Return a rule as lines of TOML."""
     setting = f"{rule} = {json.dumps(values[0] if rule == 'recipe' else values)}"
     if rule == "remove_cookies":
-        return ["[[site.request_headers]]", setting]
+        return ["[[site.request_headers]]", 'methods = ["GET"]', setting]
     return ["# In the site's own table, above its first [site.*] or [[site.*]] header:", setting]
 
 
@@ -193,7 +193,7 @@ def add_rule(site: dict[str, Any], rule: AdviceRule, values: Sequence[str]) -> d
     if rule == "recipe":
         return site | {"recipe": values[0]}
     if rule == "remove_cookies":
-        _extend(site, "request_headers", [{"remove_cookies": list(values)}])
+        _extend(site, "request_headers", [{"methods": ["GET"], "remove_cookies": list(values)}])
         return site
     _extend(site, "public_paths", values)
     # `public_paths` makes an exception only from the bypass rule of a recipe.

@@ -108,7 +108,8 @@ class SiteRules:
         """The groups of request headers that implicit Vary applies to."""
         # A cookie in the key selects its own variant, so it does not make a request personal.
         names = [*config.key.cookies, *config.key.ignored_cookies]
-        names += [name for rule in everywhere for name in rule.remove_cookies]
+        covering = (rule for rule in config.request_headers if rule.covers_cacheable_requests)
+        names += [name for rule in covering for name in rule.remove_cookies]
         names = ["*"] if b"cookie" in removed else names
         self.ignored_cookies = IgnoredCookies(name.encode("ascii") for name in names)
 

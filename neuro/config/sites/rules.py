@@ -335,6 +335,11 @@ class RequestHeaderRule(OriginRequestRule):
         is_public=False,
     )
 
+    @property
+    def covers_cacheable_requests(self) -> bool:
+        """Whether every GET and HEAD request matches."""
+        return (replace(self, methods=()) if "GET" in self.methods else self).is_unconditional
+
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each framing or routing header, which the proxy manages."""
         yield from _find_header_errors(self.remove, self.set, allows_address=True)

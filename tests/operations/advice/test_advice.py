@@ -134,6 +134,11 @@ def test_cookies_without_effect_are_reported_and_their_rule_gives_hits(
     follow(node, "theme", advice["fix"])
     assert visit(node, "theme", PAGES, cookie) == 1
     assert not read_advice(node, "theme") and "`theme`" not in read_alerts(node)
+    cluster.origin.take()
+    for method in ("GET", "HEAD", "POST"):
+        request(node.edge, method, f"/form-{method}", None, {"Host": "theme", "Cookie": cookie})
+    received = [each for each in cluster.origin.take() if b"theme" in (each.get(b"cookie") or b"")]
+    assert [each.method for each in received] == [b"POST"]
 
 
 @pytest.mark.parametrize("cookie", VETOES)
