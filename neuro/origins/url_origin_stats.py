@@ -10,7 +10,13 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import primary_of, url_of
-from neuro.telemetry.top_k import WINDOW_S, WINDOWS, Ranking
+from neuro.telemetry.top_k import (
+    WINDOW_S,
+    WINDOWS,
+    Ranking,
+    estimate_variance,
+    is_reliable,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,7 +46,14 @@ class OriginCosts:
         # Drop the query, which for uncacheable URLs often differs per client.
         url = url_of(primary_of(key)).partition(b"?")[0][:URL_LENGTH_MAX].decode("latin-1")
         now_s = self._clock.monotonic_ms() / _MS_PER_S
-        self._ranking.add(now_s, url, count * max(1, taken_ms), count, count * is_cacheable)
+        self._ranking.add(
+            now_s,
+            url,
+            count * max(1, taken_ms),
+            count,
+            count * is_cacheable,
+            estimate_variance(count),
+        )
 
     def record_miss(self, key: bytes, status: int, *, is_cacheable: bool) -> None:
         """Record a cache miss for which a client waited."""
@@ -70,7 +83,8 @@ class OriginCosts:
 
         If `is_wanted` is given, only the URLs that it accepts are included.
         """
-        rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
+        now_s = self._clock.monotonic_ms() / _MS_PER_S
+        rows = self._ranking.rank(now_s, count, is_wanted, lambda row: is_reliable(row[1], row[-1]))
         return [
             {
                 "name": name,
@@ -78,5 +92,5 @@ class OriginCosts:
                 "requests": requests,
                 "cacheable": cacheable,
             }
-            for name, (taken_ms, requests, cacheable) in rows.items()
+            for name, (taken_ms, requests, cacheable, _) in rows.items()
         ]

@@ -90,6 +90,8 @@ _RANKED: Final = {
     "urls": "url",
     "statuses": "status || CASE outcome WHEN 'error' THEN ' ' || reason ELSE '' END",
 }
+_ESTIMATE: Final = "ifnull(sum(weight), 0), count(*), total(weight * (weight - 1.0))"
+"""Requests, samples, and the sum of `top_k.estimate_variance`."""
 _IN_SCOPE: Final = "time_s >= :since_s AND time_s < :until_s AND :site IN ('', site)"
 _DAMAGED: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB")
 _log = logging.getLogger("neuro.server")
@@ -415,10 +417,11 @@ def _list_statements(kind: str) -> Iterator[tuple[str, str]]:
     source = f"FROM requests WHERE {_IN_SCOPE} AND :client IN ('', client)"
     source += "" if kind == "all" else " AND kind = :kind"
     top = f"GROUP BY 1 ORDER BY 2 DESC LIMIT {GROUPS_MAX}"
-    yield "total", f"SELECT '', ifnull(sum(weight), 0) {source}"
+    yield "total", f"SELECT '', {_ESTIMATE} {source}"
     for name, column in _RANKED.items():
-        yield name, f"SELECT {column}, sum(weight) {source} {top}"
+        yield name, f"SELECT {column}, {_ESTIMATE} {source} {top}"
     if kind == "misses":
+        yield "reasons", f"SELECT reason || ' ' || causes, {_ESTIMATE} {source} {top}"
         columns = "reason || ' ' || causes AS why, url, status, sum(weight) AS n"
         by_url = f"FROM (SELECT {columns} {source} GROUP BY 1, 2, 3)"
         # SQLite takes `url` and `status` from the row that has the maximum.

@@ -16,6 +16,21 @@ NAMES_MAX: Final = 4_096
 
 Counters = list[int]
 CAPACITY: Final = 1_000
+SAMPLES_MIN: Final = 8
+"""Samples of equal, large weight that an estimate needs. Its standard error is then 35%."""
+
+
+def estimate_variance(weight: int) -> int:
+    """Return what a sample that stands for `weight` events adds to the variance of their count.
+
+    Source: Horvitz and Thompson, "A Generalization of Sampling Without Replacement" (1952).
+    """
+    return weight * (weight - 1)
+
+
+def is_reliable(count: int, variance: float) -> bool:
+    """Whether a sum of sample weights may be shown as a count. An exact count always may."""
+    return variance * SAMPLES_MIN <= count * count
 
 
 def select_top(names: Mapping[str, Counters], count: int) -> dict[str, Counters]:
@@ -65,12 +80,17 @@ class Ranking:
             self._windows[-1] = select_top(window, NAMES_MAX // 2)
 
     def rank(
-        self, now_s: float, count: int, is_wanted: Callable[[str], bool] | None = None
+        self,
+        now_s: float,
+        count: int,
+        is_wanted: Callable[[str], bool] | None = None,
+        has_enough_samples: Callable[[Counters], bool] = lambda _: True,
     ) -> dict[str, Counters]:
         """Return the `count` top-ranked names of the last `WINDOWS` windows, with counters."""
         left = max(0, WINDOWS - int((now_s - self._begun_s) / WINDOW_S))
+        rows = sum_windows(list(self._windows)[-left:] if left else (), is_wanted)
         return select_top(
-            sum_windows(list(self._windows)[-left:] if left else (), is_wanted), count
+            {name: row for name, row in rows.items() if has_enough_samples(row)}, count
         )
 
 

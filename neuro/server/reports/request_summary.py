@@ -7,7 +7,7 @@ import json
 from bisect import bisect_left
 from collections import Counter
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from neuro.peers.node_requests import REQUEST_HISTORY_PATH
 from neuro.telemetry import site_metrics
@@ -15,6 +15,7 @@ from neuro.telemetry.request_history_store import MINUTE_S, Selection, list_peri
 from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.schemas.stats import SavingsTotal
 from neuro.telemetry.stat_declarations import copy_stats
+from neuro.telemetry.top_k import is_reliable
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.miss_causes import Suggestion
     from neuro.telemetry.request_history_store import Tables
     from neuro.telemetry.schemas.request_history import (
+        Estimate,
         HistoryCount,
         HistoryGap,
         Latency,
@@ -48,11 +50,16 @@ async def summarize_requests(
     tables, gaps = _merge(await _query_history(services, selection, node))
 
     def rank(name: str) -> list[HistoryCount]:
-        rows = _add_up(tables, name).most_common(_ROWS_SHOWN)
-        return [{"value": value, "requests": count} for value, count in rows]
+        rows = _estimate(_add_up(tables, name), tables.get(name, ()))[:_ROWS_SHOWN]
+        return [{"value": value, **estimate} for value, estimate in rows]
 
+    # Sampling preserves the sum of all requests, but not that of one client.
+    totals = _estimate(
+        _add_up(tables, "total"), tables.get("total", ()) if selection.client else ()
+    )
+    total: Estimate = totals[0][1] if totals else {"requests": 0}
     return {
-        "requests": _add_up(tables, "total").total(),
+        **total,
         "hours": rank("hours"),
         "clients": rank("clients"),
         "agents": rank("agents"),
@@ -159,6 +166,25 @@ def _add_up(tables: Tables, name: str) -> Counter[str]:
     return counts
 
 
+def _estimate(counts: Counter[str], rows: Iterable[Sequence[Any]]) -> list[tuple[str, Estimate]]:
+    """Rank sums of sample weights, and replace each unreliable one by its number of samples.
+
+    Args:
+        rows: Value, requests, samples and variance. Members of version 0.4 omit the last two.
+    """
+    samples, variances = Counter[str](), Counter[str]()
+    for value, _, sample_count, variance in (row for row in rows if len(row) == 4):
+        samples[str(value)] += sample_count
+        variances[str(value)] += variance
+    found: dict[str, Estimate] = {
+        value: {"requests": count}
+        if is_reliable(count, variances[value])
+        else {"requests": samples[value], "is_minimum": True}
+        for value, count in counts.items()
+    }
+    return sorted(found.items(), key=lambda item: -item[1]["requests"])
+
+
 @runtime_checkable
 class MissExplainer(Protocol):
     """The feature that explains the reason code of a miss, and suggests a setting."""
@@ -169,7 +195,8 @@ class MissExplainer(Protocol):
 
 
 def _describe_misses(tables: Tables, explainer: MissExplainer) -> Iterator[MissGroup]:
-    for why, count in _add_up(tables, "misses").most_common(_REASONS_SHOWN):
+    ranked = _estimate(_add_up(tables, "misses"), tables.get("reasons", ()))
+    for why, estimate in ranked[:_REASONS_SHOWN]:
         _, url, status = max(row[2:] for row in tables["misses"] if row[0] == why)
         reason, *causes = why.split()
         path = "/" + url.removesuffix("?").partition("://")[2].partition("/")[2]
@@ -177,7 +204,7 @@ def _describe_misses(tables: Tables, explainer: MissExplainer) -> Iterator[MissG
         yield {
             "reason": reason,
             "causes": causes,
-            "requests": count,
+            **estimate,
             "url": url,
             "explanation": explanation,
             "fix": suggestion.text,

@@ -17,7 +17,16 @@ from neuro.engine.work_budget import WorkBudget
 from neuro.server.reports.origin_health import OriginHealth
 from neuro.server.reports.recent_rates import RateHistory, read_counters
 from neuro.telemetry.schemas.counters import HIT_OUTCOMES, OUTCOMES
-from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
+from neuro.telemetry.top_k import (
+    NAMES_MAX,
+    WINDOW_S,
+    WINDOWS,
+    Counters,
+    estimate_variance,
+    is_reliable,
+    select_top,
+    sum_windows,
+)
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
 
@@ -99,8 +108,8 @@ class _Window:
         self.begun_s = begun_s
         self.urls: dict[str, Counters] = {}
         self.hosts: dict[str, Counters] = {}
-        self.total: Counters = [0, 0, 0]
-        """Requests, hits and body bytes, in the same layout as the per-name counts."""
+        self.total: Counters = [0, 0, 0, 0]
+        """Requests, hits, body bytes and the variance of the requests, as for each name."""
         self.unnamed = 0
 
     def trim(self, count: int) -> None:
@@ -118,8 +127,8 @@ class _Window:
             self.unnamed += weight
             return
         url, host = name
-        _add(self.urls.setdefault(url, [0, 0, 0]), is_hit, size, weight)
-        _add(self.hosts.setdefault(host, [0, 0, 0]), is_hit, size, weight)
+        _add(self.urls.setdefault(url, [0, 0, 0, 0]), is_hit, size, weight)
+        _add(self.hosts.setdefault(host, [0, 0, 0, 0]), is_hit, size, weight)
 
 
 class TopTraffic:
@@ -200,15 +209,16 @@ def _add(counts: Counters, is_hit: bool, size: int, weight: int) -> None:
     counts[0] += weight
     counts[1] += weight * is_hit
     counts[2] += weight * size
+    counts[3] += estimate_variance(weight)
 
 
 def _rank(
     windows: list[dict[str, Counters]], count: int, is_wanted: Callable[[str], bool] | None
 ) -> list[Ranked]:
-    """Return the `count` most requested names across all windows, as JSON rows."""
+    """Return the `count` most requested names that have enough samples, as JSON rows."""
+    rows = sum_windows(windows, is_wanted)
+    rows = {name: row for name, row in rows.items() if is_reliable(row[0], row[-1])}
     return [
         {"name": name, "requests": requests, "hits": hits, "bytes": size}
-        for name, (requests, hits, size) in select_top(
-            sum_windows(windows, is_wanted), count
-        ).items()
+        for name, (requests, hits, size, _) in select_top(rows, count).items()
     ]

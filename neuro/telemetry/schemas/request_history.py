@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
 
-class HistoryCount(TypedDict):
+class Estimate(TypedDict):
+    """A number of requests that is derived from samples."""
+
+    requests: int
+    is_minimum: NotRequired[
+        Annotated[bool, "Set if there are too few samples for an estimate: `requests` counts them"]
+    ]
+
+
+class HistoryCount(Estimate):
     """The estimated number of requests that have a value in common."""
 
     value: str
-    requests: int
 
 
-class MissGroup(TypedDict):
+class MissGroup(Estimate):
     """The misses that have the same reason and causes."""
 
     reason: str
     causes: Annotated[list[str], "Names of the headers and cookies behind the reason"]
-    requests: int
     url: Annotated[str, "A frequent example, without its query string"]
     explanation: str
     fix: Annotated[str, "What to change, or when `setting` is safe"]
@@ -41,10 +48,9 @@ class Latency(TypedDict):
     gaps: list[HistoryGap]
 
 
-class RequestSummary(TypedDict):
+class RequestSummary(Estimate):
     """The most frequent values among past requests. Counts are estimated from a sample."""
 
-    requests: int
     hours: Annotated[list[HistoryCount], "By the Unix time at which the hour starts"]
     clients: list[HistoryCount]
     agents: list[HistoryCount]

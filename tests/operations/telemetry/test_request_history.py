@@ -8,11 +8,14 @@ import json
 import math
 import sqlite3
 import subprocess
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.origins.url_origin_stats import OriginCosts
 from neuro.telemetry.request_history_store import FILE_NAME, HistoryStore, Sample, Selection
+from neuro.util.clock import SystemClock
 from tests.support.node_process import DEADLINE_S, request, running_origin, served, wait_until
 
 if TYPE_CHECKING:
@@ -66,6 +69,31 @@ def test_rare_error_survives_sampling_and_percentiles_match_the_log(tmp_path: Pa
     assert file.stat().st_mode & 0o777 == 0o600
     with contextlib.closing(sqlite3.connect(file)) as database:
         assert database.execute("SELECT count(*) FROM requests").fetchone()[0] < 150
+
+
+def test_few_samples_are_reported_as_a_minimum(tmp_path: Path) -> None:
+    now_s = int(time.time())
+    rare = ERROR._replace(time_s=now_s, kind="misses", weight=500)
+    frequent = rare._replace(client="192.0.2.2", weight=20, reason="private")
+    with served(tmp_path, "--no-cluster") as node:
+        with contextlib.closing(HistoryStore(tmp_path, 1 << 20, 3_600)) as store:
+            store.add(now_s, [rare, rare, *[frequent] * 10], {})
+        store.file.rename(tmp_path / "data" / FILE_NAME)
+        found = summarize(node, "misses")
+        for rows in (found["clients"], found["misses"]):
+            assert [(row["requests"], "is_minimum" in row) for row in rows] == [
+                (200, False),
+                (2, True),
+            ]
+        assert found["requests"] == 1_200
+        assert summarize(node, f"all&client={rare.client}")["requests"] == 2
+
+
+def test_origin_costs_omit_urls_with_few_samples() -> None:
+    costs = OriginCosts(SystemClock())
+    for name, weight in ((b"exact", 1), (b"rare", 500), *[(b"frequent", 20)] * 10):
+        costs.record(b"http://a/" + name, 1, is_cacheable=True, count=weight)
+    assert [row["requests"] for row in costs.describe(5)] == [200, 1]
 
 
 def test_size_limit_evicts_frequent_requests_and_age_limit_evicts_all(tmp_path: Path) -> None:

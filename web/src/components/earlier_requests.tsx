@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import type { HistoryCount, RequestSummary } from "../logic/api_types.ts";
-import { count } from "../logic/format.ts";
+import { estimate } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { RANGES, type Scope } from "../logic/scope.ts";
 import { Table } from "./table.tsx";
@@ -28,7 +28,7 @@ function Rankings({ scope: { site, node } }: { scope: Scope }) {
     <Table
       caption={`Earlier ${first}s`} note={RANGES.month} columns={[first, "Requests"]} empty=""
       action={<a href={makeHref("history", { range: "month" })}>Show more</a>}
-      rows={rows.slice(0, ROWS).map(({ value, requests }) => ({ key: value, cells: [value || "none", count(requests)] }))}
+      rows={rows.slice(0, ROWS).map(({ value, ...row }) => ({ key: value, cells: [value || "none", estimate(row)] }))}
     />
   );
   return <div className="columns two">{list("URL", data.urls)}{list("User-Agent", data.agents)}</div>;

@@ -568,8 +568,10 @@ export interface History {
 
 /** The estimated number of requests that have a value in common. */
 export interface HistoryCount {
-  value: string;
   requests: number;
+  /** Set if there are too few samples for an estimate: `requests` counts them */
+  is_minimum?: boolean;
+  value: string;
 }
 
 /** A member whose history is missing or incomplete. */
@@ -812,10 +814,12 @@ export interface MemberRequest {
 
 /** The misses that have the same reason and causes. */
 export interface MissGroup {
+  requests: number;
+  /** Set if there are too few samples for an estimate: `requests` counts them */
+  is_minimum?: boolean;
   reason: string;
   /** Names of the headers and cookies behind the reason */
   causes: string[];
-  requests: number;
   /** A frequent example, without its query string */
   url: string;
   explanation: string;
@@ -1355,6 +1359,8 @@ export interface RequestCounts {
 /** The most frequent values among past requests. Counts are estimated from a sample. */
 export interface RequestSummary {
   requests: number;
+  /** Set if there are too few samples for an estimate: `requests` counts them */
+  is_minimum?: boolean;
   /** By the Unix time at which the hour starts */
   hours: HistoryCount[];
   clients: HistoryCount[];
@@ -2098,7 +2104,7 @@ export interface Training {
 
 /** The URL to fetch into the cache. */
 export interface WarmRequest {
-  /** Absolute URL of one of the node's sites, percent-encoded */
+  /** Absolute URL of one of the node's sites */
   url: string;
 }
 

@@ -115,3 +115,6 @@ export function memberProblems(members: { state: string }[]): string {
 export function toDestination(listener: string): string {
   return listener.replace(/^(0\.0\.0\.0|\[::\])?:/, "127.0.0.1:");
 }
+
+/** Format a number of requests from the sampled history. */
+export const estimate = ({ requests, is_minimum }: { requests: number; is_minimum?: boolean }) => `${is_minimum ? "at least " : ""}${count(requests)}`;

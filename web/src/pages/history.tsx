@@ -2,7 +2,7 @@
 
 import type { ReactNode } from "react";
 import type { HistoryCount, RequestSummary } from "../logic/api_types.ts";
-import { count, percent, plural } from "../logic/format.ts";
+import { estimate, NONE, percent, plural } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { EarlierRequests } from "../components/earlier_requests.tsx";
 import { ErrorNotice, Prose } from "../components/prose.tsx";
@@ -23,9 +23,10 @@ export function RequestHistory({ query, scope }: PageProps) {
   const list = (caption: string, first: string, rows: HistoryCount[], show: (value: string) => ReactNode = (value) => value) => (
     <Table
       caption={caption} columns={[first, "Requests", "Share"]} wideColumns={[2]} empty={EMPTY}
-      rows={rows.map(({ value, requests }) => ({
+      footer={rows.some((row) => row.is_minimum) && "Rows with “at least” have too few samples for an estimate or a rank."}
+      rows={rows.map(({ value, ...row }) => ({
         key: value,
-        cells: [value ? <span title={value}>{show(value)}</span> : "none", count(requests), <Share ratio={requests / data!.requests} />],
+        cells: [value ? <span title={value}>{show(value)}</span> : "none", estimate(row), row.is_minimum || data!.is_minimum ? NONE : <Share ratio={row.requests / data!.requests} />],
       }))}
     />
   );
@@ -43,7 +44,7 @@ export function RequestHistory({ query, scope }: PageProps) {
         <>
           <div className="heading">
             <span className="muted">
-              {plural(data.requests, "request")}{filter.client && ` from ${filter.client}`}
+              {data.is_minimum && "At least "}{plural(data.requests, "request")}{filter.client && ` from ${filter.client}`}
               {filter.hour && ` in the hour after ${formatHour(filter.hour)}`}, estimated from a sample
             </span>
             {(filter.client || filter.hour) && <a href={narrow({ hour: "", client: "" })}>Clear filters</a>}
@@ -67,7 +68,7 @@ function MissReasons({ data }: { data: RequestSummary }) {
   return (
     <Table
       caption="Misses by reason" columns={["Reason", "Requests", "Fix"]} textColumns={[2]} isProse empty={EMPTY}
-      rows={data.misses.map(({ reason, causes, requests, url, explanation, fix, setting }) => ({
+      rows={data.misses.map(({ reason, causes, url, explanation, fix, setting, ...row }) => ({
         key: [reason, ...causes].join(),
         cells: [
           <>
@@ -75,7 +76,7 @@ function MissReasons({ data }: { data: RequestSummary }) {
             <span className="muted block"><Prose text={explanation} /></span>
             {linkToExplanation(url)}
           </>,
-          count(requests),
+          estimate(row),
           <div><Prose text={fix} />{setting.length > 0 && <>, add:<pre>{setting.join("\n")}</pre></>}</div>,
         ],
       }))}

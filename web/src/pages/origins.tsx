@@ -95,8 +95,8 @@ function CostlyUrls({ site }: { site: Site | null }) {
   const longest = Math.max(...rows.map(({ taken_s }) => taken_s));
   return (
     <Table
-      caption="Top URLs by origin time" note="Last 5 minutes" columns={["URL, without its query", "Requests", "Origin time", "Cacheable"]} wideColumns={[1]}
-      empty={errorText || (data ? "No origin requests" : NONE)}
+      caption="Top URLs by origin time" note="Last 5 minutes, sampled under load" columns={["URL, without its query", "Requests", "Origin time", "Cacheable"]} wideColumns={[1]}
+      empty={errorText || (data ? "No URL has enough origin requests for an estimate" : NONE)}
       rows={rows.map(({ name, taken_s, requests, cacheable }) => ({
         key: name,
         cells: [

@@ -76,7 +76,7 @@ function PopularObjects({ site }: { site: Site | null }) {
   return (
     <Table
       caption="Most requested objects" note="Last 5 minutes, estimated from a sample"
-      columns={["URL", "Requests", "Sent"]} wideColumns={[2]} empty="No requests for cached objects"
+      columns={["URL", "Requests", "Sent"]} wideColumns={[2]} empty="No cached object has enough requests for an estimate"
       rows={rows.map(({ name, requests, bytes: size }) => ({
         key: name, cells: [<Url text={name} />, <RatioBar ratio={requests / rows[0]!.requests} text={count(requests)} />, bytes(size)],
       }))}

@@ -50,7 +50,8 @@ export function SiteList({ status, scope, search }: { status: Status; scope: Sco
       <ErrorNotice text={errorText} />
       {analytics.notices}
       <Table
-        caption={data ? plural(total, "site") : "Sites"} columns={["Site", "Health", "Certificate", "Recipe", "Views without a wait", "Outdated", "Requests", "Hit ratio"]}
+        caption={data ? plural(total, "site") : "Sites"} note="Requests and hit ratio cover the selected period. Views count since each node's start."
+        columns={["Site", "Health", "Certificate", "Recipe", "Views without a wait", "Outdated", "Requests", "Hit ratio"]}
         textColumns={[1, 2, 3]} wideColumns={[2, 3, 4, 5, 6]} isProse empty={data ? "No site matches" : "Loading…"}
         rows={(data?.sites ?? []).map((site) => {
           const row = traffic.get(site.name);
