@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bench.regions.network import Network, get_address
 from bench.servers import Nginx, Server
 from neuro.cluster.pki import ca
-from neuro.testbed.detached_processes import program_command
 from neuro.testbed.http_client import fetch_json
+from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -15,6 +15,7 @@ from neuro.admin import (
     dashboard_event_stream,
     membership_routes,
     node_status_routes,
+    reachability_routes,
     request_history_routes,
     session_routes,
 )
@@ -31,6 +32,7 @@ _MODULES = (
     access_log_routes,
     request_history_routes,
     cache_inspection_routes,
+    reachability_routes,
     membership_routes,
     session_routes,
 )

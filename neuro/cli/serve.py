@@ -27,6 +27,7 @@ from neuro.config.option_declaration import COMMON
 from neuro.config.overrides import SET_FLAG, SITE_FLAG, render_sites
 from neuro.config.value_types import BOOLEAN, ORIGIN_OR_DIRECTORY
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
+from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
     from neuro.server.supervisor.channel import Channel
@@ -256,7 +257,7 @@ def _make_launch() -> "Launch":
     from neuro.testbed import detached_processes  # noqa: PLC0415
 
     if getattr(sys, "frozen", False):
-        command = [*detached_processes.program_command(), *sys.argv[1:]]
+        command = [*program_command(), *sys.argv[1:]]
     else:
         command = [sys.executable, *sys.orig_argv[1:]]
     settings = {name: text for name, text in os.environ.items() if name.startswith("NEUROCACHE_")}

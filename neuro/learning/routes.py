@@ -4,6 +4,7 @@ import asyncio
 import string
 from collections import deque
 from collections.abc import Awaitable, Iterable
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import Annotated, Final, TypeVar
@@ -15,9 +16,10 @@ from pydantic import Field, TypeAdapter, ValidationError
 from neuro.api.parameters import ExplainRequest, Node, Site
 from neuro.api.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S, AccessPattern
-from neuro.engine.explain_query import ExplainInvalid, parse_explain_query
+from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.learning.actions.warming import Explainer, warm_url
+from neuro.learning.checks.sitemap import Permit, SitemapReader
 from neuro.learning.feature import PredictionFeature
 from neuro.learning.status.page_views import NodePageViews, PageViewReport, sum_by_site
 from neuro.learning.status.policy import Policy
@@ -26,6 +28,7 @@ from neuro.learning.status.prediction import (
     Pattern,
     Patterns,
     Prediction,
+    SitemapPages,
     Successors,
     WarmResult,
 )
@@ -42,6 +45,7 @@ _OFF: Final = (
     "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
 )
 _ERRORS: Final = {409: "Prediction is disabled"}
+_WARM_PAGES_MAX: Final = 5_000
 _MEMBER_TIMEOUT_S: Final = 2
 _LEARNING_REPLY: Final = TypeAdapter(NodeLearning)
 _PAGE_VIEWS_REPLY: Final = TypeAdapter(NodePageViews)
@@ -155,16 +159,40 @@ class WarmRequest(RequestModel):
 
     url: str = Field(description="Absolute URL of one of the node's sites")
 
+    def to_query(self) -> ExplainQuery:
+        """Return an anonymous request for the URL, or raise `ApiError`."""
+        try:
+            return parse_explain_query(self.url, client=ANONYMOUS_ADDRESS)
+        except ExplainInvalid as error:
+            raise ApiError(400, error.message) from error
+
 
 @router.route("POST", "/api/v1/warm", Access.PURGE, code="warm_invalid")
 async def warm(body: WarmRequest, services: Services) -> Json[WarmResult]:
     """Fetch a URL into the cache unless it is fresh, and wait up to 60 s for the result."""
-    try:
-        query = parse_explain_query(body.url, client=ANONYMOUS_ADDRESS)
-    except ExplainInvalid as error:
-        raise ApiError(400, error.message) from error
     fetcher = services.features[PredictionFeature].make_fetcher(())
-    return Json(await warm_url(query, services.features[Explainer], fetcher))
+    return Json(await warm_url(body.to_query(), services.features[Explainer], fetcher))
+
+
+@router.route("POST", "/api/v1/warm/pages", Access.PURGE, code="warm_invalid")
+async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[SitemapPages]:
+    """Read the sitemap of a URL's site from its origin, as the background checks do."""
+    query, feature = body.to_query(), services.features[PredictionFeature]
+    if (site := services.edge.sites.find(query.authority)) is None:
+        raise ApiError(400, "no site of this node has this URL")
+    base = query.scheme + b"://" + query.authority
+    reader = SitemapReader(feature.make_fetcher(()), feature.parser)
+    sitemap = await reader.read(site, base, lambda: nullcontext(Permit()))
+    # Both schemes may share a cache key.
+    urls = (query.scheme + key[key.index(b":") :] for key in islice(sitemap.pages, _WARM_PAGES_MAX))
+    detail = sitemap.detail
+    if len(sitemap.pages) > _WARM_PAGES_MAX:
+        detail += f" To warm more than {_WARM_PAGES_MAX:,}, use `neurocache ctl warm --sitemap`."
+    elif not sitemap.pages:
+        detail += " Without a sitemap, only the front page is warmed."
+    return Json(
+        {"urls": [url.decode() for url in dict.fromkeys((base + b"/", *urls))], "detail": detail}
+    )
 
 
 async def _query(

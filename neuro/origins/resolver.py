@@ -122,3 +122,13 @@ class Resolver:
         assert self._lookup is not None
         self._lookup.set_result(None)
         self._lookup, self._next_lookup_s = None, self._loop.time() + LOOKUP_INTERVAL_S
+
+
+async def list_addresses(host: str, timeout_s: float = 3.0) -> list[str]:
+    """Look up a host once. The result is empty if that fails or times out."""
+    if is_ip_address(host):
+        return [host]
+    try:
+        return unpack_addresses(await Resolver(host, 0).resolve(timeout_s))
+    except OSError:
+        return []

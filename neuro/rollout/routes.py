@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-from fastapi import Query
+from fastapi import Query, Request
 from pydantic import Field, field_validator
 
 from neuro.api.routing import (
@@ -30,6 +30,7 @@ from neuro.config.sites.recipes import RECIPES
 from neuro.config.sites.site_loader import DEFAULT_TITLE
 from neuro.errors import ConfigError, RevisionRejected
 from neuro.rollout.feature import RolloutFeature
+from neuro.rollout.site_edit_warnings import warn_about_admin_origins, warn_about_removal
 from neuro.rollout.status import (
     Difference,
     Pushed,
@@ -183,6 +184,7 @@ async def list_recipes() -> Json[Recipes]:
             "purges": recipe.purges,
             "starter": tomllib.loads(recipe.starter).get("site", {}),
             "text": recipe.text,
+            "site": tomllib.loads(recipe.text)["site"][0],
         }
         for name, recipe in RECIPES.items()
     ]
@@ -216,12 +218,20 @@ async def read_site_table(services: FeatureServices, name: str) -> SiteTable:
     body_bytes_max=SITE_BODY_BYTES_MAX,
     errors=_ERRORS,
 )
-async def edit_site(body: SiteEditRequest, services: Services, by: Actor) -> Json[Pushed]:
+async def edit_site(
+    request: Request, body: SiteEditRequest, services: Services, by: Actor
+) -> Json[Pushed]:
     """Roll out a revision that adds, replaces or removes one site, and keeps all other text."""
     if body.remove == (body.site is not None) or (body.remove and body.name is None):
         raise ApiError(400, "invalid request body: give either `site`, or `name` and `remove`")
     edit = functools.partial(_edit_text, body, services.reloader.loaded)
-    return Json(await _push(body, edit, "new revision", services, by))
+    sites = services.reloader.loaded.config.sites
+    pushed = await _push(body, edit, "new revision", services, by)
+    if body.site is None:
+        pushed["warnings"] = await asyncio.to_thread(warn_about_removal, sites, body.name or "")
+    else:
+        pushed["warnings"] = await warn_about_admin_origins(body.site, request.scope["server"][1])
+    return Json(pushed)
 
 
 @router.route("POST", "/api/v1/config/block", Access.OPERATE, errors=_ERRORS)

@@ -39,8 +39,14 @@ class OriginTestRequest(RequestModel):
 @router.route("GET", "/api/v1/config/schema", Access.READ)
 async def get_site_schema(services: Services) -> Json[SiteSchema]:
     """Get the JSON Schema of a site, and the directories that it may serve."""
-    directories = services.reloader.loaded.config.node.directories
-    return Json({"site": describe_table(SiteConfig), "directories": [*map(str, directories)]})
+    config = services.reloader.loaded.config
+    return Json(
+        {
+            "site": describe_table(SiteConfig),
+            "directories": [*map(str, config.node.directories)],
+            "has_prediction": config.prediction.enabled,
+        }
+    )
 
 
 @router.route("POST", "/api/v1/config/origin-test", Access.OPERATE)

@@ -15,6 +15,7 @@ class Pushed(TypedDict):
     number: Annotated[int, "0 for a dry run, or if nothing changed"]
     lines: Annotated[list[str], "Description of the changes"]
     replay: Annotated[list[str], "How the revision would affect this node's recent requests"]
+    warnings: NotRequired[Annotated[list[str], "What a site edit may publish by mistake"]]
 
 
 class Difference(TypedDict):
@@ -88,6 +89,7 @@ class RecipeRow(TypedDict):
     purges: Annotated[bool, "Whether the site's origins may purge its URLs without a token"]
     starter: Annotated[dict[str, Any], "Sample tables that the site must have itself"]
     text: Annotated[str, "The recipe's TOML file"]
+    site: Annotated[dict[str, Any], "The `[[site]]` table of that file"]
 
 
 class Recipes(TypedDict):
@@ -101,6 +103,7 @@ class SiteSchema(TypedDict):
 
     site: Annotated[dict[str, Any], "JSON Schema of the structure of a `[[site]]` table"]
     directories: Annotated[list[str], "The value of `node.directories`"]
+    has_prediction: Annotated[bool, "The value of `prediction.enabled`"]
 
 
 class OriginTestResponse(TypedDict):

@@ -25,13 +25,13 @@ from neuro.testbed.cluster_state import ClusterLocation, ClusterState, NodeState
 from neuro.testbed.detached_processes import (
     ProcessId,
     find_orphans,
-    program_command,
     program_environment,
     spawn,
 )
 from neuro.testbed.errors import LocalClusterError, NotReady
 from neuro.testbed.http_client import fetch_json, has_discovered_all
 from neuro.testbed.port_reservation import reserve_port, share_reservations
+from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -9,8 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 import select
-import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -143,27 +141,6 @@ def spawn(
             raise LocalClusterError(f"cannot start `{args[0]}`: {error}") from error
     _children.append(process)
     return ProcessId(process.pid, _find_started_ticks(process.pid) or 0)
-
-
-def program_command() -> list[str]:
-    """Return the command that starts another instance of this program, frozen or from source."""
-    if getattr(sys, "frozen", False):
-        # Prefer the single binary's launcher, which tracks that its unpacked files are in use.
-        return [os.environ.get("NEUROCACHE_PROGRAM", sys.executable)]
-    # Without -P, root would import from the working directory, which the node can write.
-    return [sys.executable, "-P", "-m", "neuro.cli.main"]
-
-
-def format_program() -> str:
-    """Return how to start this program in another shell, which may lack a virtual environment."""
-    command = program_command()
-    if getattr(sys, "frozen", False):
-        found = shutil.which("neurocache")
-        if found and Path(found).resolve() == Path(command[0]):
-            return "neurocache"
-    elif (script := Path(sys.executable).with_name("neurocache")).exists():
-        command = [str(script)]
-    return shlex.join(command)
 
 
 def program_environment() -> dict[str, str]:

@@ -25,8 +25,9 @@ from neuro.cli.setup.service_user import configure_user, give_data_to
 from neuro.config.load import load_values
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import AdminError, StartError
-from neuro.testbed.detached_processes import ProcessId, program_command, program_environment, spawn
+from neuro.testbed.detached_processes import ProcessId, program_environment, spawn
 from neuro.util.config_paths import SYSTEM_FILE
+from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -20,9 +20,9 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.cluster import LocalCluster, format_command
 from neuro.testbed.cluster_state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
 from neuro.testbed.demo_cluster import Demo, is_demo
-from neuro.testbed.detached_processes import format_program
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
+from neuro.util.own_command import format_program
 from neuro.util.units import format_size_rounded
 
 _NODE_COUNT: Final = 3

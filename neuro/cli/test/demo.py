@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.testbed.demo.site import count_picture_bytes
 from neuro.testbed.demo.visitors import VISITOR_COUNT
 from neuro.testbed.demo_cluster import CACHE_MIB, NODE_COUNT, Demo
-from neuro.testbed.detached_processes import format_program
+from neuro.util.own_command import format_program
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -388,6 +388,13 @@ class PatternStats(TypedDict):
     ]
 
 
+class SitemapPages(TypedDict):
+    """The pages to fetch for warming a whole site."""
+
+    urls: Annotated[list[str], "The front page, and up to 5,000 pages of the sitemap"]
+    detail: Annotated[str, "The result of reading the sitemap"]
+
+
 class WarmResult(TypedDict):
     """The result of warming one URL."""
 

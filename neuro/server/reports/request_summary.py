@@ -53,7 +53,7 @@ async def summarize_requests(
         rows = _estimate(_add_up(tables, name), tables.get(name, ()))[:_ROWS_SHOWN]
         return [{"value": value, **estimate} for value, estimate in rows]
 
-    # Sampling preserves the sum of all requests, but not that of one client.
+    # Sampling preserves the sum of all requests, but not each client's sum.
     totals = _estimate(
         _add_up(tables, "total"), tables.get("total", ()) if selection.client else ()
     )

@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from neuro.testbed.detached_processes import program_command, program_environment
+from neuro.testbed.detached_processes import program_environment
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.load.stats import NodeStats
 from neuro.testbed.load.worker import Job
 from neuro.testbed.load.workload import KV_MARKER
+from neuro.util.own_command import program_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -104,6 +104,11 @@ def collect_errors(page: Page) -> list[str]:
     return errors
 
 
+async def press(page: Page, name: str) -> None:
+    """Click the button with exactly this name."""
+    await page.get_by_role("button", name=name, exact=True).click()
+
+
 async def navigate(page: Page, title: str) -> None:
     """Open a page of the dashboard through its navigation, and wait for it."""
     await page.get_by_role("navigation", name="Pages").get_by_role("link", name=title).click()

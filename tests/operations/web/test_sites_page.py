@@ -14,6 +14,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.operations.web import browser as web
+from tests.operations.web.browser import press
 from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import request
 from tests.support.ports import reserve_port
@@ -80,10 +81,6 @@ def edit_elsewhere(cluster: Cluster, old: str, new: str) -> None:
     text = call_config_api(cluster, 1, "revision")["text"].replace(old, new)
     body = json.dumps({"text": text, "canary_s": 0}).encode()
     wait_for_revision(cluster, call_config_api(cluster, cluster.ids[-1], "push", body)["number"])
-
-
-async def press(page: Page, name: str) -> None:
-    await page.get_by_role("button", name=name, exact=True).click()
 
 
 async def apply(page: Page, cluster: Cluster, added_line: str, number: int) -> None:

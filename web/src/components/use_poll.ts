@@ -6,8 +6,9 @@ import { callApi } from "../logic/admin_api_client.ts";
 /**
  * Poll `path` while the component is mounted. After an error, `data` keeps its last value. It is
  * null until the first response for this path, so that a page never shows data of another scope.
+ * A change of `version` polls at once.
  */
-export function usePoll<T>(path: string, intervalMs: number): { data: T | null; errorText: string } {
+export function usePoll<T>(path: string, intervalMs: number, version = ""): { data: T | null; errorText: string } {
   const [state, setState] = useState({ path, data: null as T | null, errorText: "" });
   useEffect(() => {
     let isMounted = true;
@@ -26,6 +27,6 @@ export function usePoll<T>(path: string, intervalMs: number): { data: T | null; 
       isMounted = false;
       clearTimeout(timer);
     };
-  }, [path, intervalMs]);
+  }, [path, intervalMs, version]);
   return state.path === path ? state : { data: null, errorText: "" };
 }

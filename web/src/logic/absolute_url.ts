@@ -1,4 +1,4 @@
-// URL completion for the Explain form.
+// URL completion for the Explain and Purge forms.
 
 /**
  * Turn a path or a URL without a scheme into an absolute URL. The missing parts come from `known`,
@@ -12,4 +12,12 @@ export function completeUrl(typed: string, known: string[]): string {
   const host = text.split("/", 1)[0];
   const site = sites.find((each) => each.split("://")[1] === host);
   return `${site?.split("://")[0] ?? "http"}://${text}`;
+}
+
+/** Return a path's URL on each host, without a port and with the node's, because a cache key includes the port. */
+export function expandPath(text: string, hosts: string[], ports: number[]): string[] {
+  if (!text.startsWith("/") || hosts.length === 0) return [text];
+  const suffixes = ["", ...ports.filter((port) => port !== 80 && port !== 443).map((port) => `:${port}`)];
+  const authorities = hosts.flatMap((host) => (/:\d+$/.test(host) ? host : suffixes.map((suffix) => host + suffix)));
+  return [...new Set(authorities)].map((authority) => `http://${authority}${text}`);
 }

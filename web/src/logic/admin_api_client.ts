@@ -31,13 +31,13 @@ function makeHeaders(): Record<string, string> {
 }
 
 /** Send a GET request, or a POST if `body` is given. Throws `ApiError` for a non-2xx response. */
-export async function callApi<T>(path: string, body?: unknown): Promise<T> {
+export async function callApi<T>(path: string, body?: unknown, timeoutMs = 30_000): Promise<T> {
   const isPost = body !== undefined;
   const response = await fetch(`api/v1/${path}`, {
     method: isPost ? "POST" : "GET",
     headers: { ...makeHeaders(), ...(isPost ? { "Content-Type": "application/json" } : {}) },
     ...(isPost ? { body: JSON.stringify(body) } : {}),
-    signal: AbortSignal.timeout(30_000),
+    signal: AbortSignal.timeout(timeoutMs),
   });
   if (response.status === 204) return undefined as T;
   const payload = await response.json().catch(() => null);

@@ -589,6 +589,14 @@ export interface Holders {
   peers: string[] | null;
 }
 
+/** An address of a site's host, according to the node's resolver. */
+export interface HostAddress {
+  address: string;
+  /** Whether an interface of the node's host has it */
+  is_own: boolean;
+  is_global: boolean;
+}
+
 /** The certificates served to clients, and their source. */
 export interface Https {
   source: string;
@@ -693,6 +701,13 @@ export interface LearningCurvePoint {
 export interface LearningReport {
   nodes: NodeLearning[];
   gaps: HistoryGap[];
+}
+
+/** An address on which the node accepts clients. */
+export interface ListenAddress {
+  address: string;
+  port: number;
+  is_loopback: boolean;
 }
 
 /** The event that the dashboard receives every second. */
@@ -1170,6 +1185,13 @@ export interface PrefetchOrigin {
   paused_for_s: number;
 }
 
+/** A host that the configured ACME server could certify. */
+export interface PublicHost {
+  name: string;
+  /** Empty for a wildcard, or if the lookup fails */
+  addresses: HostAddress[];
+}
+
 /** Progress of a purge in the cluster, as lists of node IDs. */
 export interface PurgeNodes {
   applied: number[];
@@ -1236,6 +1258,8 @@ export interface Pushed {
   lines: string[];
   /** How the revision would affect this node's recent requests */
   replay: string[];
+  /** What a site edit may publish by mistake */
+  warnings?: string[];
 }
 
 /** Traffic of one URL or host. */
@@ -1244,6 +1268,25 @@ export interface Ranked {
   requests: number;
   hits: number;
   bytes: number;
+}
+
+/** The settings and DNS records that decide whether clients can reach a site on this node. */
+export interface Reachability {
+  /** `edge.bind` comes first */
+  listeners: ListenAddress[];
+  /** The first 5 */
+  public_hosts: PublicHost[];
+  /** Whether `edge.trusted_proxies` is set */
+  has_proxy: boolean;
+  redirects_to_https: boolean;
+  /** Whether ACME would have to certify a wildcard */
+  needs_dns_challenge: boolean;
+  may_bind_low_ports: boolean;
+  /** The certificate of the node's own CA */
+  ca_file: string;
+  config_file: string | null;
+  /** Null under systemd, in a container, or without the operator's rights */
+  command: StartCommand | null;
 }
 
 /** Whether the node should receive traffic. */
@@ -1296,6 +1339,8 @@ export interface RecipeRow {
   starter: Record<string, unknown>;
   /** The recipe's TOML file */
   text: string;
+  /** The `[[site]]` table of that file */
+  site: Record<string, unknown>;
 }
 
 /** The recipes of this version. */
@@ -1672,6 +1717,8 @@ export interface SiteSchema {
   site: Record<string, unknown>;
   /** The value of `node.directories` */
   directories: string[];
+  /** The value of `prediction.enabled` */
+  has_prediction: boolean;
 }
 
 /** One site as it is written in the active revision. */
@@ -1680,6 +1727,14 @@ export interface SiteTable {
   revision: number;
   /** The `[[site]]` table, without defaults and recipe rules */
   site: Record<string, unknown>;
+}
+
+/** The pages to fetch for warming a whole site. */
+export interface SitemapPages {
+  /** The front page, and up to 5,000 pages of the sitemap */
+  urls: string[];
+  /** The result of reading the sitemap */
+  detail: string;
 }
 
 /** A slab size class: objects of similar size that share slab pages. */
@@ -1771,6 +1826,13 @@ export interface StaleTally {
   confirmed: number;
   /** Stale responses that revalidation found changed. The result of the remaining ones is unknown */
   outdated: number;
+}
+
+/** The command line of a node. */
+export interface StartCommand {
+  /** Quoted for a shell */
+  program: string;
+  arguments: string[];
 }
 
 /** The current state of a node. */

@@ -12,6 +12,12 @@ test("every host needs a certificate, and a wildcard covers one label", () => {
   assert.deepEqual(texts, ["60 days left", "9 days left", "missing", "expired", "ordering"]);
 });
 
+test("the local CA's certificate does not hide the expiry of an ACME certificate", () => {
+  const certificates = [{ names: ["a.org", "localhost"], days_left: 90, from: "the local CA in /data" }, { names: ["a.org"], days_left: 9 }];
+  const texts = [["localhost"], ["a.org", "localhost"]].map((hosts) => describeCertificate({ hosts } as Site, { source: "acme", certificates } as Https).text);
+  assert.deepEqual(texts, ["local CA", "9 days left"]);
+});
+
 test("a site is degraded if one origin fails or another node cannot reach it", () => {
   const status = {
     origins: [{ url: "a", state: "up", health: "ok" }, { url: "b", state: "unreachable", health: "idle" }],

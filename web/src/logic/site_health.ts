@@ -34,12 +34,15 @@ export function describeCertificate({ hosts }: Site, https: Status["https"]): Ve
   const failed = orders.find(({ reason }) => reason);
   if (failed) return { tone: failed.has_certificate ? "warn" : "bad", text: failed.has_certificate ? "renewal failed" : "order failed", detail: failed.reason! };
   if (orders.some(({ has_certificate }) => !has_certificate)) return { tone: "warn", text: "ordering" };
+  // Next to ACME, the local CA's certificate lists every host, but serves only those without another.
+  const isLocal = (each: { from?: string } | undefined) => Boolean(each?.from?.startsWith("the local CA"));
   const found = hosts.map((host) => {
     const wildcard = host.replace(/^[^.]+/, "*");
     const covering = https.certificates.filter(({ names }) => host === "*" || names.includes(host) || names.includes(wildcard));
-    return covering.sort((a, b) => b.days_left - a.days_left)[0];
+    return covering.sort((a, b) => Number(isLocal(a)) - Number(isLocal(b)) || b.days_left - a.days_left)[0];
   });
   if (found.includes(undefined)) return { tone: "bad", text: "missing", detail: `For ${hosts[found.indexOf(undefined)]}` };
-  const { days_left, expiring_soon } = found.sort((a, b) => a!.days_left - b!.days_left)[0]!;
+  if (found.every(isLocal)) return { tone: "neutral", text: "local CA" };
+  const { days_left, expiring_soon } = found.filter((each) => !isLocal(each)).sort((a, b) => a!.days_left - b!.days_left)[0]!;
   return days_left <= 0 ? { tone: "bad", text: "expired" } : { tone: expiring_soon ? "warn" : "good", text: `${plural(Math.floor(days_left), "day")} left` };
 }

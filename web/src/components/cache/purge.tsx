@@ -2,6 +2,7 @@
 // confirmed by typing the number of objects.
 
 import { useState } from "react";
+import { expandPath } from "../../logic/absolute_url.ts";
 import { callApi } from "../../logic/admin_api_client.ts";
 import type { PurgeReport } from "../../logic/api_types.ts";
 import { bytes, plural } from "../../logic/format.ts";
@@ -9,7 +10,7 @@ import { useSession } from "../../logic/session.ts";
 import { quote } from "../../logic/shell_quote.ts";
 import { Command, LoginHint } from "../cli_command.tsx";
 import { ErrorNotice } from "../prose.tsx";
-import { listPlainHosts } from "../scope_selector.tsx";
+import { listPlainHosts, useTop } from "../scope_selector.tsx";
 import type { PageProps } from "../../pages/index.ts";
 
 const KINDS = {
@@ -23,16 +24,27 @@ type Kind = keyof typeof KINDS;
 
 /** Purging this many objects by mistake would put noticeable load on the origin. */
 const CONFIRM_MIN_OBJECTS = 100;
+/** Long, so that the selection does not change between a dry run and its purge. */
+const SEEN_HOSTS_INTERVAL_MS = 86_400_000;
+const SITE_TITLES: Partial<Record<Kind, string>> = { hosts: "Whole site", urls: "Paths", prefixes: "Path prefixes" };
 
 export function Purge({ live, query, site }: PageProps) {
   // The key resets the form when the user follows a different purge link.
   return <PurgeForm key={query.toString()} live={live} query={query} site={site} />;
 }
 
-function PurgeForm({ live, query, site }: Pick<PageProps, "live" | "query" | "site">) {
+/** `isSiteOnly` omits the kinds that affect other sites. */
+export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "live" | "query" | "site"> & { isSiteOnly?: boolean }) {
   const requestedKind = (query.has("value") ? query.get("kind") : null) ?? (site ? "hosts" : "");
   const [kind, setKind] = useState<Kind>(requestedKind in KINDS ? (requestedKind as Kind) : "urls");
-  const [text, setText] = useState(query.get("value") ?? listPlainHosts(site).join("\n"));
+  const [texts, setTexts] = useState<Partial<Record<Kind, string>>>(query.has("value") ? { [kind]: query.get("value") } : {});
+  // Recent requests show the hosts behind a wildcard, and a port that is forwarded to the node.
+  const top = useTop(site, SEEN_HOSTS_INTERVAL_MS).data;
+  const seen = site && top ? top.hosts.map(({ name }) => name) : [];
+  const hosts = [...new Set([...listPlainHosts(site), ...seen.map((name) => name.replace(/:\d+$/, ""))])];
+  const text = texts[kind] ?? (kind === "hosts" ? hosts.join("\n") : "");
+  const setText = (value: string) => setTexts({ ...texts, [kind]: value });
+  const isUrl = kind === "urls" || kind === "prefixes";
   const [isSoft, setSoft] = useState(false);
   const [report, setReport] = useState<PurgeReport | null>(null);
   const [errorText, setErrorText] = useState("");
@@ -42,7 +54,9 @@ function PurgeForm({ live, query, site }: Pick<PageProps, "live" | "query" | "si
   const hasPeers = (live.status.shared?.nodes.length ?? 0) > 1;
 
   const patterns = site?.hosts.filter((host) => host.includes("*")) ?? [];
-  const values = text.split("\n").map((line) => line.trim()).filter(Boolean);
+  const lines = text.split("\n").map((line) => line.trim()).filter(Boolean);
+  const port = Number(live.status.edge.address.split(":").at(-1));
+  const values = isUrl ? lines.flatMap((line) => expandPath(line, [...hosts, ...seen], [port])) : lines;
   const selectors = kind === "all" ? { all: true } : { [kind]: values };
   const args = kind === "all" ? ["--all"] : values.map((value) => `${KINDS[kind].flag}${quote(value)}`);
   const hasSelector = kind === "all" || values.length > 0;
@@ -68,24 +82,24 @@ function PurgeForm({ live, query, site }: Pick<PageProps, "live" | "query" | "si
         <fieldset disabled={!can_purge}>
           <legend className="hidden">What to purge</legend>
           <div className="choices" role="radiogroup" aria-label="What to purge">
-            {(Object.keys(KINDS) as Kind[]).map((name) => (
+            {(Object.keys(isSiteOnly ? SITE_TITLES : KINDS) as Kind[]).map((name) => (
               <label key={name}>
                 <input type="radio" name="kind" checked={kind === name} onChange={() => change(() => setKind(name))} />
-                {KINDS[name].title}{site && (name === "tags" || name === "all") && " (all sites)"}
+                {isSiteOnly ? SITE_TITLES[name] : KINDS[name].title}{site && (name === "tags" || name === "all") && " (all sites)"}
               </label>
             ))}
           </div>
           {kind !== "all" && (
             <label className="block">
-              One per line
+              One per line{isUrl && (site ? ": a path, or a complete URL" : ". To enter paths, select a site first")}{kind === "hosts" && site && ": the site's hosts"}
               <textarea
-                rows={4} value={text} placeholder={KINDS[kind].hint} spellCheck={false}
+                rows={4} value={text} placeholder={isUrl && site ? "/news/" : KINDS[kind].hint} spellCheck={false}
                 onChange={(event) => change(() => setText(event.target.value))}
               />
             </label>
           )}
-          {kind === "hosts" && patterns.length > 0 && (
-            <p className="muted">Purging does not support wildcards. List each host that matches <code>{patterns.join(", ")}</code>.</p>
+          {(kind === "hosts" || isUrl) && patterns.length > 0 && (
+            <p className="muted">Purging does not support wildcards. Recently requested hosts are included; list each other {isUrl ? "URL whose host" : "host that"} matches <code>{patterns.join(", ")}</code>.</p>
           )}
           <label className="check">
             <input type="checkbox" checked={isSoft} onChange={(event) => change(() => setSoft(event.target.checked))} />

@@ -11,6 +11,7 @@ import { ErrorNotice } from "../prose.tsx";
 import { FormContext } from "./field.tsx";
 import { RecipeRules } from "./recipes.tsx";
 import { ErrorSummary, isConflict, useSubmission } from "./submission.tsx";
+import { Switches } from "./switches.tsx";
 import { useDraft } from "./use_draft.ts";
 
 const SchemaForm = lazy(() => import("./schema_form.tsx"));
@@ -25,6 +26,9 @@ const TABS = [
   { name: "advanced", title: "Advanced", keys: ["key", "compression"] },
 ];
 const findTab = (path: string) => TABS.find(({ keys }) => keys.includes(path.split(".")[0]!)) ?? TABS.at(-1)!;
+const TTL_NOTE = "Responses that are already cached keep their TTL and encoding. To apply the change to them, purge the site afterward.";
+const ORIGIN_NOTE = "Responses of the previous origin can stay cached until they expire. If the new origin has different content, purge the site";
+const listOrigins = (site: Table) => [site, site.route ?? []].flat().map((each) => [(each as Table).origins, (each as Table).origin_host]);
 
 interface Draft {
   base: SiteTable;
@@ -58,6 +62,7 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
   const isEdited = (each: Draft) => !isEqual(write(each), each.base.site);
   const [draft, setDraft, forget] = useDraft(`site ${name}`, start(active), isEdited);
   const [applied, setApplied] = useState(0);
+  const [changesOrigin, setChangesOrigin] = useState(false);
   const { review, view, error, setError, isBusy } = useSubmission(({ site }, revision) => {
     forget();
     setApplied(revision);
@@ -79,6 +84,15 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
   const attachFile = (file: string, content: string) => setDraft((old) => ({ ...old, files: { ...old.files, [file]: content } }));
   const target = { base: draft.base.revision, name };
   const hasChanges = isEdited(draft);
+  const recipe = recipes.find((each) => each.name === draft.value.recipe);
+  const setValue = (value: Table) => setDraft((old) => ({ ...old, value }));
+  const reviewChanges = () => {
+    const site = write(draft);
+    const isMoved = !isEqual(listOrigins(site), listOrigins(draft.base.site));
+    setApplied(0);
+    setChangesOrigin(isMoved);
+    void review(`Change ${name}`, async () => ({ ...target, site, files: draft.files }), isMoved ? `${ORIGIN_NOTE} afterward.` : TTL_NOTE);
+  };
   const discard = () => { setDraft(start(active.revision > draft.base.revision ? active : draft.base)); setError(null); };
   return (
     <FormContext value={{ errors, attachFile }}>
@@ -87,19 +101,23 @@ function Editor({ name, tab, schema, recipes, active }: Props & { active: SiteTa
       </nav>
       <div className="columns editing">
         <fieldset className="card form site-form" disabled={isBusy}>
+          {current === TABS[0] && <Switches value={draft.value} saved={draft.base.site} recipe={recipe} onChange={setValue} />}
           {keys.length < current.keys.length && <p className="muted">This site serves all other hosts from the origin in <code>--origin</code> or <code>origin.url</code>.</p>}
           <Suspense fallback={<p className="muted">Loading…</p>}>
-            <SchemaForm key={current.name} schema={schema} keys={keys} moreKeys={moreKeys} value={draft.value} onChange={(value) => setDraft((old) => ({ ...old, value }))} />
+            <SchemaForm key={current.name} schema={schema} keys={keys} moreKeys={moreKeys} value={draft.value} onChange={setValue} />
           </Suspense>
         </fieldset>
-        <RecipeRules recipe={recipes.find((each) => each.name === draft.value.recipe)} />
+        <RecipeRules recipe={recipe} />
       </div>
       <div className={hasChanges ? "action-bar pinned" : "action-bar"}>
         <ErrorSummary errors={errors} />
         {isConflict(error) && <Conflict name={name} message={error!.message} schema={schema} draft={draft} onMerged={(merged) => { setDraft(merged); setError(null); }} />}
         {view}
+        {applied > 0 && changesOrigin && (
+          <p className="notice warning">{ORIGIN_NOTE}. <button type="button" onClick={() => { setChangesOrigin(false); setQuery({ action: "purge" }); }}>Purge the site</button></p>
+        )}
         <fieldset className="heading" disabled={isBusy}>
-          <button type="button" className="main" disabled={!hasChanges} onClick={() => review(`Change ${name}`, async () => ({ ...target, site: write(draft), files: draft.files }))}>Review changes</button>
+          <button type="button" className="main" disabled={!hasChanges} onClick={reviewChanges}>Review changes</button>
           <button type="button" disabled={!hasChanges} onClick={discard}>Discard</button>
           <span role="status" className="muted">{hasChanges ? "Unsaved changes" : applied > 0 && applied === target.base && <b className="good">Revision {applied} is active.</b>}</span>
           <a className="end" href={makeHref("configuration")}>TOML and rollback</a>

@@ -4,6 +4,7 @@ import { useEffect, useState } from "react";
 import { ApiError, callApi } from "../../logic/admin_api_client.ts";
 import type { Pushed, Revisions, SiteEditRequest } from "../../logic/api_types.ts";
 import type { FieldError } from "../../logic/config_errors.ts";
+import { capitalize } from "../../logic/format.ts";
 import { makeHref } from "../../logic/hash_router.ts";
 import { useLive } from "../../logic/node_state_stream.ts";
 import { Diff } from "../config_diff.tsx";
@@ -19,6 +20,8 @@ interface Plan {
   title: string;
   request: SiteEditRequest;
   preview: Pushed;
+  /** What happens to the cached responses. */
+  cacheNote: string;
 }
 
 export const isConflict = (error: Error | null) => error instanceof ApiError && error.status === 409;
@@ -31,12 +34,12 @@ export function useSubmission(onActive: (request: SiteEditRequest, number: numbe
   const [error, setError] = useState<Error | null>(null);
   const end = (failure: Error | null) => { setPlan(null); setNumber(0); setError(failure); };
   const succeed = (active: number) => { end(null); onActive(plan!.request, active); };
-  const review = async (title: string, makeRequest: () => Promise<SiteEditRequest>) => {
+  const review = async (title: string, makeRequest: () => Promise<SiteEditRequest>, cacheNote = "") => {
     setChecking(true);
     setError(null);
     try {
       const request = await makeRequest();
-      setPlan({ title, request, preview: await callApi<Pushed>("config/site", { ...request, dry_run: true, canary_s: 0 }) });
+      setPlan({ title, request, cacheNote, preview: await callApi<Pushed>("config/site", { ...request, dry_run: true, canary_s: 0 }) });
     } catch (failure) {
       setError(failure as Error);
     }
@@ -48,7 +51,7 @@ export function useSubmission(onActive: (request: SiteEditRequest, number: numbe
   return { review, view, error, setError, isBusy: isChecking || number > 0 };
 }
 
-function Review({ plan: { title, request, preview }, onPushed, onEnd }: { plan: Plan; onPushed: (number: number) => void; onEnd: (error: Error | null) => void }) {
+function Review({ plan: { title, request, preview, cacheNote }, onPushed, onEnd }: { plan: Plan; onPushed: (number: number) => void; onEnd: (error: Error | null) => void }) {
   const [errorText, setErrorText] = useState("");
   const [isRunning, setRunning] = useState(false);
   const apply = (form: FormData) => {
@@ -64,9 +67,10 @@ function Review({ plan: { title, request, preview }, onPushed, onEnd }: { plan: 
     <Dialog title={title} onClose={() => isRunning || onEnd(null)}>
       <form className="fields" onSubmit={(event) => { event.preventDefault(); apply(new FormData(event.currentTarget)); }}>
         <p>This creates a revision for all nodes. You can roll it back on the Configuration page.</p>
+        {preview.warnings?.map((text) => <p key={text} className="notice warning"><Prose text={`${capitalize(text)}.`} /></p>)}
         <Diff lines={preview.lines} />
         {preview.replay.map((line) => <p key={line}>On this node, <Prose text={line} /></p>)}
-        <p className="muted">Responses that are already cached keep their TTL. To apply a new one at once, purge them on the Cache page.</p>
+        {cacheNote && <p className="notice">{cacheNote}</p>}
         <label className="block">Note for the history<input name="note" maxLength={NOTE_LENGTH_MAX} defaultValue={title.slice(0, NOTE_LENGTH_MAX)} /></label>
         <label className="check"><input type="checkbox" name="skip" defaultChecked={request.canary_s === 0} />{SKIP_LABEL}</label>
         <ErrorNotice text={errorText} />

@@ -1,0 +1,64 @@
+"""The endpoints of a site's page."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from neuro.cli.main import main
+from tests.support.node_process import request
+from tests.support.revisions import (
+    HOST,
+    call_config_api,
+    get_page,
+    revision_cluster,
+    site_table,
+    start_with_revision,
+)
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    import pytest
+
+
+def test_site_is_warmed_and_purged_and_risky_edits_get_a_warning(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run(command: str, code: int = 0) -> str:
+        assert main(["ctl", *command.split(), f"--admin={node.admin}", "--timeout=60s"]) == code
+        return "".join(capsys.readouterr())
+
+    with revision_cluster(tmp_path, 1) as cluster:
+        origin = cluster.origin
+        start_with_revision(
+            cluster,
+            site_table(origin, '[site.access]\nallow = ["192.0.2.1"]\n')
+            + site_table(origin, 'name = "b.test"\n', "*"),
+        )
+        node = cluster.nodes[1]
+
+        assert "1 fetched" in run("warm http://b.test/café")
+        assert "HIT" in run("explain http://b.test/café")
+        get_page(cluster, 1, "/caf%c3%a9", "b.test")
+        run("purge http://b.test/café")
+        for path in ("/caf%C3%A9", "/caf%c3%a9"):
+            assert "MISS" in run(f"explain http://b.test{path}")
+
+        origin.responses[b"/sitemap.xml"] = lambda sent: sent.respond(b"https://b.test/a\n")
+        headers = node.read_operator_headers() | {"Content-Type": "application/json"}
+        body = request(
+            node.admin, "POST", "/api/v1/warm/pages", b'{"url": "http://b.test:81"}', headers
+        )[2]
+        assert json.loads(body)["urls"] == ["http://b.test:81/", "http://b.test:81/a"]
+        # The command line may contain private values.
+        report = node.get_private_json("/api/v1/site/reachability?site=b.test")
+        assert report["command"] is None and report["listeners"][0]["is_loopback"]
+
+        admin_site = {"hosts": ["c.test"], "origins": [f"http://localhost:{node.admin.port}"]}
+        for warning, edit in (
+            ("admin port", {"site": admin_site}),
+            ("without the access rules", {"name": HOST, "remove": True}),
+        ):
+            body = json.dumps({"base": 1, "dry_run": True, **edit}).encode()
+            assert warning in call_config_api(cluster, 1, "site", body)["warnings"][0]
