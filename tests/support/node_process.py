@@ -12,6 +12,7 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -210,7 +211,11 @@ def request(
     *,
     client: str = "",
 ) -> tuple[int, dict[str, str], bytes]:
-    """Send one request on a new connection. `client` is the local source address."""
+    """Send one request on a new connection. `client` is the local source address.
+
+    The engine sends a response before it counts, logs and stores it. So this returns only when the
+    server has also handled the end of the connection.
+    """
     source = (client, 0) if client else None
     connection = http.client.HTTPConnection(
         address.host, address.port, timeout=DEADLINE_S, source_address=source
@@ -219,7 +224,12 @@ def request(
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
         response_headers = {name.lower(): value for name, value in response.getheaders()}
-        return response.status, response_headers, response.read()
+        content = response.read()
+        if connection.sock is not None:
+            with contextlib.suppress(OSError):
+                connection.sock.shutdown(socket.SHUT_WR)
+                connection.sock.recv(1)
+        return response.status, response_headers, content
     finally:
         connection.close()
 
@@ -231,6 +241,15 @@ def read_nginx_log(file: Path, port: int) -> list[str]:
     """
     request(Address("127.0.0.1", port), "GET", _LAST_PATH)
     return [line for line in file.read_text().splitlines() if _LAST_PATH not in line]
+
+
+def list_open_files(pid: int) -> list[Path]:
+    """Return the files that a process has open."""
+    files = []
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # The process has just closed it.
+            files.append(link.readlink())
+    return files
 
 
 def clean_environment() -> dict[str, str]:

@@ -157,10 +157,12 @@ class Member:
     @property
     def sent(self) -> Any:
         """The counters of this node's requests to peers."""
+        self.edge.service.wait_for_engine()
         return self.edge.service.peers.stats()["sent"]
 
     @property
     def received(self) -> Any:
+        self.edge.service.wait_for_engine()
         return self.edge.service.peers.stats()["received"]
 
 

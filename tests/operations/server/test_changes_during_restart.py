@@ -15,6 +15,7 @@ from neuro.cli.main import main
 from tests.support.node_process import (
     DEADLINE_S,
     ServedNode,
+    list_open_files,
     request,
     running_origin,
     served,
@@ -168,14 +169,14 @@ def test_a_replaced_worker_reopens_the_log_for_its_last_requests(
     node: ServedNode, tmp_path: Path
 ) -> None:
     log = tmp_path / "access.log"
-    old = Path(f"/proc/{node.process.worker_pid}/fd")
+    old_pid = node.process.worker_pid
     with socket.create_connection(node.edge, DEADLINE_S) as client:
         client.sendall(b"GET /slow HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
         assert client.recv(12) == b"HTTP/1.1 200"
         node.replace_worker()
         log.rename(tmp_path / "rotated.log")
         node.signal(signal.SIGUSR1)
-        wait_until(lambda: log in [each.resolve() for each in old.iterdir()], "it has reopened")
+        wait_until(lambda: log in list_open_files(old_pid), "it has reopened")
     wait_until(lambda: "/slow" in log.read_text(), "the request is in the new file")
 
 

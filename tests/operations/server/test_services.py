@@ -28,6 +28,7 @@ from neuro.tls.internal_ca import issue_local
 from neuro.util.service import Service, run_tasks
 from tests.support.edge import poll_until
 from tests.support.http_client import make_http_client
+from tests.support.node_process import list_open_files
 
 CONFIGURATION = """
 admin.bind = "127.0.0.1:0"
@@ -65,8 +66,8 @@ async def observe(node: Node, client: httpx.AsyncClient) -> tuple[str, bool, str
     return page.text, "new.test" in certificate["names"], goal
 
 
-def list_open_files(directory: Path) -> set[str]:
-    targets = (Path(os.path.realpath(link)) for link in Path("/proc/self/fd").iterdir())
+def list_open_names(directory: Path) -> set[str]:
+    targets = list_open_files(os.getpid())
     return {target.name for target in targets if target.is_relative_to(directory)}
 
 
@@ -87,7 +88,7 @@ async def test_reload_that_fails_in_any_service_changes_none(tmp_path: Path) -> 
             patch.setattr(services.edge.log_writer, "configure", Mock(side_effect=OSError("busy")))
             assert (await services.reloader.run(by="test")).errors == ("busy",)
         assert await observe(node, client) == ("old", False, "hits")
-        await poll_until(lambda: "new.log" not in list_open_files(tmp_path))
+        await poll_until(lambda: "new.log" not in list_open_names(tmp_path))
         assert not (tmp_path / "new.log").read_text()
 
         assert (await services.reloader.run(by="test")).is_applied
@@ -121,7 +122,7 @@ async def test_stop_or_failed_start_leaves_no_task_or_file(
         async with make_node(tmp_path):
             assert asyncio.all_tasks() > tasks
     assert asyncio.all_tasks() == tasks
-    await poll_until(lambda: not list_open_files(tmp_path))
+    await poll_until(lambda: not list_open_names(tmp_path))
 
 
 async def test_service_stops_completely_if_its_owner_fails() -> None:

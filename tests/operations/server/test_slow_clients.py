@@ -23,7 +23,14 @@ from tests.engine.disk import file_system
 from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
-from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
+from tests.support.node_process import (
+    DEADLINE_S,
+    ServedNode,
+    list_open_files,
+    request,
+    served,
+    wait_until,
+)
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 
 MIB = 1 << 20
@@ -118,10 +125,7 @@ class Site:
         return [entry for entry in entries if entry["target"] == path]
 
     def list_deleted_files(self) -> list[str]:
-        targets = []
-        for link in Path(f"/proc/{self.node.process.worker_pid}/fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):  # The node has just closed it.
-                targets.append(str(link.readlink()))
+        targets = map(str, list_open_files(self.node.process.worker_pid))
         return [each for each in targets if re.search(r"/(\.spill-|#)\w+ \(deleted\)", each)]
 
 
