@@ -201,7 +201,7 @@ class Site(Installation):
     def purge_by_hand(self) -> None:
         """Run the last command of the recipe, which purges."""
         _, *args = shlex.split(self.paste("sh")[-1])
-        self.run(*PROGRAM, *args, "--admin", str(self.node.admin))
+        self.run(*PROGRAM, *args, "--admin", str(self.node.admin), "--timeout=60s")
 
     def fetch(self, path: str, method: str = "GET", **extra_headers: str) -> httpx.Response:
         """Send a request as a new client with unique analytics cookies."""

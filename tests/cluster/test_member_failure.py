@@ -41,11 +41,6 @@ def list_voters(cluster: Cluster, node: int) -> list[int]:
     return [row["node"] for row in read_store(cluster, node)["members"] if row["kind"] == "voter"]
 
 
-def run_ctl(cluster: Cluster, node: int, *words: str) -> int:
-    endpoint = cluster.get_kv_address(node)
-    return main(["ctl", *words, "--endpoints", endpoint, "--timeout", "60s"])
-
-
 def purge(cluster: Cluster, node: int) -> int:
     admin = str(cluster.nodes[node].admin)
     return main(["ctl", "purge", "--all", "--admin", admin, "--timeout", "60s"])
@@ -76,8 +71,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             cluster.spawn(node, "--join", members=(1, node))
         cluster.nodes[1].wait_until_ready()
         for node in (2, 3):
-            addresses = cluster.network.binds(node)
-            assert run_ctl(cluster, 1, "members", "add", str(node), *addresses) == exit_codes.OK
+            cluster.add_member(node)
             cluster.nodes[node].wait_until_ready()
             wait_until(lambda node=node: node in list_voters(cluster, 1), "promotion")  # type: ignore[misc]
         yield cluster

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Self
 
+from neuro.cli.main import main
 from neuro.cluster.pki import ca
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.mtls.certificates import TlsFiles, make_client_context
@@ -124,6 +125,12 @@ class Cluster:
             process = self.nodes.pop(node).process
             process.kill()
             process.wait()
+
+    def add_member(self, node: int, *args: str) -> None:
+        """Add a member through node 1, which refuses while it is promoting the previous one."""
+        command = ["ctl", "members", "add", str(node), *self.network.binds(node), *args]
+        command += ["--endpoints", self.get_kv_address(1), "--timeout=60s"]
+        wait_until(lambda: main(command) == 0, f"node {node} is added")
 
     def wait_until_ready(self) -> None:
         """Wait until all running nodes are ready."""

@@ -101,6 +101,7 @@ def _wait_for(pebble: Pebble) -> None:
     while True:
         try:
             urllib.request.urlopen(pebble.directory_url, context=context).close()
+            pebble.read_root()  # The management port opens independently.
         except OSError:
             assert time.monotonic() < deadline, pebble.log_file.read_text()
             time.sleep(0.02)

@@ -40,3 +40,11 @@ OWN = (b"neurocache-purpose", b"prefetch")
 async def refresh(edge: Any, key: bytes) -> Any:
     """Run a refresh-ahead request and return its outcome."""
     return await asyncio.wait_for(edge.service.prediction.fetcher.revalidate(key), 30)
+
+
+def expire(edge: Any, target: bytes) -> None:
+    """End a cached object's TTL. With a TTL of 1 s instead, it could expire before it is stored."""
+    pinned = edge.slab.acquire(b"http://site.test" + target, touch=False)
+    ttl_s = pinned.expires - pinned.born
+    pinned.refresh(pinned.born - ttl_s, pinned.born, 0, 0)
+    pinned.release()

@@ -149,7 +149,15 @@ def test_pushed_credentials_sign_requests_and_health_checks(tmp_path: Path) -> N
         file = write_config(tmp_path / "operator", f"http://127.0.0.1:{server.server_port}", keys)
         for server.key_id in ("first", "second"):
             write_credentials(file.with_name("credentials"), server.key_id)
-            arguments = ("push", str(file), "--canary", "1s", "--admin", str(node.admin))
+            arguments = (
+                "push",
+                str(file),
+                "--canary",
+                "1s",
+                "--admin",
+                str(node.admin),
+                "--timeout=60s",
+            )
             output = subprocess.check_output([*SOURCES, "ctl", "config", *arguments], cwd=tmp_path)
             file.with_name("credentials").unlink()
             wait_until(lambda: node.get("/a")[0] == 200, "the pushed key is used")

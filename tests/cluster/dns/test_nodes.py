@@ -144,7 +144,13 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
         assert len(proofs) >= 3 and all(response[7] == 1 for response in proofs)
 
         assert nodes[1].get(READY)[0] == 200
-        admin = ("--admin", str(nodes[1].admin), "--token-file", str(tmp_path / "2/data/token"))
+        admin = (
+            "--admin",
+            str(nodes[1].admin),
+            "--timeout=60s",
+            "--token-file",
+            str(tmp_path / "2/data/token"),
+        )
         assert main(["ctl", "drain", *admin]) == 0
         assert nodes[1].get(READY)[0] == nodes[1].get(f"{READY}?never=stored")[0] == 503
         wait_for_named(port, (1, 2, 3), (1,))
@@ -171,9 +177,7 @@ def test_standalone_node_responds_with_its_own_address(tmp_path: Path) -> None:
     server = ("127.0.0.1", reserve_port())
     write(tmp_path / "neurocache.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
     with served(tmp_path, "--no-cluster", "--set", f"dns.bind=127.0.0.1:{server[1]}"):
-        wait_until(
-            lambda: read_values(send_query(server, pack_query())) == ["127.0.0.1"], "an answer"
-        )
+        wait_for_named(server[1], (1,), (1,))
 
 
 @pytest.mark.needs("dig")

@@ -11,8 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli.main import main
-from tests.support.cluster import Cluster
 from tests.support.node_process import wait_until
 from tests.support.purge_client import purge
 from tests.support.recording_origin import start_tagging_origin
@@ -48,13 +46,6 @@ sys.exit(main())
 """
 
 
-def add_member(cluster: Cluster, node: int) -> None:
-    """Add a node through the first one."""
-    address, endpoint = cluster.network.address(node), cluster.get_kv_address(1)
-    words = ["ctl", "members", "add", str(node), address, "--endpoints", endpoint]
-    assert main(words) == 0
-
-
 @pytest.mark.slow
 def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
@@ -81,7 +72,7 @@ def test_purge_on_a_single_node_reaches_a_node_that_joins_later(tmp_path: Path) 
         cluster.stop(2)
         cluster.spawn(2, "--join", "--set", "cluster.purge_lag_max=0s", members=(1, 2))
         cluster.nodes[2].wait_until_listening()
-        add_member(cluster, 2)
+        cluster.add_member(2)
         cluster.wait_until_ready()
         purge_everywhere(cluster.nodes[1], [1, 2], urls=["http://example.org/other"])
         assert get_body(cluster, 2, "/page") not in purged
@@ -112,7 +103,7 @@ def test_old_image_of_the_first_node_applies_the_purges_that_it_lacks(tmp_path: 
         journal = (data / "purges").read_bytes()
         for node in (2, 3):
             cluster.spawn(node, "--join", members=(1, 2, 3)).wait_until_listening()
-            add_member(cluster, node)
+            cluster.add_member(node)
         cluster.wait_until_joined()
         wait_until(lambda: (data / "purges").read_bytes() != journal, "its position is recorded")
         cluster.stop(1)
@@ -142,7 +133,7 @@ def test_purge_during_the_first_join_reports_its_local_effect(tmp_path: Path) ->
             purges.append(threads.submit(purge, first, urls=[f"http://example.org{path}"]))
             wait_until((tmp_path / "1" / f"paused-{number}").exists, "it is applied locally")
         cluster.spawn(2, "--join", members=(1, 2)).wait_until_listening()
-        add_member(cluster, 2)
+        cluster.add_member(2)
         cluster.wait_until_joined()
         (tmp_path / "1" / "resume").touch()
 

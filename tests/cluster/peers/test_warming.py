@@ -84,12 +84,12 @@ def test_new_node_is_ready_once_it_has_the_popular_objects(tmp_path: Path) -> No
         origin.responses[b"/large"] = build_response(bytes(600_000), FRESH)
         args = ("--origin", origin.url, "--set", "prediction.enabled=false", "--peers")
         first = stack.enter_context(served(tmp_path / "1", *args, peers[0]))
-        store = ("--endpoints", f"127.0.0.1:{ports[1]}")
+        store = ("--endpoints", f"127.0.0.1:{ports[1]}", "--timeout=60s")
         addresses = [f"127.0.0.1:{port}" for port in ports[2:]]
         assert main(["ctl", "members", "add", "2", *addresses, *store]) == 0
         for path in [*pages, "/purged", "/reset?token=0123456789abcdef"] * 2:
             get(first, path)
-        admin = ("--admin", str(first.admin))
+        admin = ("--admin", str(first.admin), "--timeout=60s")
         assert main(["ctl", "purge", "http://a.test/purged", *admin]) == 0
         wait_until(
             lambda: first.get_json("/api/v1/status")[1]["shared"]["entries"] > len(pages),

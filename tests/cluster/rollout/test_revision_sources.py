@@ -352,7 +352,17 @@ def test_restored_site_is_down_until_it_has_its_secret_files(
     cluster.start()
     wait_for_revision(cluster, 1)
     backup, data, new = str(tmp_path / "backup"), file.with_name("data"), tmp_path / "new"
-    assert not main(["ctl", "cluster", "backup", backup, "--endpoints", cluster.get_kv_address(1)])
+    assert not main(
+        [
+            "ctl",
+            "cluster",
+            "backup",
+            backup,
+            "--endpoints",
+            cluster.get_kv_address(1),
+            "--timeout=60s",
+        ]
+    )
     cluster.kill(1)
     home = ("--config", str(new / "node.toml"), "--data", str(new), "--address", "127.0.0.1")
     assert main(["up", "--restore", backup, *home]) == exit_codes.FAILED

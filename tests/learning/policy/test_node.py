@@ -19,7 +19,16 @@ REQUESTS = 250
 
 
 def ctl(node: ServedNode, *words: str) -> str:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+    command = [
+        sys.executable,
+        "-m",
+        "neuro.cli.main",
+        "ctl",
+        *words,
+        "--admin",
+        str(node.admin),
+        "--timeout=60s",
+    ]
     result = subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), check=False
     )

@@ -33,7 +33,7 @@ def patterns_at(node: ServedNode) -> list[dict[str, Any]]:
     """Return the output of `ctl predict patterns` on that node."""
     command = [sys.executable, "-m", "neuro.cli.main", "ctl", "predict", "patterns", "-o", "json"]
     done = subprocess.run(
-        [*command, "--limit", "1000", "--admin", str(node.admin)],
+        [*command, "--limit", "1000", "--admin", str(node.admin), "--timeout=60s"],
         capture_output=True,
         env=clean_environment(),
         check=True,

@@ -25,7 +25,7 @@ from neuro.learning.sessions.variants import BROWSER_HEADERS, find_selecting_hea
 from tests.support.edge import poll_until
 from tests.support.http_client import make_http_client
 from tests.support.models import make_model
-from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S
+from tests.support.prefetch import AGENT, GENEROUS, OWN
 from tests.support.site_toml import read_site
 
 if TYPE_CHECKING:
@@ -123,14 +123,16 @@ async def test_page_that_only_gpt2_expects_is_prefetched_from_the_origin(
     for number in range(40):
         origin.gives(b"/article/%d" % number, b"<a href=/related/%d>" % number, *PAGE)
         origin.gives(b"/related/%d" % number, b"page", *PAGE)
-    origin.gives(b"/related/39", b"page", PAGE[0], b"Cache-Control: max-age=%d" % TTL_S)
+    ttl_s = 4  # The page must still be fresh when it arrives.
+    origin.gives(b"/related/39", b"page", PAGE[0], b"Cache-Control: max-age=%d" % ttl_s)
     eager = replace(GENEROUS, parameters=replace(GENEROUS.parameters, origin_cost=0.05))
     async with start_edge(origin.url, prediction=eager, rules=read_site(SITE)) as edge:
         await view(edge, 100, "/related/39")
+        expired_s = time.monotonic() + ttl_s + 1
         for number in range(39):
             await view(edge, 101 + number, f"/related/{number}")
             await view(edge, 1 + number, f"/article/{number}", f"/related/{number}")
-        await asyncio.sleep(TTL_S + 1)
+        await asyncio.sleep(expired_s - time.monotonic())
         with delay_responses(origin, b"/related/39"):
             assert await view(edge, 99, "/article/39") != ["/related/39"], "it is not cached"
         await poll_until(lambda: edge.service.prediction.describe()["from_model"]["fetched"])

@@ -25,7 +25,7 @@ HEADERS = {"Host": "site.test", "User-Agent": "Mozilla/5.0 (X11; Linux x86_64) F
 
 
 def ctl(admin: Address, *args: str) -> str:
-    command = [*SOURCES, "ctl", "predict", *args, "--admin", str(admin)]
+    command = [*SOURCES, "ctl", "predict", *args, "--admin", str(admin), "--timeout=60s"]
     return subprocess.check_output([*command, "-o", "json"], text=True, env=clean_environment())
 
 

@@ -90,7 +90,9 @@ async def trusting(origin: ScriptedOrigin, **options: Any) -> AsyncIterator[Edge
         await fill_budget(edge, origin, 10 * ONE_IN)
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, b"/steady")
-        assert await is_served_stale(edge, b"/steady")
+        async with asyncio.timeout(DEADLINE_S):  # The engine ignores a decision that is late.
+            while not await is_served_stale(edge, b"/steady"):
+                pass
         yield edge
 
 

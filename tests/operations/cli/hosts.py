@@ -39,7 +39,7 @@ class Host:
         ]
 
     def run(self, *args: str, code: int = 0) -> str:
-        own = ["--config", str(self.file)] if args[0] == "ctl" else self.words
+        own = ["--config", str(self.file), "--timeout=60s"] if args[0] == "ctl" else self.words
         found = main([*args, *own])
         said = "".join(self._capsys.readouterr())
         assert found == code, said

@@ -124,13 +124,13 @@ def check_removal(hosts: list[Host], root: Path) -> None:
     first, second, leaving = hosts
     wait_until(lambda: resumes(first.edge, leaving.edge, HOST, root), "shared ticket keys")
     first.run("ctl", "ca", "issue", "--client", "deploy")
-    said = first.run("ctl", "members", "remove", "3", "--timeout", "60s")
+    said = first.run("ctl", "members", "remove", "3")
     for text in ("new CA", f"certificates for {HOST}", "ACME account", "in users", "of deploy"):
         assert text in said
     wait_until(lambda: not resumes(first.edge, leaving.edge, HOST, root), "new ticket keys")
     assert not resumes(leaving.edge, first.edge, HOST, root), "the old keys are gone"
     wait_until(lambda: resumes(first.edge, second.edge, HOST, root), "shared ticket keys")
-    second.run("ctl", "purge", "--all", "--timeout", "60s")
+    second.run("ctl", "purge", "--all")
 
 
 def test_node_started_with_serve_becomes_the_first_member(

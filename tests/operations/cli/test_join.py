@@ -69,7 +69,7 @@ def test_cluster_of_three_nodes_survives_the_first_node(
         assert "node 3 is a voter" in third.run("join", token)
         first.kill()
         wait_until(lambda: second.get_json()["store"]["leader"] in (2, 3), "another leader")
-        second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s", code=9)
+        second.run("ctl", "purge", f"http://{HOST}/before", code=9)
         second.get("/before")
         assert "; hit" in second.get("/before")
         assert origin.count(b"/before") == 2

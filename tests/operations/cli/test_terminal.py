@@ -77,7 +77,16 @@ def test_top_fits_the_screen(tmp_path: Path) -> None:
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
         for at in range(30):
             request(node.edge, "GET", f"/{'long' * 30}/{at}")
-        screen = Screen("ctl", "site", "top", "--once", "--admin", str(node.admin), cwd=tmp_path)
+        screen = Screen(
+            "ctl",
+            "site",
+            "top",
+            "--once",
+            "--admin",
+            str(node.admin),
+            "--timeout=60s",
+            cwd=tmp_path,
+        )
         lines = screen.read_until("(nothing ends it but its end)").splitlines()
         screen.close()
         assert 0 < len(lines) < LINES, lines

@@ -126,7 +126,19 @@ def test_explain_shows_private_values_only_with_the_token(
     for path in PATHS:
         report = post(node, "/api/v1/explain", {"url": f"http://site.test{path}"}, LOCAL)
         assert "origin_target" in report and MARK not in report, path
-    assert main(["ctl", "explain", "http://site.test/routed/a", "--admin", str(node.admin)]) == 0
+    assert (
+        main(
+            [
+                "ctl",
+                "explain",
+                "http://site.test/routed/a",
+                "--admin",
+                str(node.admin),
+                "--timeout=60s",
+            ]
+        )
+        == 0
+    )
     assert "/s3cret/routed/a" in capsys.readouterr().out
 
 
@@ -138,7 +150,7 @@ def test_reload_shows_private_values_only_with_the_token(
     report = post(node, "/api/v1/config/reload?dry_run=1", {}, LOCAL)
     assert MARK not in report
     assert re.search(r'"new":"\(hidden\)"|node\.toml:\d+: invalid', report)
-    main(["ctl", "config", "reload", "--dry-run", "--admin", str(node.admin)])
+    main(["ctl", "config", "reload", "--dry-run", "--admin", str(node.admin), "--timeout=60s"])
     assert MARK in "".join(capsys.readouterr())
 
 

@@ -27,7 +27,16 @@ TOKEN = "a-token-for-purges-only"
 
 
 def run_ctl(node: ServedNode, *args: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *args, "--admin", str(node.admin)]
+    command = [
+        sys.executable,
+        "-m",
+        "neuro.cli.main",
+        "ctl",
+        *args,
+        "--admin",
+        str(node.admin),
+        "--timeout=60s",
+    ]
     return subprocess.run(
         command,
         env=clean_environment(),

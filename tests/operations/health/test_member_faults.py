@@ -295,9 +295,7 @@ def test_a_learner_that_shuts_down_is_not_a_fault_but_a_voter_is(cluster: Cluste
     cluster.spawn(1, members=(1,)).wait_until_ready()
     args = ("--join", "--set", "cluster.leave_on_shutdown=true")
     for node, options in ((2, ()), (3, ()), (4, ("--learner",))):
-        addresses = cluster.network.binds(node)
-        add = ("members", "add", str(node), *addresses, *options)
-        wait_until(lambda: not run_kv(cluster, 1, *add), "the new member")  # noqa: B023
+        cluster.add_member(node, *options)
         cluster.spawn(node, *args, members=(1, node))
     wait_until(lambda: read_members(cluster, 1)[3]["role"] == "voter", "the promotion")
     wait_until(lambda: read_members(cluster, 1)[2]["role"] == "voter", "the promotion")

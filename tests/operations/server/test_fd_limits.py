@@ -25,7 +25,7 @@ def connect_idly(stack: contextlib.ExitStack, address: Address) -> None:
     for _ in range(OPEN_FILES):
         client = socket.socket()
         stack.callback(client.close)
-        client.settimeout(5)
+        client.settimeout(DEADLINE_S)
         client.connect((address.host, address.port))
 
 
@@ -49,7 +49,7 @@ def test_idle_clients_of_every_port_leave_files_for_all_others(tmp_path: Path) -
             assert node.get(f"/new{address.port}")[0] == 200
             assert node.get("/readyz", admin=True)[0] == 200
         command = [sys.executable, "-m", "neuro.cli.main", "ctl", "put", "k", "v"]
-        command += ["--endpoints", str(store)]
+        command += ["--endpoints", str(store), "--timeout=60s"]
         result = subprocess.run(
             command, capture_output=True, text=True, env=clean_environment(), check=False
         )

@@ -90,6 +90,7 @@ def test_shutdown_timeout_aborts_unfinished_requests(tmp_path: Path) -> None:
 def test_an_idle_node_stops_without_waiting(tmp_path: Path) -> None:
     with served(tmp_path, "--set", "node.shutdown_timeout=1h") as node:
         idle = socket.create_connection(node.edge, timeout=DEADLINE_S)
+        wait_until(lambda: node.read_metric("connections_open"), "the connection is accepted")
         node.signal(signal.SIGTERM)
         assert node.wait() == 0
         assert idle.recv(1) == b""

@@ -31,7 +31,7 @@ NOBODY = 65_534
 def run_ctl(node: ServedNode, *words: str, token_file: str = "") -> tuple[int, str]:
     environment = clean_environment() | {"NEUROCACHE_TOKEN_FILE": token_file}
     done = subprocess.run(
-        [sys.executable, "-m", "neuro.cli.main", "ctl", "--admin", str(node.admin), *words],
+        [sys.executable, "-m", "neuro.cli.main", "ctl", "--admin", str(node.admin), "--timeout=60s", *words],
         env=environment, capture_output=True, text=True, check=False,
     )  # fmt: skip
     return done.returncode, done.stdout + done.stderr

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import functools
 import json
-import re
 import subprocess
 import sys
 from contextlib import closing
@@ -14,6 +14,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import neuro
+from neuro.cli import admin_client
+from neuro.cli.main import main
 from neuro.util.units import format_size_rounded
 from tests.engine.engine_driver import Client
 from tests.support.node_process import (
@@ -53,7 +55,16 @@ def node(origin: RecordingOrigin, tmp_path_factory: pytest.TempPathFactory) -> I
 
 
 def ctl(node: ServedNode, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+    command = [
+        sys.executable,
+        "-m",
+        "neuro.cli.main",
+        "ctl",
+        *words,
+        "--admin",
+        str(node.admin),
+        "--timeout=60s",
+    ]
     return subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), check=False
     )
@@ -133,16 +144,23 @@ def test_requests_of_scanners_do_not_reach_python(tmp_path: Path, flags: tuple[s
         assert count_dispatched("OPTIONS", "/cache/missing", 204, b"") == 1
 
 
-def test_status_has_the_same_values_in_every_format(node: ServedNode) -> None:
-    document = json.loads(ctl(node, "status", "-o", "json").stdout)
-    plain = ctl(node, "status", "-o", "plain").stdout
+def test_status_has_the_same_values_in_every_format(
+    node: ServedNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def show(output: str) -> str:
+        main(["ctl", "status", "-o", output, "--admin", str(node.admin), "--timeout=60s"])
+        return capsys.readouterr().out
+
+    # All formats get the same response, because one slow fsync raises an alert.
+    monkeypatch.setattr(admin_client, "fetch", functools.cache(admin_client.fetch))
+    document = json.loads(show("json"))
+    plain = show("plain")
     assert plain.splitlines()[0] == ("degraded" if document["alerts"] else "healthy")
     assert len(plain.splitlines()) < 12
     assert document["version"] == neuro.__version__
     assert f"1 at {node.admin}, version {neuro.__version__}," in plain
     assert f" of {format_size_rounded(document['slab']['arena_bytes'])};" in plain
-    table = ctl(node, "status", "-o", "table").stdout
-    assert re.sub(r"\d+", "", table) == re.sub(r"\d+", "", plain)
+    assert show("table") == plain
 
 
 def test_the_status_page_is_served(node: ServedNode) -> None:

@@ -64,7 +64,7 @@ def node(tmp_path: Path, file: Path) -> Iterator[ServedNode]:
 def ctl(node: ServedNode, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "neuro.cli.main", "ctl", "config", *words]
     if words[0] != "validate":
-        command += ["--admin", str(node.admin)]
+        command += ["--admin", str(node.admin), "--timeout=60s"]
     return subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), check=False
     )

@@ -23,6 +23,7 @@ from neuro.testbed.cluster_state import (
 from neuro.testbed.detached_processes import ProcessId, find_orphans, spawn
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster, PortsTaken
 from neuro.testbed.port_reservation import reserve_ports
+from tests.support.node_process import wait_until
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)", "serve")
 
@@ -118,6 +119,7 @@ def test_what_a_dead_command_has_started_is_found_by_its_directory(tmp_path: Pat
         for directory in (inside, outside)
     ]
     try:
+        wait_until(lambda: list(find_orphans(inside, "serve")), "/proc shows the command line")
         assert {stray.pid for stray in find_orphans(inside, "serve")} == {processes[0].pid}
         assert not list(find_orphans(inside, "other"))
     finally:

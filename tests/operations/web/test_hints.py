@@ -61,6 +61,10 @@ def origin() -> Any:
         yield running
 
 
+def read_counts(node: ServedNode) -> dict[str, int]:
+    return dict(node.get_json("/api/v1/prediction")[1]["hints"])
+
+
 async def _open_hinted(browser: Browser, node: ServedNode, url: str, headers: Any) -> Page:
     """Return a page that fetched a hinted subresource while waiting for the document."""
     while True:
@@ -68,6 +72,8 @@ async def _open_hinted(browser: Browser, node: ServedNode, url: str, headers: An
         # Hints need a miss. The purge comes last, because the node soon fetches the page again.
         assert request(node.edge, "PURGE", "/page", headers=headers)[0] == HTTPStatus.OK
         await page.goto(url)
+        # The next purge would leave this page without rules.
+        await poll_until(lambda: read_counts(node)["prefetched"] >= len(browser.contexts))
         if await page.evaluate(EARLY):
             return page
 
@@ -92,10 +98,6 @@ async def test_a_browser_uses_what_the_node_hints_at(
             rules = request(node.edge, "GET", target, headers=headers, client="127.0.1.3")
             return b"immediate" in rules[2]
 
-        def counts() -> dict[str, int]:
-            found: dict[str, int] = node.get_json("/api/v1/prediction")[1]["hints"]
-            return found
-
         wait_until(knows_the_way, "the node knows where visitors go")
         trust = f"--ignore-certificate-errors-spki-list={find_key_digest(node.edge)}"
         async with open_browser(trust, NEAR, "--disable-quic") as browser:
@@ -104,16 +106,15 @@ async def test_a_browser_uses_what_the_node_hints_at(
             purging = {**headers, "Authorization": f"Bearer {token}"}
             async with asyncio.timeout(DEADLINE_S):
                 page = await _open_hinted(browser, node, f"{url}/page", purging)
-            await poll_until(lambda: counts()["prefetched"] >= len(browser.contexts))
             await page.evaluate("setTimeout(() => next.click())")  # Without a hover.
             await page.wait_for_url(f"{url}/next")
             assert await page.evaluate(DELIVERY) == "navigational-prefetch"
-            await poll_until(lambda: counts()["used"] == 1)
+            await poll_until(lambda: read_counts(node)["used"] == 1)
 
-            before = counts()["prefetched"]
+            before = read_counts(node)["prefetched"]
             await page.goto(f"{url}/page")
-            await poll_until(lambda: counts()["prefetched"] > before)
+            await poll_until(lambda: read_counts(node)["prefetched"] > before)
             await page.evaluate("void fetch('/login', {method: 'POST'}).then(() => next.click())")
             await page.wait_for_url(f"{url}/next")
             assert await page.evaluate(DELIVERY) != "navigational-prefetch"
-        assert counts()["early"] >= 1
+        assert read_counts(node)["early"] >= 1
