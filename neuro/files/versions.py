@@ -73,7 +73,8 @@ class Versions:
     async def get(self, file: File) -> Version:
         """Return the version of a file, or raise `OSError` if it cannot be read."""
         is_settled = file.is_settled()
-        version = self._known.pop(file.identity, None) or await to_thread.run_sync(_read, file)
+        known = self._known.pop(file.identity, None)
+        version = await to_thread.run_sync(_read, file) if known is None else known
         if is_settled:
             self._known[file.identity] = version
             if len(self._known) > _VERSIONS_MAX:

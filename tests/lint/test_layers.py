@@ -36,7 +36,7 @@ ALLOWED_IMPORTERS = {
     "pydantic_core": {"admin", "api"},
     "pyvips": {"images/worker.py"},
     "rich": {"cli"},
-    "starlette": {"admin", "api", "files/responses.py"},
+    "starlette": {"admin", "api", "files/responses.py", "files/versions.py"},
     "torch": {
         "learning/eviction/training.py",
         "learning/gpt",

@@ -38,12 +38,19 @@ _TIME_STEPS: Final = 1 << 30
 _GOALS: Final[tuple[Goal, ...]] = ("latency", "latency", "latency", "hits", "bytes")
 
 
-def draw_scenario(random: Generator) -> Scenario:
-    """Return a trace, a cache for 0.5% to 40% of its bytes, and a goal."""
+def draw_scenario(random: Generator, *, may_change: bool = False) -> Scenario:
+    """Return a trace, a cache for 0.5% to 40% of its bytes, and a goal.
+
+    Args:
+        may_change: Whether the trace may have releases and bursts.
+    """
     count, shares = _draw_log_uniform(random, 8e3, 6e4), random.dirichlet((0.5, 0.6, 0.08, 0.15))
     duration_s = count / _draw_log_uniform(random, 0.03, 30)
     requests = np.concatenate(
-        [_draw_kind(random, kind, int(share * count) + 1) for kind, share in enumerate(shares)]
+        [
+            _draw_kind(random, kind, int(share * count) + 1, may_change=may_change)
+            for kind, share in enumerate(shares)
+        ]
     )
     requests = requests[np.argsort(requests["wall_s"], kind="stable")]
     requests["wall_s"] = _START_S + requests["wall_s"] / _TIME_STEPS * duration_s
@@ -51,13 +58,13 @@ def draw_scenario(random: Generator) -> Scenario:
     return Scenario(requests, int(capacity), _GOALS[random.integers(len(_GOALS))])
 
 
-def _draw_kind(random: Generator, kind: int, count: int) -> Trace:
+def _draw_kind(random: Generator, kind: int, count: int, *, may_change: bool) -> Trace:
     repeat_probability = random.uniform(0, 0.7) ** 2
     draw = _draw_polls if random.random() < _POLLING_SHARE else _draw_visits
     objects, times = draw(random, int(count * (1 - repeat_probability)) + 1)
     delay = _draw_log_uniform(random, 1e-4, 2e-2)
     objects, times = _add_repeats(random, objects, times, repeat_probability, delay)
-    if random.random() < _BURST_SHARE:
+    if may_change and random.random() < _BURST_SHARE:
         objects, times = _add_burst(random, objects, times)
     is_inside = (times >= 0) & (times < 1)
     _, objects, counts = np.unique(objects[is_inside], return_inverse=True, return_counts=True)
@@ -77,7 +84,7 @@ def _draw_kind(random: Generator, kind: int, count: int) -> Trace:
     noise = random.lognormal(0, random.uniform(0.1, 0.5), len(objects))
     requests["fetch_time_us"] = np.minimum(fetch_us[objects] * noise, 6e7)
     requests["kind"] = kind
-    if random.random() < _RELEASE_SHARE:
+    if may_change and random.random() < _RELEASE_SHARE:
         is_new = times[is_inside] > random.uniform(0.2, 0.8)
         requests["hash"][is_new] += 1
         requests["bytes"][is_new] = requests["bytes"][is_new] * _draw_log_uniform(random, 0.1, 10)

@@ -6,6 +6,7 @@ The engine embeds the result, so it has to be rebuilt afterward.
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -15,11 +16,15 @@ from neuro.learning.ppo.ppo import Schedule, Statistics
 
 WEIGHTS_FILE: Final = Path(__file__).parents[3] / "zig/src/eviction/pretrained_actor.f32"
 SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficient=0.02)
+CHANGE_SCHEDULE: Final = Schedule(iterations=80, learning_rate=0.0005, entropy_coefficient=0.002)
+"""A second stage adds releases and bursts. Having them from the start made the actor worse."""
 
 
 def main() -> None:
     """Pretrain the actor, and replace the shipped weights."""
-    WEIGHTS_FILE.write_bytes(train_actor(draw_scenario, SCHEDULE, _report))
+    steady = train_actor(draw_scenario, SCHEDULE, _report)
+    draw_changing = partial(draw_scenario, may_change=True)
+    WEIGHTS_FILE.write_bytes(train_actor(draw_changing, CHANGE_SCHEDULE, _report, weights=steady))
     sys.stdout.write(f"models: wrote {WEIGHTS_FILE.name}\n")
 
 

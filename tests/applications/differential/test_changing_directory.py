@@ -22,8 +22,8 @@ from tests.applications.differential.messages import Request, Response
 from tests.applications.differential.origins import Origins
 from tests.applications.differential.site_model import Site
 from tests.engine.files.trees import point, write
-from tests.support.node_process import SOURCES
 from tests.support.ports import reserve_ports
+from tests.support.program import SOURCES
 
 FILES = {"page.html": 200, "1.m4s": 10_000}
 """The lines of each file. The second one is sliced by some features."""

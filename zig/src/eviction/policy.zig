@@ -333,7 +333,8 @@ pub const Policy = struct {
         // An upload that is read must not leave before a newer one that is not.
         const is_read_upload = traits.fetch_time == .none and recent.hits != 0;
         const is_scan = self.unknown_misses >= scan_misses;
-        var guaranteed: u8 = if (isProtected(&candidate, &features, is_scan)) protected_lease else 0;
+        const is_protected = isProtected(&candidate, &features, is_scan);
+        var guaranteed: u8 = if (is_protected) protected_lease else 0;
         if (is_read_upload) guaranteed = expected_lease;
         usage.lease = @max(options.lease_min, guaranteed, chosen);
         usage.rent_granted +|= @intFromFloat(leases[usage.lease] / leases[1]);
