@@ -30,7 +30,15 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.cache import ObjectList
     from neuro.telemetry.schemas.members import NodeList
     from neuro.telemetry.schemas.sessions import Code
-    from neuro.telemetry.schemas.stats import Analytics, LogLine, Readiness, Reload, Restart, Site
+    from neuro.telemetry.schemas.stats import (
+        Analytics,
+        LogLine,
+        Readiness,
+        Reload,
+        Restart,
+        Site,
+        SiteList,
+    )
 
 _Response_co = TypeVar("_Response_co", covariant=True)
 
@@ -57,6 +65,7 @@ LOG: Endpoint[LogLine] = Endpoint("/api/v1/log")
 ANALYTICS: Endpoint[Analytics] = Endpoint("/api/v1/analytics")
 ADVICE: Endpoint[AdviceList] = Endpoint("/api/v1/advice")
 SITE: Endpoint[Site] = Endpoint("/api/v1/site")
+SITES: Endpoint[SiteList] = Endpoint("/api/v1/sites")
 OBJECTS: Endpoint[ObjectList] = Endpoint("/api/v1/objects")
 EXPLAIN: Endpoint[ExplainResponse] = Endpoint("/api/v1/explain")
 PURGE: Endpoint[PurgeReport] = Endpoint("/api/v1/purge")
@@ -67,6 +76,7 @@ CONFIG_HISTORY: Endpoint[Revisions] = Endpoint("/api/v1/config/history")
 CONFIG_REVISION: Endpoint[RevisionText] = Endpoint("/api/v1/config/revision")
 CONFIG_DIFF: Endpoint[Difference] = Endpoint("/api/v1/config/diff")
 CONFIG_PUSH: Endpoint[Pushed] = Endpoint("/api/v1/config/push")
+CONFIG_SITE: Endpoint[Pushed] = Endpoint("/api/v1/config/site")
 CONFIG_ROLLBACK: Endpoint[Pushed] = Endpoint("/api/v1/config/rollback")
 PATTERNS: Endpoint[Patterns] = Endpoint("/api/v1/patterns")
 PREDICTION: Endpoint[Prediction] = Endpoint("/api/v1/prediction")

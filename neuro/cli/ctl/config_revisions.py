@@ -35,6 +35,18 @@ REMOVALS_SHOWN_MAX: Final = 10
 _JSON: Final = ("json", "jsonl")
 _MS_PER_S: Final = 1_000
 
+Canary = Annotated[
+    int | None,
+    typer.Option(
+        "--canary",
+        metavar="DURATION",
+        parser=duration_ms,
+        help="Duration of the canary phase. `0s` skips it, and also the connection check of "
+        "new origins. Default: 30s.",
+    ),
+]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Only print what would change.")]
+
 commands = App()
 
 
@@ -52,20 +64,9 @@ def push(
         Path,
         typer.Argument(metavar="FILE", help="Configuration file. Files it refers to are included."),
     ],
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only print what would change.")
-    ] = False,
+    dry_run: DryRun = False,
     note: Annotated[str, typer.Option("--note", metavar="TEXT", help="Note for the history.")] = "",
-    canary_ms: Annotated[
-        int | None,
-        typer.Option(
-            "--canary",
-            metavar="DURATION",
-            parser=duration_ms,
-            help="Duration of the canary phase. `0s` skips it, and also the connection check of "
-            "new origins. Default: 30s.",
-        ),
-    ] = None,
+    canary_ms: Canary = None,
     base: Annotated[
         int | None,
         typer.Option(
@@ -107,15 +108,23 @@ def push(
         "dry_run": dry_run,
     }
     if canary_ms is not None:
-        request["canary_s"] = -(-canary_ms // _MS_PER_S)
+        request["canary_s"] = to_seconds(canary_ms)
     if aligned != text:  # Errors must have the line numbers of the file.
         check = request | {"text": aligned, "dry_run": True}
-        _submit(node, "json", admin_endpoints.CONFIG_PUSH, check)
-    _roll_out(node, output, request)
+        submit(node, "json", admin_endpoints.CONFIG_PUSH, check)
+    roll_out(node, output, admin_endpoints.CONFIG_PUSH, request)
 
 
-def _roll_out(node: AdminClient, output: str, request: dict[str, Any]) -> None:
-    response = _submit(node, output, admin_endpoints.CONFIG_PUSH, request)
+def to_seconds(canary_ms: int) -> int:
+    """Round the value of `--canary` up to whole seconds."""
+    return -(-canary_ms // _MS_PER_S)
+
+
+def roll_out(
+    node: AdminClient, output: str, endpoint: "Endpoint[Pushed]", request: dict[str, Any]
+) -> None:
+    """Submit a revision, and print its diff and the progress of its rollout."""
+    response = submit(node, output, endpoint, request)
     if response["number"]:
         _follow_rollout(node, output, response["number"])
     elif output in _JSON:
@@ -154,7 +163,11 @@ def _confirm_removals(file: Path, old_text: str, new_text: str) -> None:
         return
     more = len(removals) - REMOVALS_SHOWN_MAX
     shown = "; ".join(removals[:REMOVALS_SHOWN_MAX]) + (f"; and {more} more" if more > 0 else "")
-    text = f"{file} removes: {shown}"
+    confirm(f"{file} removes: {shown}")
+
+
+def confirm(text: str) -> None:
+    """Show the effect of a revision, and exit unless the operator confirms it."""
     if not sys.stdin.isatty():
         fail(f"{text}. Nothing was pushed", "add `--yes` if that is intended")
     print(f"{text}\nPush it? [y/N] ", end="", file=sys.stderr, flush=True)
@@ -235,7 +248,7 @@ def roll_back(
     """
     stop = 0 if number else node.get(admin_endpoints.CONFIG_HISTORY)["next"]
     request = {"stop": stop} if stop else {"to": number, "keep_cache": keep_cache}
-    created = _submit(node, output, admin_endpoints.CONFIG_ROLLBACK, request)["number"]
+    created = submit(node, output, admin_endpoints.CONFIG_ROLLBACK, request)["number"]
     _follow_rollout(node, output, created, is_stopped=bool(stop))
 
 
@@ -243,9 +256,10 @@ def _fetch_revision(node: AdminClient, number: int) -> "RevisionText":
     return node.get(admin_endpoints.CONFIG_REVISION.with_query(number=number))
 
 
-def _submit(
+def submit(
     node: AdminClient, output: str, endpoint: "Endpoint[Pushed]", request: object
 ) -> "Pushed":
+    """Send a revision or its dry run, and print the diff unless `output` is JSON."""
     patient = dataclasses.replace(node, timeout_ms=max(node.timeout_ms, SUBMIT_TIMEOUT_MS))
     response = patient.post(endpoint, request)
     if response["lines"] and output not in _JSON:

@@ -127,6 +127,7 @@ class _CtlGroup(Group):
 class _SiteGroup(Group):
     lazy = {
         "Commands": {
+            **dict.fromkeys(("list", "add", "remove"), "ctl.sites"),
             "top": "ctl.top",
             "objects": "ctl.node_commands",
             "overload": "ctl.overload",
@@ -152,7 +153,7 @@ class _ClusterGroup(Group):
 
 app = App()
 app.group(
-    "site", "Show top URLs, cached objects and origin overload, and sign URLs.", cls=_SiteGroup
+    "site", "List, add and remove sites, inspect their traffic, and sign URLs.", cls=_SiteGroup
 )
 app.group("predict", "Inspect prefetch and learning, and manage GPT-2 models.", cls=_PredictGroup)
 app.group("cluster", "Back up and recover the cluster.", cls=_ClusterGroup)

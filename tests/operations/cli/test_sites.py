@@ -1,4 +1,4 @@
-"""The endpoints of a site's page."""
+"""`ctl site list`, `add` and `remove`, and the other endpoints of a site's page."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from neuro.cli.main import main
 from tests.support.node_process import request
 from tests.support.revisions import (
     HOST,
-    call_config_api,
     get_page,
     revision_cluster,
     site_table,
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_site_is_warmed_and_purged_and_risky_edits_get_a_warning(
+def test_sites_are_added_listed_warmed_and_removed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def run(command: str, code: int = 0) -> str:
@@ -31,12 +30,13 @@ def test_site_is_warmed_and_purged_and_risky_edits_get_a_warning(
 
     with revision_cluster(tmp_path, 1) as cluster:
         origin = cluster.origin
-        start_with_revision(
-            cluster,
-            site_table(origin, '[site.access]\nallow = ["192.0.2.1"]\n')
-            + site_table(origin, 'name = "b.test"\n', "*"),
-        )
+        start_with_revision(cluster, site_table(origin, '[site.access]\nallow = ["192.0.2.1"]\n'))
         node = cluster.nodes[1]
+        assert "admin port" in run(f"site add b.test http://localhost:{node.admin.port}", 2)
+        assert "nonsense" in run(f"site add b.test {origin.url} --recipe nonsense", 2)
+        assert "nothing was applied" in run(f"site add b.test {origin.url} --dry-run")
+        assert "revision 2 is active" in run(f"site add b.test,* {origin.url} --canary 0s")
+        assert run("site list b.test").split()[-4:] == ["b.test", "b.test,*", origin.url, "-"]
 
         assert "1 fetched" in run("warm http://b.test/café")
         assert "HIT" in run("explain http://b.test/café")
@@ -55,10 +55,7 @@ def test_site_is_warmed_and_purged_and_risky_edits_get_a_warning(
         report = node.get_private_json("/api/v1/site/reachability?site=b.test")
         assert report["command"] is None and report["listeners"][0]["is_loopback"]
 
-        admin_site = {"hosts": ["c.test"], "origins": [f"http://localhost:{node.admin.port}"]}
-        for warning, edit in (
-            ("admin port", {"site": admin_site}),
-            ("without the access rules", {"name": HOST, "remove": True}),
-        ):
-            body = json.dumps({"base": 1, "dry_run": True, **edit}).encode()
-            assert warning in call_config_api(cluster, 1, "site", body)["warnings"][0]
+        assert f"would serve `{HOST}`, without the access rules" in run(f"site remove {HOST}", 2)
+        assert get_page(cluster, 1, "/")[0] == 403
+        assert "warning" not in run("site remove b.test --yes")
+        assert [site["hosts"] for site in json.loads(run("site list -o json"))] == [[HOST]]
