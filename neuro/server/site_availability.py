@@ -69,7 +69,12 @@ class SiteAvailability:
     async def assess(self, old: LoadedConfig, new: LoadedConfig) -> Assessment:
         """Check the sites of `new`, which would replace the active configuration `old`."""
         dependencies, faults = await self._find_faults(new)
-        before = faults if new is old or not faults else (await self._find_faults(old))[1]
+        before = faults
+        if new is not old and faults:
+            before = (await self._find_faults(old))[1]
+        elif new is not old and self._active is not None:
+            # A dry run compiles the old sites too, and needs the kept content of unusable files.
+            await asyncio.to_thread(self._active.dependencies.find_faults)
         known, edge = _group_reasons(before), self._get_edge()
         is_running = edge and edge.is_serving.is_set() and not old.config.lacks_revision
 

@@ -79,6 +79,9 @@ def test_sites_are_down_alone_and_recover_with_their_cache(
         assert "; hit" not in get(node, "b.test")[1]["cache-status"]
         assert {host: fetch(node.edge, host, host) for host in broken} == before
         assert deployment.has_certificate(node.edge, "a.test")
+        # The preview replays the site's requests before the periodic check has noticed the loss.
+        deployment.delete(tmp_path, "users")
+        assert post(node, "config/site", base=1, name="password.test", remove=True)[0] == 200
 
 
 def test_running_site_keeps_its_file_and_only_its_own_edit_is_rejected(
