@@ -16,7 +16,9 @@ from neuro.learning.ppo.ppo import Schedule, Statistics
 
 WEIGHTS_FILE: Final = Path(__file__).parents[3] / "zig/src/eviction/pretrained_actor.f32"
 SCHEDULE: Final = Schedule(iterations=500, learning_rate=0.01, entropy_coefficient=0.02)
-CHANGE_SCHEDULE: Final = Schedule(iterations=80, learning_rate=0.0005, entropy_coefficient=0.002)
+CHANGE_SCHEDULE: Final = Schedule(
+    iterations=80, learning_rate=0.0002, entropy_coefficient=0.002, critic_iterations=30
+)
 """A second stage adds releases and bursts. Having them from the start made the actor worse."""
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections import Counter, OrderedDict
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
@@ -24,6 +24,12 @@ class Change(NamedTuple):
     before: list[Request]
     after: list[Request]
     """`PASS_COUNT` passes over the objects that are popular from now on."""
+
+    def count_misses(self, misses: list[bool]) -> int:
+        """Count the misses of those objects, given whether each request was one."""
+        counts = Counter(self.after)
+        pairs = zip(self.after, misses[len(self.before) :], strict=True)
+        return sum(is_miss for request, is_miss in pairs if counts[request] > 1)
 
 
 def _list_objects(name: str, size: int, share: float) -> list[Request]:
@@ -57,8 +63,18 @@ def _make_shift(old_size: int, new_size: int, rng: random.Random) -> Change:
     return Change(before, _make_passes(rng, _list_objects("new", new_size, 0.45), PASS_COUNT))
 
 
+def _make_burst_with_crawler(rng: random.Random) -> Change:
+    """After the burst, three of four requests are for tiny objects that are never requested again."""
+    before, after = _make_burst(rng)
+    crawled = ([(b"once%d-%d" % (at, n), 500) for n in range(3)] for at in range(len(after)))
+    return Change(
+        before, [each for file, tiny in zip(after, crawled, strict=True) for each in (file, *tiny)]
+    )
+
+
 CHANGES: dict[str, Callable[[random.Random], Change]] = {
     "hostile burst": _make_burst,
+    "hostile burst, then a crawler": _make_burst_with_crawler,
     "release": _make_release,
     "release beside a busy site": partial(_make_release, other_share=0.3),
     "shift from 30 kB to 2 MB": partial(_make_shift, 30_000, 2_000_000),
@@ -69,25 +85,20 @@ CHANGES: dict[str, Callable[[random.Random], Change]] = {
 
 def count_lru_misses(change: Change) -> int:
     cached: OrderedDict[bytes, int] = OrderedDict()
-    used_bytes = misses = 0
-    for index, (key, size) in enumerate(change.before + change.after):
-        misses += index >= len(change.before) and key not in cached
+    used_bytes, misses = 0, []
+    for key, size in change.before + change.after:
+        misses.append(key not in cached)
         used_bytes += size - cached.pop(key, 0)
         cached[key] = size
         while used_bytes > CACHE_BYTES:
             used_bytes -= cached.popitem(last=False)[1]
-    return misses
+    return change.count_misses(misses)
 
 
 def count_slab_misses(change: Change, weights: bytes | None) -> int:
     """Replay a change in a real slab. Without weights, the formula decides."""
-
-    def replay(requests: Iterable[Request]) -> int:
-        return sum(not request_object(slab, key, size) for key, size in requests)
-
     slab = Slab(CACHE_BYTES, hash_key=(1, 2))
     slab.set_policy("latency", weights)
-    replay(change.before)
-    misses = replay(change.after)
+    misses = [not request_object(slab, *each) for each in change.before + change.after]
     slab.close()
-    return misses
+    return change.count_misses(misses)

@@ -37,6 +37,8 @@ const reviews_max = 2048;
 const pinned_max = 2048;
 /// Objects that enter the recent share per victim, after which the oldest one in it leaves.
 const kept_max = 16_384;
+/// The limit on the recent share. The rest keeps the objects with the highest value per byte.
+const recent_percent_max = 65;
 const conversions_per_insert = 8;
 /// A ghost is forgotten after this many ticks per stored object, and `ghost_ticks_min` at least.
 const ghost_ticks_per_object = 25;
@@ -228,6 +230,7 @@ pub const Policy = struct {
         }
         var reviews_left: u32 = reviews_max;
         for (0..kept_max) |_| {
+            if (self.ranks.unranked_bytes > self.used_bytes / 100 * recent_percent_max) break;
             const ref = self.findUnleased(store, &reviews_left) orelse {
                 // The recent objects do not fit, so LRU would miss them too.
                 self.recent_share.close(self.now());

@@ -26,6 +26,7 @@ pub const Ranks = struct {
     /// Tournament tree holding the minimum rank of each subtree. Queue q is leaf queue_count + q.
     tree: [2 * queue_count]f64 = @splat(never),
     floor: f64 = 0,
+    unranked_bytes: u64 = 0,
 
     /// Insert an object. Its value must not be negative.
     pub fn push(self: *Ranks, store: anytype, ref: u32, value: f32) void {
@@ -43,6 +44,7 @@ pub const Ranks = struct {
     pub fn pushUnranked(self: *Ranks, store: anytype, ref: u32) void {
         store.usage(ref).queue = unranked;
         store.usage(ref).rank = never;
+        self.unranked_bytes += store.bytes(ref);
         self.queues[unranked].pushNewest(store, ref);
     }
 
@@ -57,6 +59,10 @@ pub const Ranks = struct {
     pub fn remove(self: *Ranks, store: anytype, ref: u32) void {
         const usage = store.usage(ref);
         const list = &self.queues[usage.queue];
+        if (usage.queue == unranked) {
+            self.unranked_bytes =
+                if (list.count == 1) 0 else self.unranked_bytes -| store.bytes(ref);
+        }
         const was_oldest = list.oldest == ref;
         list.remove(store, ref);
         if (was_oldest) self.refresh(store, usage.queue);

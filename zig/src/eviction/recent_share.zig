@@ -17,6 +17,8 @@ const tolerated_ratio = 1.5;
 const opening_excess = 6;
 /// This bounds what a scan can displace before it closes the share.
 const excess_max = 16;
+/// The lowest weight of a small miss that LRU has too.
+const shared_weight_min = 0.05;
 
 /// Estimates which keys an LRU cache of the same size would hold.
 ///
@@ -86,6 +88,8 @@ pub const RecentShare = struct {
     lru: LruEstimate = .{},
     /// The policy's misses minus `tolerated_ratio` times those of LRU, since this was last 0.
     excess: f32 = 0,
+    /// The moving mean of the sizes that only the policy has missed.
+    avoidable_bytes: f32 = 1,
     is_open: bool = false,
     /// The earliest request that one of the excess misses has repeated.
     start_tick: u32 = 0,
@@ -95,11 +99,17 @@ pub const RecentShare = struct {
         self.lru.advance(now, cache_bytes);
         const is_lru_hit = self.lru.holds(miss.last_tick);
         self.lru.recordRequest(miss.last_tick, miss.bytes);
-        const lru_misses: f32 = @floatFromInt(self.lru.miss_count.swap(0, .monotonic));
-        if (!is_lru_hit) self.excess += 1;
-        self.excess = @max(0, self.excess - tolerated_ratio * lru_misses);
+        const lru_misses = self.lru.miss_count.swap(0, .monotonic);
+        const extra_hits: f32 = @floatFromInt(lru_misses -| @intFromBool(!is_lru_hit));
+        const bytes: f32 = @floatFromInt(@max(1, miss.bytes));
+        // With full weight, a few requests for tiny new objects would hide each large miss.
+        const weight = std.math.clamp(bytes / self.avoidable_bytes, shared_weight_min, 1);
+        const shared_miss = if (is_lru_hit) 0 else weight;
+        const tolerated = tolerated_ratio * (shared_miss + extra_hits);
+        self.excess = @max(0, self.excess + shared_miss - tolerated);
         if (self.excess == 0) self.close(now);
         if (!is_lru_hit or !miss.is_avoidable) return;
+        self.avoidable_bytes += (bytes - self.avoidable_bytes) / opening_excess;
         self.excess = @min(self.excess + 1, excess_max);
         if (self.excess >= opening_excess) self.is_open = true;
         if (isBefore(miss.last_tick.?, self.start_tick)) self.start_tick = miss.last_tick.?;
