@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from neuro.sites.site_table import SiteTable
 
 _log = logging.getLogger("neuro.edge")
+STALE_REPLY_MS: Final = 250
+"""How long a request waits for the staleness budget, which normally decides within 1 ms."""
 _SERVER_ERRORS: Final = 500
 
 
@@ -257,6 +259,7 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "has_adaptive_ttl": policy.has_adaptive_ttl,
         "has_early_hints": site.rules.config.sends_early_hints,
         "has_staleness_budget": site.has_staleness_budget,
+        "stale_reply_ms": STALE_REPLY_MS,
         "has_checks": site.has_checks,
         "edit_paths": list(site.rules.config.checks.edit_paths),
         "pages_tag": make_pages_tag(site.rules.title) if site.rules.config.has_checks else b"",

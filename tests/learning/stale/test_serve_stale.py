@@ -187,7 +187,10 @@ async def test_decisions_are_the_last_work_that_the_cpu_budget_stops(
         assert sum([await is_served_stale(edge, target) for target in targets]) < 2
 
 
-async def test_client_goes_to_the_origin_if_python_does_not_reply(origin: ScriptedOrigin) -> None:
+async def test_client_goes_to_the_origin_if_python_does_not_reply(
+    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()  # This test needs the real timeout.
     async with trusting(origin) as edge:
         edge.service.queries.register("serve-stale", lambda _: None)
         assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status

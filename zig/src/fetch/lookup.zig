@@ -218,7 +218,7 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool
     const verdict =
         try staleness_budget.decide(&miss.staleness, &miss.input, &miss.cache, scratch, object);
     if (verdict == .query) {
-        const timeout_ms = staleness_budget.reply_timeout_ms;
+        const timeout_ms = miss.input.snapshot.settings.stale_reply_ms;
         const client = prefetch_training_flags.classifyClient(&miss.input.snapshot.request);
         const payload = try scratch.concat(&.{ if (client == .bot) "1" else "0", object.key() });
         try miss.sendQuery("serve-stale", payload, timeout_ms, onBudgetReply);

@@ -42,6 +42,8 @@ pub const FetchSettings = struct {
     has_early_hints: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
+    /// How long a request waits for the decision of the staleness budget.
+    stale_reply_ms: u64,
     /// Whether the site has background checks, for which Python is queried about write requests.
     has_checks: bool,
     edit_paths: []const Pattern,

@@ -29,8 +29,6 @@ const Input = @import("../state/input.zig").Input;
 const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// Python normally replies within 1 ms.
-pub const reply_timeout_ms = 250;
 /// A larger page is compared only by its bytes. Mirrored in neuro/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
 
