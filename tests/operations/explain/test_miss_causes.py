@@ -123,7 +123,11 @@ async def test_dry_run_names_the_cookie_that_prevents_a_hit(origin: ScriptedOrig
         assert "causes" not in await get_logged(edge)
         report = explain(edge, b"/a", THEME)
     assert report["causes"] == ["session-cookie:theme"]
-    assert report["advice"]["lines"] == ["[[site.request_headers]]", 'remove_cookies = ["theme"]']
+    assert report["advice"]["lines"] == [
+        "[[site.request_headers]]",
+        'methods = ["GET"]',
+        'remove_cookies = ["theme"]',
+    ]
 
 
 @pytest.mark.parametrize(

@@ -142,7 +142,8 @@ pub fn suggest(
     if (cookies.len > 0 and headers.len == 0 and !any(cookies, mayAffectResponse)) return .{
         .text = "If these cookies never identify a user or affect a response",
         .lines = try scratch.concat(&.{
-            "[[site.request_headers]]\nremove_cookies = ", try formatArray(scratch, cookies, &.{}),
+            "[[site.request_headers]]\nmethods = [\"GET\"]\nremove_cookies = ",
+            try formatArray(scratch, cookies, &.{}),
         }),
     };
     if (isAny(reason, &.{ "cookie-without-freshness", "authorization", "bypass" })) {
