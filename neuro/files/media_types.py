@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Final
 
 _WEB_TYPES: Final = {
+    "bz2": "application/x-bzip2",
     "cjs": "text/javascript",
     "map": "application/json",
+    "mkv": "video/x-matroska",
     "rss": "application/rss+xml",
     "ts": "video/mp2t",
     "xsl": "application/xml",

@@ -31,12 +31,16 @@ if TYPE_CHECKING:
 
 TTL_S: Final = 5
 _INDEX: Final = "index.html"
+_TAG_PREFIX: Final = "nc-file-"
 _CHUNK_BYTES: Final = 64 << 10
-_LINKED_TYPES: Final = re.compile(
-    r"(audio|font|image|video)/.*|text/(css|csv|html|javascript|plain)"
-    r"|application/(gzip|json|pdf|xml|zip)"
+_FILE_NAME: Final = re.compile(
+    r"\.(7z|apk|avif|css|csv|deb|dmg|docx?|epub|exe|gif|t?gz|html?|ico|iso|jpe?g|m?js|json|mp[34]"
+    r"|msi|pdf|png|pptx|rpm|rss|svg|tar|txt|webm|webp|xlsx?|xml|xz|zip)$",
+    re.IGNORECASE,
 )
-"""The types of files that crawlers and people request like a page."""
+"""Files that crawlers and people request like a page. The table of media types cannot identify
+them, because it also lists `.com`, `.org` and many other endings of names.
+"""
 _NOT_FOUND: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
 _HEADERS: Final = {
     # The explicit TTL also applies to requests with cookies, and precedes heuristic and default
@@ -75,6 +79,8 @@ class DirectoryApp:
                 found = self._select_fallback(scope, headers, descriptors)
             if isinstance(found, File):
                 try:
+                    wanted = request.get("if-range", "").strip('"').removeprefix(_TAG_PREFIX)
+                    found = await self._versions.resume(found, wanted)
                     version = await self._versions.get(found)
                 except PermissionError:
                     found = PlainTextResponse("The file is not readable\n", 403, headers)
@@ -99,7 +105,7 @@ class DirectoryApp:
             # A relative reference cannot name another host, and keeps a prefix that was rewritten.
             query = f"?{scope['query_string'].decode('latin-1')}" if scope["query_string"] else ""
             return RedirectResponse(f"./{quote(segments[-1])}/{query}", 301, _HEADERS)
-        is_file = ".well-known" in names or _LINKED_TYPES.fullmatch(get_media_type(path))
+        is_file = ".well-known" in names or _FILE_NAME.search(path)
         return None if self._fallback and not is_file else _not_found()
 
     def _select_fallback(
@@ -134,7 +140,7 @@ def _not_found(headers: Mapping[str, str] = _HEADERS) -> Response:
 
 def _format_etag(version: Version, *, is_fallback: bool) -> str:
     """Return a tag whose prefix the cache recognizes (zig/src/http/caching/directory_tags.zig)."""
-    return f'"nc-file-{"fallback-" if is_fallback else ""}{version.digest}"'
+    return f'"{_TAG_PREFIX}{"fallback-" if is_fallback else ""}{version.digest}"'
 
 
 def _make_response(

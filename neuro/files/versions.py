@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import hashlib
+import os
 import time
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -17,7 +18,6 @@ from anyio import to_thread
 from starlette.datastructures import Headers
 
 if TYPE_CHECKING:
-    import os
     from pathlib import Path
 
     from starlette.types import Message, Send
@@ -27,6 +27,7 @@ HASHED_BYTES_MAX: Final = 32 << 20
 _BLOCK_BYTES: Final = 256 << 10
 _VERSIONS_MAX: Final = 32_768
 """Number of remembered versions, which need about 14 MiB."""
+_LARGE_VERSIONS_MAX: Final = 2_048
 _TIMESTAMP_RESOLUTION_S: Final = 2
 """For this long after a write, another write may leave a file's timestamps unchanged."""
 _APPEND_WAIT_S: Final = 0.5
@@ -69,6 +70,7 @@ class Versions:
 
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[int, ...], Version] = OrderedDict()
+        self._large: OrderedDict[str, os.stat_result] = OrderedDict()
 
     async def get(self, file: File) -> Version:
         """Return the version of a file, or raise `OSError` if it cannot be read."""
@@ -79,7 +81,26 @@ class Versions:
             self._known[file.identity] = version
             if len(self._known) > _VERSIONS_MAX:
                 self._known.popitem(last=False)
+        if file.is_large:
+            self._large[version.digest] = file.status
+            self._large.move_to_end(version.digest)
+            if len(self._large) > _LARGE_VERSIONS_MAX:
+                self._large.popitem(last=False)
         return version
+
+    async def resume(self, file: File, digest: str) -> File:
+        """Return a large file with the status of an earlier version, if it still has those bytes.
+
+        The cache fetches slices in several requests. Meanwhile, the file may grow or get a link.
+        """
+        old, new = self._large.get(digest), file.status
+        if old is None or not os.path.samestat(old, new):
+            return file
+        is_linked = new.st_nlink != old.st_nlink and new.st_mtime_ns == old.st_mtime_ns
+        if not (is_linked or new.st_size > old.st_size):
+            return file
+        earlier = file._replace(status=old)
+        return earlier if (await to_thread.run_sync(_read, earlier)).digest == digest else file
 
 
 class VersionSender:

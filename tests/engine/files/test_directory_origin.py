@@ -46,7 +46,7 @@ ttl = [
   {{ path = ["/assets/*"], ttl = "1h", mode = "force" }},
   {{ ttl = "1h", stale_while_revalidate = "1h", stale_if_error = "1h" }},
 ]
-response_headers = [{{ path = ["/assets/*"], set.Cache-Control = "max-age=3600, immutable" }}]
+response_headers = [{{ path = ["/assets/*"], set.Cache-Control = "max-age=3600, immutable", remove = ["ETag"] }}]
 stale = [{{ outdated_max = "1/10" }}]
 """
 
@@ -95,10 +95,22 @@ def test_file_is_compressed_and_cached_for_clients_with_cookies(
 
 
 def test_fallback_replaces_only_missing_pages(node: ServedNode, www: Path) -> None:
-    for path in ("/orders/7", "/orders/", "/users/jane.doe", "/sites/example.org", "/model.onnx"):
+    for path in (
+        "/orders/7",
+        "/orders/",
+        "/users/jane.doe",
+        "/sites/example.com.au",
+        "/model.onnx",
+    ):
         assert get(node, path, accept="*/*")[0] == (404 if "." in path else 200)
         assert get(node, path, accept="text/html")[::2] == (200, (www / "index.html").read_bytes())
-    for path in ("/assets/old.js", "/robots.txt", "/.env", "/.well-known/openid-configuration"):
+    for path in (
+        "/assets/old.js",
+        "/robots.txt",
+        "/setup.exe",
+        "/.env",
+        "/.well-known/openid-configuration",
+    ):
         assert get(node, path, accept="text/html")[0] == 404
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -50,7 +50,15 @@ def file(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
     return tmp_path / "file"
 
 
-async def download(file: Path, change: Callable[[Path], object]) -> tuple[bytes, bytes]:
+@pytest.fixture
+def app(tmp_path: Path) -> Iterator[DirectoryApp]:
+    yield DirectoryApp(root := os.open(tmp_path, os.O_PATH), "")
+    os.close(root)
+
+
+async def download(
+    app: DirectoryApp, file: Path, change: Callable[[Path], object], *headers: tuple[bytes, bytes]
+) -> tuple[bytes, bytes]:
     """Change the file after the first chunk, and return the tag and the bytes that were sent."""
     messages: list[Message] = []
 
@@ -59,23 +67,33 @@ async def download(file: Path, change: Callable[[Path], object]) -> tuple[bytes,
         if len(messages) == 2:
             change(file)
 
-    scope = {"type": "http", "method": "GET", "raw_path": b"/file", "headers": []}
-    root = os.open(file.parent, os.O_PATH)
+    scope = {"type": "http", "method": "GET", "raw_path": b"/file", "headers": list(headers)}
     with contextlib.suppress(OSError, ExceptionGroup):
-        await DirectoryApp(root, "")(scope, asyncio.Queue[Message]().get, send)
-    os.close(root)
+        await app(scope, asyncio.Queue[Message]().get, send)
     return dict(messages[0]["headers"])[b"etag"], b"".join(each["body"] for each in messages[1:])
 
 
 @pytest.mark.parametrize("name", HARMLESS)
-async def test_download_has_the_announced_bytes(file: Path, name: str) -> None:
-    assert (await download(file, HARMLESS[name]))[1] == CONTENT
+async def test_download_has_the_announced_bytes(app: DirectoryApp, file: Path, name: str) -> None:
+    assert (await download(app, file, HARMLESS[name]))[1] == CONTENT
 
 
 @pytest.mark.parametrize("name", OVERWRITES)
-async def test_download_of_an_overwritten_file_is_incomplete(file: Path, name: str) -> None:
-    assert len((await download(file, OVERWRITES[name]))[1]) < len(CONTENT)
+async def test_download_of_an_overwritten_file_is_incomplete(
+    app: DirectoryApp, file: Path, name: str
+) -> None:
+    assert len((await download(app, file, OVERWRITES[name]))[1]) < len(CONTENT)
 
 
-async def test_similar_replacement_has_another_tag(file: Path) -> None:
-    assert (await download(file, rename))[0] != (await download(file, Path.unlink))[0]
+async def test_similar_replacement_has_another_tag(app: DirectoryApp, file: Path) -> None:
+    assert (await download(app, file, rename))[0] != (await download(app, file, Path.unlink))[0]
+
+
+@pytest.mark.parametrize("file", ["large"], indirect=True)
+async def test_later_slice_has_the_same_version_until_the_file_is_overwritten(
+    app: DirectoryApp, file: Path
+) -> None:
+    tag, _ = await download(app, file, append)
+    headers = (b"range", b"bytes=-8"), (b"if-range", tag)
+    assert await download(app, file, OVERWRITES["longer"], *headers) == (tag, CONTENT[-8:])
+    assert (await download(app, file, Path.unlink, *headers))[0] != tag

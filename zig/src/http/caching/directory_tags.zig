@@ -1,11 +1,9 @@
 //! Recognizes the responses of a directory origin by their entity tags, also behind a peer or a
-//! shield. The constants mirror neuro/files/responses.py.
+//! shield. The prefixes mirror neuro/files/responses.py.
 
 const std = @import("std");
 const Headers = @import("../headers.zig").Headers;
 
-/// The TTL that the file server sends.
-pub const ttl_s = 5;
 const file_prefix = "\"nc-file-";
 const fallback_prefix = file_prefix ++ "fallback-";
 

@@ -7,6 +7,7 @@
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const content_coding = @import("content_coding.zig");
+const directory_tags = @import("../../http/caching/directory_tags.zig");
 const edit_limits = @import("edit_limits.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const freshness = @import("../../http/caching/freshness.zig");
@@ -284,7 +285,7 @@ pub fn transform(
     );
 
     var evaluated = headers;
-    if (decision.hasAction(.ttl)) {
+    if (decision.hasAction(.ttl) and !directory_tags.isFallback(original)) {
         var complete = try response.complete(scratch, headers);
         const ttl_rule =
             try ttl.find(scratch, decision, response.path, complete.status, complete.headers);

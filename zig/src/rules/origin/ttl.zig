@@ -9,7 +9,6 @@
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const content_type = @import("../../http/caching/content_type.zig");
-const directory_tags = @import("../../http/caching/directory_tags.zig");
 const freshness = @import("../../http/caching/freshness.zig");
 const http_headers = @import("../../http/headers.zig");
 const any_cookie = @import("../../http/caching/sharing.zig").any_cookie_directive;
@@ -122,7 +121,6 @@ pub fn find(
     var rules = decision.actions(.ttl, .{ .status = status, .content_type = media_type orelse "" });
     while (rules.next()) |rule| {
         if (!try rule.acceptsCacheControl(scratch, response)) continue;
-        if (rule.ttl_s > directory_tags.ttl_s and directory_tags.isFallback(response)) continue;
         if (rule.mode == .cap or
             !rule.checks_content_type or
             !try content_type.isDeceptive(scratch, path, media_type))
