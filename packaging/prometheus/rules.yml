@@ -36,6 +36,13 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the responses of {{ $labels.instance }} are 5xx errors"
           command: neurocache ctl log --status 5xx
+      - alert: NeuroCacheSiteDown
+        expr: neurocache_sites_down > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Sites that respond with 503 on {{ $labels.instance }} because a dependency is unusable: {{ $value }}"
+          command: neurocache ctl status
       - alert: NeuroCacheOriginDown
         expr: neurocache_origin_up == 0
         for: 1m

@@ -80,6 +80,19 @@ def test_a_single_origin_that_stops_is_reported_as_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_site_without_its_password_file_is_reported_as_down(tmp_path: Path) -> None:
+    (tmp_path / "neurocache.toml").write_text(
+        '[[site]]\nhosts = ["a.test"]\nrespond = [{ body = "a" }]\naccess.password_file = "users"\n'
+    )
+    with served(tmp_path, "--no-cluster") as node:
+        faulty = Observation({}, scrape(node))
+        write(tmp_path / "users", b"staff:a-long-password")
+        wait_until(lambda: has_metric(node, "neurocache_sites_down", 0), "the recovery", poll_s=0.2)
+        healthy = Observation({}, scrape(node))
+    assert_fires("NeuroCacheSiteDown", healthy=healthy, faulty=faulty)
+
+
+@pytest.mark.slow
 def test_a_surge_overloads_the_origin_and_then_the_node(tmp_path: Path) -> None:
     worker, delay_s = threading.Lock(), 0.0
 
