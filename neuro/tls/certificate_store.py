@@ -123,7 +123,17 @@ def _read_files(
         expected = read_names(data_dir).union(*(each.served.names for each in former))
         reasons = dict.fromkeys(expected, errors[0]) | dict(failed)
         lost = {name: reason for name, reason in reasons.items() if name not in usable}
-    kept = [each for each in former if not found or lost.keys() & each.served.names]
+    # An expired replacement is likely a wrong file. A start would serve it, so no name is lost.
+    now = datetime.now(UTC)
+    expired = usable & (_find_valid_names(former, now) - _find_valid_names(found, now))
+    errors += tuple(
+        f"the certificate in `{each.location}` expired on {each.not_after:%Y-%m-%d}: renew it"
+        for each in found
+        if not expired.isdisjoint(each.served.names)
+    )
+    needed = expired.union(lost)
+    kept = [each for each in former if not found or not needed.isdisjoint(each.served.names)]
+    found = [each for each in found if expired.isdisjoint(each.served.names)]
     # The first certificate is the default, and stays so.
     served = (*kept, *found) if kept and kept[0] is former[0] else (*found, *kept)
     return PreparedCertificates(
@@ -355,7 +365,6 @@ class CertificateStore(Service):
             return
         try:
             prepared = await asyncio.to_thread(self._read, current.config, current.names)
-            _reject_expired_replacement(current, prepared, now)
             if self._current is not current:
                 return  # A configuration reload happened meanwhile.
             self.install(prepared)
@@ -399,26 +408,8 @@ def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[Serve
     ]
 
 
-def _reject_expired_replacement(
-    old: PreparedCertificates, new: PreparedCertificates, now: datetime
-) -> None:
-    """Reject replacing a name's valid certificate with an expired one, likely a wrong file.
-
-    Raises:
-        ConfigError: Some name would be left with only an expired certificate.
-    """
-    lost = _find_valid_names(old, now) - _find_valid_names(new, now)
-    for each in new.certificates:
-        if lost.intersection(each.served.names):
-            text = (
-                f"the certificate in `{each.location}` expired on {each.not_after:%Y-%m-%d}: "
-                "renew it"
-            )
-            raise ConfigError(text, faults=(text,))
-
-
-def _find_valid_names(prepared: PreparedCertificates, now: datetime) -> set[str]:
-    valid = (each for each in prepared.certificates if each.days_left(now) > 0)
+def _find_valid_names(certificates: Sequence[ServerCertificate], now: datetime) -> set[str]:
+    valid = (each for each in certificates if each.days_left(now) > 0)
     return {name for each in valid for name in each.served.names}
 
 

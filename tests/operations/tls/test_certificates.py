@@ -116,6 +116,22 @@ async def test_replaced_file_is_served_and_an_invalid_one_is_ignored(
     assert sum("keeping current certificates" in record.message for record in caplog.records) >= 2
 
 
+async def test_expired_replacement_is_rejected_alone(tmp_path: Path) -> None:
+    def renew(host: str, days: int) -> bytes:
+        issued = issue(host, names=(host,), days=days)
+        write(tmp_path / "new", issued.pem, issued.key_pem()).rename(tmp_path / f"{host}.pem")
+        return issued.pem
+
+    valid, _ = renew("a.test", 30), renew("b.test", 30)
+    engine, config = RecordingEngine(tmp_path), config_of(tmp_path, tls="a.test.pem,b.test.pem")
+    manager = CertificateStore(engine, tmp_path)
+    manager.install(await manager.prepare(config))
+    _, renewed = renew("a.test", -1), renew("b.test", 90)
+    manager.install(await manager.prepare(config))  # The recovery of any site does this.
+    assert [each.chain_pem for each in engine.served] == [valid, renewed]
+    assert "expired on" in str(manager.describe()["error"])
+
+
 async def test_expiring_certificate_is_logged_once_a_day(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
