@@ -9,6 +9,7 @@ has become unusable; see `verify`.
 from __future__ import annotations
 
 import contextlib
+import errno
 import marshal
 import os
 import stat
@@ -59,13 +60,21 @@ class ConfigFiles:
 
     def read(self, file: Path, bytes_max: int = -1) -> bytes:
         """Return up to `bytes_max` bytes of a file, or raise `OSError`."""
-        return self.read_with_mode(str(file), bytes_max)[0]
+        return self.read_with_mode(str(file), bytes_max, allows_pipe=not _is_verifying.get())[0]
 
-    def read_with_mode(self, file: str, bytes_max: int) -> tuple[bytes, int]:
-        """Return up to `bytes_max` bytes of a file and its `st_mode`, or raise `OSError`."""
+    def read_with_mode(
+        self, file: str, bytes_max: int, *, allows_pipe: bool = False
+    ) -> tuple[bytes, int]:
+        """Return up to `bytes_max` bytes of a file and its `st_mode`, or raise `OSError`.
+
+        Args:
+            allows_pipe: Whether to accept a pipe or device, which may block and is readable once.
+        """
         if (entry := self._find_substitute(file)) is None:
-            with open(file, "rb") as stream:  # noqa: PTH123 (avoids a `Path` for each file)
+            with open(file, "rb", opener=None if allows_pipe else _open_nonblocking) as stream:
                 status = os.fstat(stream.fileno())
+                if not (allows_pipe or stat.S_ISREG(status.st_mode)):
+                    raise OSError(errno.EINVAL, "Not a regular file", file)
                 # A read with a limit first allocates that much memory.
                 is_small = stat.S_ISREG(status.st_mode) and 0 < status.st_size < bytes_max
                 entry = stream.read(-1 if is_small else bytes_max), status.st_mode
@@ -156,6 +165,10 @@ class ConfigFiles:
     def end_replay(self) -> None:
         """Read from disk again."""
         self._replayed, self.is_replaying = {}, False
+
+
+def _open_nonblocking(file: str, flags: int) -> int:
+    return os.open(file, flags | os.O_NONBLOCK)
 
 
 config_files: Final = ConfigFiles()

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.util.served_directory import ServedSocket
 
+CA_FILE_BYTES_MAX: Final = 16 << 20
+"""No other file of a site may be as large. A bundle of all public CAs has about 200 KiB."""
 _FileCheck = Callable[[Path], object]
 """Raises `ConfigError` or `OSError` if the file is unusable."""
 
@@ -180,6 +182,8 @@ def check_ca_file(file: Path) -> None:
     """Raise `ConfigError` or `OSError` unless a file has certificates for verifying an origin."""
     if not file.is_file():
         raise ConfigError(f"`{file}` is not a file")
+    if file.stat().st_size > CA_FILE_BYTES_MAX:
+        raise ConfigError(f"`{file}` is larger than {CA_FILE_BYTES_MAX >> 20} MiB")
     _load_cas(file, hash(file.read_bytes()))
 
 

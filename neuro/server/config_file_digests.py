@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.option_declaration import find_files
-from neuro.config.site_dependencies import check_ca_file
+from neuro.config.site_dependencies import CA_FILE_BYTES_MAX, check_ca_file
 from neuro.config.sites.schema import SITE_FILE_KEYS
 from neuro.errors import ConfigError
 
@@ -80,9 +80,10 @@ def _list_files(loaded: LoadedConfig) -> Iterator[tuple[str, Path]]:
 
 
 def _digest_file(file: Path) -> bytes:
-    """Return the SHA-256 of a regular file, or b"" if it is unreadable or not a regular file."""
+    """Return the SHA-256 of a file, or b"" if it is unreadable, too large or not a regular file."""
     try:
-        if not file.is_file():  # Reading a pipe would consume the secret in it.
+        # Reading a pipe would consume the secret in it.
+        if not file.is_file() or file.stat().st_size > CA_FILE_BYTES_MAX:
             return b""
         with file.open("rb") as stream:
             return hashlib.file_digest(stream, "sha256").digest()

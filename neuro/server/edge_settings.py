@@ -43,6 +43,7 @@ from neuro.engine.settings import (
 )
 from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
+from neuro.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
 from neuro.sites.site_policy_builder import PERMISSIVE
 from neuro.util.fd_limits import (
     ORIGIN_DIVISOR,
@@ -206,10 +207,12 @@ def _make_sites(
 
 def _make_down_site(config: Config, site: SiteConfig) -> SiteSettings:
     """Build a site without origins that responds with 503. Purges still find the cached objects."""
+    signature = map(bytes.decode, SIGNATURE_PARAMETERS if site.signed.paths else ())
     rules = SiteConfig(
         hosts=site.hosts,
         name=site.name,
-        key=site.key,
+        key=replace(site.key, query_deny=(*site.key.query_deny, *signature)),
+        images=site.images,
         purge=site.purge,
         prediction=False,
         respond=(_DOWN_RESPONSE,),

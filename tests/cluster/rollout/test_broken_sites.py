@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +14,9 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.config import load_config
+from neuro.server.edge_settings import make_edge_settings
+from neuro.sites.site_policy_builder import make_rules
+from neuro.tls.pem import CertificateReader
 from tests.soak import sites as lifecycle
 from tests.soak.site_model import FILES, STEADY, Deployment, Site, fetch
 from tests.support.cluster import Cluster
@@ -124,6 +128,40 @@ def test_file_lost_on_one_node_stays_on_the_others(tmp_path: Path, deployment: D
         file.write_text(f'{text}access.password_file = "mistyped"\n')
         first.signal(signal.SIGUSR2)
         wait_until(lambda: "mistyped" in str(first.find(lifecycle.RESTART_FAILED)), "the rejection")
+
+
+@pytest.mark.parametrize("kind", ["pipe", "directory", "huge"])
+def test_wrong_kind_of_file_is_a_fault_of_its_site(
+    tmp_path: Path, deployment: Deployment, kind: str
+) -> None:
+    rules = ("password", "signed", "error page", "origin CA")
+    sites = {f"{at}.test": Site(rule=rule) for at, rule in enumerate(rules)}
+    deployment.install(tmp_path, sites)
+    for file in (tmp_path / name for name in ("users", "secret", "error.html", "ca.pem")):
+        if kind == "huge":
+            os.truncate(file, 32 << 20)
+        else:
+            file.unlink()
+            (os.mkfifo if kind == "pipe" else os.mkdir)(file)
+    loaded = load_config({}, {}, directory=tmp_path, accepts_site_faults=True)
+    assert {fault.site for fault in loaded.list_dependencies().find_faults()} == sites.keys()
+    found = CertificateReader().read_usable([tmp_path / "ca.pem", tmp_path / "tls"])
+    assert len(found.certificates) == 3
+
+
+def test_down_site_has_the_same_cache_keys_for_purges(
+    tmp_path: Path, deployment: Deployment
+) -> None:
+    deployment.install(tmp_path, {"a.test": Site(rule="signed")})
+    with (tmp_path / "neurocache.toml").open("a") as file:
+        file.write('images = { path = ["/*"], widths = [320] }\n')
+    loaded = load_config({}, {}, directory=tmp_path)
+    keys = {
+        make_rules(site).table.make_key(b"http", b"a.test", b"/a.jpg?w=320&width=320&nc_key=k")
+        for each in (loaded, loaded.with_down_sites(["a.test"]))
+        for site in make_edge_settings(each.config, "node").sites
+    }
+    assert len(keys) == 1
 
 
 def test_wildcard_without_dns_challenge_is_a_fault_of_its_site(tmp_path: Path) -> None:
