@@ -47,6 +47,10 @@ def read_alerts(node: ServedNode) -> str:
     return str(node.get_json("/api/v1/status")[1]["alerts"])
 
 
+def wait_for_import(node: ServedNode) -> None:
+    wait_until(lambda: node.get_private_json("/api/v1/config/history")["stable"], "revision 1")
+
+
 def test_sites_are_down_alone_and_recover_with_their_cache(
     tmp_path: Path, deployment: Deployment
 ) -> None:
@@ -56,6 +60,7 @@ def test_sites_are_down_alone_and_recover_with_their_cache(
     deployment.install(tmp_path, {STEADY: Site(), "plain.test": Site(), "*": Site("two"), **broken})
     with served(tmp_path) as node:
         before = {host: fetch(node.edge, host, host) for host in broken}
+        wait_for_import(node)
         node.signal(signal.SIGTERM)
         node.wait()
     for file in FILES:
@@ -74,6 +79,7 @@ def test_sites_are_down_alone_and_recover_with_their_cache(
                     503,
                     b"This site is temporarily unavailable\n",
                 )
+        wait_for_import(node)
         assert post(node, "config/block", user_agents=["x"], dry_run=True)[0] == 200
         assert post(node, "purge", urls=["http://b.test/page"])[0] == 200
         for file in FILES:
