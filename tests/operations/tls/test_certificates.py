@@ -126,9 +126,9 @@ async def test_expired_replacement_is_rejected_alone(tmp_path: Path) -> None:
     engine, config = RecordingEngine(tmp_path), config_of(tmp_path, tls="a.test.pem,b.test.pem")
     manager = CertificateStore(engine, tmp_path)
     manager.install(await manager.prepare(config))
-    _, renewed = renew("a.test", -1), renew("b.test", 90)
+    _, newer = renew("a.test", -1), renew("b.test", 90)
     manager.install(await manager.prepare(config))  # The recovery of any site does this.
-    assert [each.chain_pem for each in engine.served] == [valid, renewed]
+    assert [each.chain_pem for each in engine.served] == [valid, newer]
     assert "expired on" in str(manager.describe()["error"])
 
 
