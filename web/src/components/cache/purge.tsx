@@ -36,7 +36,8 @@ export function Purge({ live, query, site }: PageProps) {
 /** `isSiteOnly` omits the kinds that affect other sites. */
 export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "live" | "query" | "site"> & { isSiteOnly?: boolean }) {
   const requestedKind = (query.has("value") ? query.get("kind") : null) ?? (site ? "hosts" : "");
-  const [kind, setKind] = useState<Kind>(requestedKind in KINDS ? (requestedKind as Kind) : "urls");
+  const kinds = Object.keys(isSiteOnly ? SITE_TITLES : KINDS) as Kind[];
+  const [kind, setKind] = useState(kinds.find((name) => name === requestedKind) ?? "urls");
   const [texts, setTexts] = useState<Partial<Record<Kind, string>>>(query.has("value") ? { [kind]: query.get("value") } : {});
   // Recent requests show the hosts behind a wildcard, and a port that is forwarded to the node.
   const top = useTop(site, SEEN_HOSTS_INTERVAL_MS).data;
@@ -46,7 +47,7 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
   const setText = (value: string) => setTexts({ ...texts, [kind]: value });
   const isUrl = kind === "urls" || kind === "prefixes";
   const [isSoft, setSoft] = useState(false);
-  const [report, setReport] = useState<PurgeReport | null>(null);
+  const [lastReport, setReport] = useState<(PurgeReport & { selection: string }) | null>(null);
   const [errorText, setErrorText] = useState("");
   const [typed, setTyped] = useState("");
   const { can_purge } = useSession();
@@ -60,6 +61,9 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
   const selectors = kind === "all" ? { all: true } : { [kind]: values };
   const args = kind === "all" ? ["--all"] : values.map((value) => `${KINDS[kind].flag}${quote(value)}`);
   const hasSelector = kind === "all" || values.length > 0;
+  // The form can change while a dry run is in progress. Its count must not confirm another purge.
+  const selection = JSON.stringify([selectors, isSoft]);
+  const report = lastReport?.dry_run && lastReport.selection !== selection ? null : lastReport;
   const isUncounted = report?.objects == null || (hasPeers && kind === "all");
   const confirmText = isUncounted ? "all" : String(report.objects);
   const isLarge = report !== null && (isUncounted || report.objects! >= CONFIRM_MIN_OBJECTS);
@@ -71,7 +75,7 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
   };
   const run = (dry_run: boolean) => {
     callApi<PurgeReport>("purge", { ...selectors, soft: isSoft, dry_run }).then(
-      (found) => { setReport(found); setErrorText(""); setTyped(""); },
+      (found) => { setReport({ ...found, selection }); setErrorText(""); setTyped(""); },
       (error: Error) => setErrorText(error.message),
     );
   };
@@ -82,7 +86,7 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
         <fieldset disabled={!can_purge}>
           <legend className="hidden">What to purge</legend>
           <div className="choices" role="radiogroup" aria-label="What to purge">
-            {(Object.keys(isSiteOnly ? SITE_TITLES : KINDS) as Kind[]).map((name) => (
+            {kinds.map((name) => (
               <label key={name}>
                 <input type="radio" name="kind" checked={kind === name} onChange={() => change(() => setKind(name))} />
                 {isSiteOnly ? SITE_TITLES[name] : KINDS[name].title}{site && (name === "tags" || name === "all") && " (all sites)"}
@@ -91,7 +95,7 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
           </div>
           {kind !== "all" && (
             <label className="block">
-              One per line{isUrl && (site ? ": a path, or a complete URL" : ". To enter paths, select a site first")}{kind === "hosts" && site && ": the site's hosts"}
+              One per line{isUrl && (site ? ": a path that starts with /, or a complete URL" : ". To enter paths, select a site first")}{kind === "hosts" && site && ": the site's hosts"}
               <textarea
                 rows={4} value={text} placeholder={isUrl && site ? "/news/" : KINDS[kind].hint} spellCheck={false}
                 onChange={(event) => change(() => setText(event.target.value))}
@@ -99,7 +103,7 @@ export function PurgeForm({ live, query, site, isSiteOnly }: Pick<PageProps, "li
             </label>
           )}
           {(kind === "hosts" || isUrl) && patterns.length > 0 && (
-            <p className="muted">Purging does not support wildcards. Recently requested hosts are included; list each other {isUrl ? "URL whose host" : "host that"} matches <code>{patterns.join(", ")}</code>.</p>
+            <p className="muted">Purging does not support wildcard hosts. Recently requested hosts are included; list each other {isUrl ? "URL whose host" : "host that"} matches <code>{patterns.join(", ")}</code>.</p>
           )}
           <label className="check">
             <input type="checkbox" checked={isSoft} onChange={(event) => change(() => setSoft(event.target.checked))} />
