@@ -24,6 +24,12 @@ test("a node is ready only with the port, the DNS record and the certificate", (
   ]);
 });
 
+test("the first step for a site that is down is its repair", () => {
+  const status = { broken_sites: [{ site: "a", is_down: true, reason: "create `/srv/a`" }] } as Status;
+  const report = { ...LOCAL, public_hosts: resolve(true) } as Reachability;
+  assert.equal(assess({ name: "a", hosts: ["a.org"] } as Site, report, status).steps[0]?.text, "Create `/srv/a`.");
+});
+
 test("the command keeps the other flags, and enables ACME only where a flag is enough", () => {
   const command = { program: "nc", arguments: ["serve", "--edge=:1", "--data", "a b", "--set", "edge.bind=:2", "--tls", "auto"] };
   const find = (...args: Parameters<typeof check>) => check(...args).steps.flatMap((step) => step.command ?? []).join();

@@ -4,7 +4,7 @@
 // more than that the node is ready, and an address of another host is not an error.
 
 import type { PublicHost, Reachability, Site, Status } from "./api_types.ts";
-import { toDestination } from "./format.ts";
+import { capitalize, toDestination } from "./format.ts";
 import { quote } from "./shell_quote.ts";
 import { describeCertificate } from "./site_health.ts";
 
@@ -38,7 +38,11 @@ export function assess(site: Site, report: Reachability, status: Status): Assess
   const result = (tone: Result["tone"], text: string, detail: string) => ({ tone, text, detail, checks, steps });
   const unknown = "The node cannot see a firewall, NAT or proxy in front of it, so open the site from another network to be sure.";
 
-  if (status.broken_sites?.some((each) => each.site === site.name && each.is_down)) return result("bad", "site is down", "Health shows the reason.");
+  const broken = status.broken_sites?.find((each) => each.site === site.name && each.is_down);
+  if (broken) {
+    steps.unshift({ text: `${capitalize(broken.reason)}.` });
+    return result("bad", "site is down", "It recovers when the cause is gone.");
+  }
   if (site.hosts.every((host) => OWN_NAME.test(host))) {
     return open.length
       ? result("warn", "trial site, exposed", "Any client that reaches the node can request this site by its name. Remove it, or restrict it on the Access tab.")

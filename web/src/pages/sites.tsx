@@ -94,7 +94,7 @@ function Summary({ site, live, query, scope }: Pick<PageProps, "live" | "query" 
         ]}
       />
       <PageViews site={site.name} node={scope.node} />
-      {data && report && hits === 0 && site.origins.length > 0 && (
+      {data && report && hits === 0 && health.text !== "down" && site.origins.length > 0 && (
         <section className="notice block" aria-label="Get a cache hit">
           <p><b>Get a cache hit.</b> Run this command twice on the node's host. The second <code>Cache-Status</code> header should contain <code>hit</code>.</p>
           <Command text={makeTestCommand(site, report, status)} />

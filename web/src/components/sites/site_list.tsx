@@ -10,7 +10,7 @@ import { describeCertificate, describeHealth, type Verdict } from "../../logic/s
 import { ratio } from "../../logic/time_series.ts";
 import { useAnalytics } from "../analytics.tsx";
 import { LoginHint } from "../cli_command.tsx";
-import { ErrorNotice } from "../prose.tsx";
+import { ErrorNotice, Prose } from "../prose.tsx";
 import { RatioBar, Table } from "../table.tsx";
 import { State } from "../tiles.tsx";
 import { usePoll } from "../use_poll.ts";
@@ -79,6 +79,6 @@ export function SiteList({ status, scope, search }: { status: Status; scope: Sco
   );
 }
 
-const Label = ({ tone, text, detail }: Verdict) => <><State tone={tone} text={text} />{detail && <span className="muted block">{detail}</span>}</>;
+const Label = ({ tone, text, detail }: Verdict) => <><State tone={tone} text={text} />{detail && <span className="muted block"><Prose text={detail} /></span>}</>;
 
 export const summarize = ([first = "", ...others]: string[]) => (others.length ? `${first} and ${others.length} more` : first);
