@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
+import shlex
 import shutil
 import socket
 import stat
@@ -371,14 +372,16 @@ def _check_directories(config: Config) -> Iterator[CheckResult]:
     from neuro.files.servers import probe_directory  # noqa: PLC0415  (slow import)
 
     for (url, fallback), directory in collect_directories(config).items():
-        if reason := directory.find_error():
-            yield CheckResult("fail", "origin", f"{url}: {reason}", _PERMIT_FIX)
-            continue
         try:
+            Path(directory.path).stat()  # A missing link has no target that could be permitted.
+            if reason := directory.find_error():
+                yield CheckResult("fail", "origin", f"{url}: {reason}", _PERMIT_FIX)
+                continue
             asyncio.run(probe_directory(directory))
             Path(directory.path + fallback).stat()
         except OSError as error:
-            fix = f"check that the node's user can read it: namei -l {directory.path}{fallback}"
+            path = shlex.quote(directory.path + fallback)
+            fix = f"check that it exists and that the node's user can read it: namei -l {path}"
             yield CheckResult("fail", "origin", f"{url}: {error}", fix)
             continue
         if Path(directory.path).resolve().parts[1] in ("home", "root", "tmp"):
