@@ -8,7 +8,7 @@ import itertools
 import json
 import socket
 import ssl
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -94,6 +94,19 @@ def find_site(sites: Sites, host: str) -> str | None:
     owners = (name for name, site in sites.items() if site.has_alias and host == ALIAS)
     names = (*owners, host, f"*.{host.partition('.')[2]}", "*")
     return next((name for name in names if name in sites), None)
+
+
+def list_renamed(old: Sites, new: Sites) -> Iterator[tuple[str, str]]:
+    """Yield the old and new first host of a site that keeps `ALIAS`, and loses no restriction."""
+    for gone, added in itertools.product(old.keys() - new.keys(), new.keys() - old.keys()):
+        before, after = old[gone], new[added]
+        is_restricted = before.rule in ("allowlist", "password", "signed")
+        if (
+            before.has_alias
+            and after.has_alias
+            and (before.rule == after.rule or not is_restricted)
+        ):
+            yield gone, added
 
 
 def is_acceptable(old: Sites, new: Sites, missing: Collection[str]) -> bool:

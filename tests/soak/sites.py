@@ -11,6 +11,7 @@ One site is never edited, and receives requests during all steps.
 These documented differences are accepted:
 
 - A site keeps the responses that it has cached with its earlier origins and error pages.
+- A change that replaces a site's first host and keeps its other one is an edit of that site.
 - A running site keeps a file that is deleted. Without its directory, it may respond with 502 or 504.
 - A reload without any change reports a certificate that it cannot read again.
 """
@@ -55,6 +56,7 @@ class Lifecycle:
         self._sites = model.FIRST_SITES
         self._history: list[tuple[int, Sites]] = [(1, self._sites)]
         self._versions = {name: {site} for name, site in self._sites.items()}
+        self._former_names: dict[str, set[str]] = {}
         self._missing = {node: set[str]() for node in cluster.ids}
         self._down = {node: set[str]() for node in cluster.ids}
         self._sizes = dict.fromkeys(cluster.ids, _SIZES[0])
@@ -169,8 +171,12 @@ class Lifecycle:
         self.counts["rejected changes"] += bool(error)
         if number and not error:
             self._history.append((number, sites))
-            self._sites, used = sites, self._versions
+            used, former = self._versions, self._former_names
+            for old, new in model.list_renamed(self._sites, sites):
+                used[new], former[new] = used[old], {old, *former.get(old, ())}
+            self._sites = sites
             self._versions = {n: {site, *used.get(n, ())} for n, site in sites.items()}
+            self._former_names = {n: names for n, names in former.items() if n in sites}
 
     def _submit(self, node: int, path: str, body: dict[str, Any]) -> tuple[int, str]:
         """Return the number of the new revision, and why it was rejected."""
@@ -411,6 +417,8 @@ class Lifecycle:
         """Whether a request that passes the site's rules got what an earlier version has stored."""
         if name is None or expected.status not in (200, 404) or expected.body == model.COUNTRY:
             return False
+        for former in self._former_names.get(name, ()):
+            found = found._replace(body=found.body.replace(f"<{former}>", "this site"))
         versions = self._versions[name]
         rules = {each.rule if each.rule == "error page" else "none" for each in versions}
         earlier = {Site(each.origin, rule) for each in versions for rule in rules}
