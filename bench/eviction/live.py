@@ -65,12 +65,13 @@ class Varnish(servers.Server):
 
 
 class Node(servers.Node):
-    """A node without prediction."""
+    """A node without prediction, which tells the log's clients apart."""
 
     def command(self) -> list[str]:
         """Return the command."""
         origin = ("--origin", f"http://127.0.0.1:{self.origin_port}")
-        return [*super().command(), *origin, "--set", "prediction.enabled=false"]
+        trusted = ("--set", "edge.trusted_proxies=127.0.0.1")
+        return [*super().command(), *origin, *trusted, "--set", "prediction.enabled=false"]
 
 
 CACHES: Final[dict[str, type[servers.Server]]] = {
@@ -92,11 +93,11 @@ class Replay:
     """The origin and the visitors of one cache."""
 
     def __init__(self, workload: Workload) -> None:
-        self._requests = workload.requests[["hash", "bytes", "kind"]].tolist()
+        self._requests = workload.requests[["hash", "bytes", "kind", "client"]].tolist()
         latencies_s = (workload.latency_ms / 1_000).tolist()
         self._objects = {
             b"/%x" % number: (size, bool(kind & IS_PAGE), latency_s)
-            for (number, size, kind), latency_s in zip(self._requests, latencies_s, strict=True)
+            for (number, size, kind, _), latency_s in zip(self._requests, latencies_s, strict=True)
         }
         self._idle: list[Connection] = []
         self._is_scored = False
@@ -109,22 +110,25 @@ class Replay:
         """Send the requests in the order of the log, at a constant rate."""
         started_s = time.monotonic()
         async with asyncio.TaskGroup() as tasks:
-            for index, (number, _, _) in enumerate(self._requests):
+            for index, (number, _, _, client) in enumerate(self._requests):
                 await asyncio.sleep(started_s + index / REQUESTS_PER_S - time.monotonic())
                 self._is_scored = index >= len(self._requests) // 3
-                tasks.create_task(self._visit(port, b"/%x" % number, is_scored=self._is_scored))
+                tasks.create_task(
+                    self._visit(port, b"/%x" % number, client, is_scored=self._is_scored)
+                )
                 if index % _TIMER_INTERVAL == 0:
-                    tasks.create_task(self._visit(port, b"/timer?%d" % index, is_scored=False))
+                    tasks.create_task(self._visit(port, b"/timer?%d" % index, 0, is_scored=False))
         for _, writer in self._idle:
             writer.close()
         return Result(self._waited_s, self._origin_requests, self._origin_bytes)
 
-    async def _visit(self, port: int, target: bytes, *, is_scored: bool) -> None:
+    async def _visit(self, port: int, target: bytes, client: int, *, is_scored: bool) -> None:
         connection = self._idle.pop() if self._idle else None
         if connection is None or connection[0].at_eof():
             connection = await asyncio.open_connection("127.0.0.1", port, limit=1 << 20)
         (reader, writer), began_s = connection, time.monotonic()
-        writer.write(b"GET %b HTTP/1.1\r\nHost: site.test\r\n\r\n" % target)
+        forwarded = b"X-Forwarded-For: 10.0.%d.%d" % divmod(client, 256)
+        writer.write(b"GET %b HTTP/1.1\r\nHost: site.test\r\n%b\r\n\r\n" % (target, forwarded))
         head = await reader.readuntil(b"\r\n\r\n")
         length = _LENGTH.search(head)
         if not head.startswith(b"HTTP/1.1 200") or length is None:
