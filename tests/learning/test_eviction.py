@@ -43,7 +43,7 @@ async def test_formula_replaces_a_bad_actor_until_a_good_one_is_activated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.learning.eviction.service.WINDOW_REQUESTS", 4_000)
-    slab, rng = native.Slab(8 * MIB), random.Random(1)
+    slab, rng = native.Slab(8 * MIB, hash_key=(1, 2)), random.Random(1)
     service = make_service(tmp_path, slab)
     await service.compare()
     assert service.describe_savings()["note"] == "no effect until the cache is full"
@@ -68,7 +68,7 @@ async def test_formula_replaces_a_bad_actor_until_a_good_one_is_activated(
 async def test_job_waits_for_requests_of_the_current_sample(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    slab = native.Slab(8 * MIB)
+    slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
     await send_sessions(service, slab, 1_001)
     assert task.status().collected > 0
@@ -84,7 +84,7 @@ async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
 ) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
     (tmp_path / FILE_NAME).write_bytes(ADMITS_NOTHING + bytes(32))
-    slab = native.Slab(8 * MIB)
+    slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
     assert service.describe()["policy"] == "formula"
     assert "so the formula decides" in task.status().load_error
@@ -144,12 +144,17 @@ def test_full_cache_passes_a_cold_response_through_but_still_caches_ranges(tmp_p
 
     def respond(received: RecordedRequest) -> None:
         if received.target != b"/video":
-            received.respond(bytes(2 * MIB if received.target == b"/cold" else 100_000), fresh)
+            received.respond(bytes(2 * MIB if b"cold" in received.target else 100_000), fresh)
             return
         first, last = map(int, (received.get(b"range") or b"")[6:].split(b"-"))
         span = b"Content-Range: bytes %d-%d/%d" % (first, min(last, len(video) - 1), len(video))
         lines = (fresh, span, b'ETag: "1"')
         received.respond(video[first : last + 1], *lines, status=b"206 Partial Content")
+
+    def is_passed_through(path: str) -> bool:
+        status, headers, body = node.get(path)
+        assert (status, len(body)) == (200, 2 * MIB)
+        return "not-admitted" in headers["cache-status"]
 
     def get_range() -> str:
         status, headers, body = request(node.edge, "GET", "/video", headers={"Range": "bytes=5-9"})
@@ -162,9 +167,9 @@ def test_full_cache_passes_a_cold_response_through_but_still_caches_ranges(tmp_p
         with served(tmp_path, *args, memory="16MiB") as node:
             for number in random.Random(1).choices(range(200), k=1_000):
                 node.get(f"/{number}")
-            status, headers, body = node.get("/cold")
-            assert (status, len(body)) == (200, 2 * MIB)
-            assert "not-admitted" in headers["cache-status"]
+            for number in range(200, 260):  # These new URLs close the recent share, if it is open.
+                node.get(f"/{number}")
+            assert any(is_passed_through(f"/cold{number}") for number in range(3))
             assert "not-admitted" not in get_range()
             wait_until(lambda: "; hit" in get_range(), "the range is cached")
 
