@@ -174,9 +174,10 @@ def test_a_replaced_worker_reopens_the_log_for_its_last_requests(
         client.sendall(b"GET /slow HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
         assert client.recv(12) == b"HTTP/1.1 200"
         node.replace_worker()
-        log.rename(tmp_path / "rotated.log")
+        rotated = log.rename(tmp_path / "rotated.log")
         node.signal(signal.SIGUSR1)
-        wait_until(lambda: log in list_open_files(old_pid), "it has reopened")
+        # The worker writes to the old file until it has closed that, even if the new one is open.
+        wait_until(lambda: rotated not in list_open_files(old_pid), "it has reopened")
     wait_until(lambda: "/slow" in log.read_text(), "the request is in the new file")
 
 
