@@ -203,7 +203,11 @@ class PeerService(Service):
         }
 
     def list_peers(self) -> dict[int, str]:
-        """Return the address of each live peer that shares its cache."""
+        """Return the address of each other live node in this node's sharing group."""
+        return self.list_members()
+
+    def list_members(self) -> dict[int, str]:
+        """Return the address of each other live node that has a peer port."""
         return {
             node.id: node.content_address
             for node in self._control.metadata.nodes()
@@ -425,7 +429,7 @@ class PeerService(Service):
         The caller must close the response. `position` is the last write of an object that the peer
         must have applied.
         """
-        if (address := self.list_peers().get(node)) is None:
+        if (address := self.list_members().get(node)) is None:
             return None
         value = format_peer_header(operation, self._parts.node, position)
         lines = [(b"Host", b"node"), (PEER_HEADER, value), *headers]
