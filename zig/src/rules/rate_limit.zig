@@ -20,6 +20,9 @@ pub const Buckets = struct {
     sets: [65536][4]Bucket,
     /// Key of the hash, which clients must not know.
     secret: [16]u8,
+    /// The latest time at which any thread has counted a request. A thread reads the clock once per
+    /// loop iteration, and against that older time, another thread's bucket would appear too full.
+    counted_at_ns: Atomic(u64),
 };
 
 pub const Limit = struct {
@@ -58,10 +61,10 @@ pub const Limiter = struct {
                 const bucket = self.find(self.tagOf(limit, scope)) orelse continue;
                 const tolerance_ns = limit.interval_ns *| limit.burst -|
                     limit.interval_ns / scope.client_count;
-                wait_ns = @max(
-                    wait_ns,
-                    bucket.empty_at_ns.load(.monotonic) -| self.now_ns -| tolerance_ns,
-                );
+                const admits_at_ns = bucket.empty_at_ns.load(.acquire) -| tolerance_ns;
+                if (admits_at_ns <= self.now_ns) continue;
+                const now_ns = @max(self.now_ns, self.buckets.counted_at_ns.load(.monotonic));
+                wait_ns = @max(wait_ns, admits_at_ns -| now_ns);
             }
         }
         return wait_ns;
@@ -71,11 +74,13 @@ pub const Limiter = struct {
     pub fn take(self: *const Limiter, limits: []const Limit) u64 {
         const wait_ns = self.findWait(limits);
         if (wait_ns > 0) return wait_ns;
+        const counted_at_ns = &self.buckets.counted_at_ns;
+        const now_ns = @max(self.now_ns, counted_at_ns.fetchMax(self.now_ns, .monotonic));
         for (limits) |limit| {
             for (self.scopesOf(limit)) |scope| {
                 const tag = self.tagOf(limit, scope);
                 const bucket = self.find(tag) orelse self.claim(tag);
-                _ = bucket.empty_at_ns.fetchMax(self.now_ns, .monotonic);
+                _ = bucket.empty_at_ns.fetchMax(now_ns, .release);
                 _ = bucket.empty_at_ns.fetchAdd(limit.interval_ns / scope.client_count, .monotonic);
             }
         }
@@ -123,6 +128,19 @@ fn countAdmitted(limiter: *const Limiter, limits: []const Limit, attempts: usize
     var count: usize = 0;
     for (0..attempts) |_| count += @intFromBool(limiter.take(limits) == 0);
     return count;
+}
+
+test "a thread whose clock reading is old admits the rest of the burst" {
+    const buckets = try testing.allocator.create(Buckets);
+    defer testing.allocator.destroy(buckets);
+    @memset(std.mem.asBytes(buckets), 0);
+    const address = Address.parse("192.0.2.1").?;
+    const limits = [_]Limit{.{ .id = 1, .interval_ns = 1_000, .burst = 20, .is_per_client = true }};
+    const late = Limiter{ .buckets = buckets, .site_id = 1, .address = &address, .now_ns = 0 };
+    var current = late;
+    current.now_ns = std.time.ns_per_s;
+    try testing.expectEqual(0, current.take(&limits));
+    try testing.expectEqual(19, countAdmitted(&late, &limits, 25));
 }
 
 test "a burst is admitted exactly, and then one request per interval" {
