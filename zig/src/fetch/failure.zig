@@ -76,6 +76,7 @@ fn findFallback(
     if (status != null and stale.status() >= 500) return .none;
     const loop = input.loop();
     const meta = try cache_entry.readMetadata(scratch, stale);
+    if (input.from_peer.predatesRound(stale, meta.request_time_s)) return .none;
     // The origin allows this response without revalidation, even with `must-revalidate`.
     const is_usable = loop.wall_s < @as(u64, stale.expires()) + stale.staleWhileRevalidate() and
         !meta.must_validate;

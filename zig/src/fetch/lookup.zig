@@ -332,6 +332,7 @@ fn decide(
             .{http_headers.staticNames(&.{ "cache-control", "pragma" })},
         );
     }
+    const request_time_s = found.meta.request_time_s;
     return request_plan.decide(scratch, &.{
         .request = message,
         .is_image = input.is_image,
@@ -340,8 +341,8 @@ fn decide(
             .meta = found.meta,
             .freshness = freshnessOf(object, &found.meta),
             .audience = credentialed_request_check.audienceOf(object),
-            .needs_revalidation = !found.isFilling() and
-                input.loop().slab.needsRevalidation(object),
+            .needs_revalidation = input.from_peer.predatesRound(object, request_time_s) or
+                (!found.isFilling() and input.loop().slab.needsRevalidation(object)),
         } else null,
         .has_marker = found.marker != null,
         .rules_digest = snapshot.settings.rules_digest,

@@ -47,6 +47,9 @@ pub const Request = struct {
     /// sent, unless its ETag has this hash. See fetch/peers/writes.zig.
     write_age_s: ?u32 = null,
     etag_hash: ?u32 = null,
+    /// The time since the sender's revalidation round began, if it may be missing purges. Only a
+    /// response that the origin has sent or confirmed since then may be used.
+    round_age_ms: ?u32 = null,
 };
 
 /// The first word of a response.
@@ -135,7 +138,7 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
 
 test "the format of the peer header is unchanged" {
     inline for (.{
-        .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 -" },
+        .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 - 900" },
         .{ Entry, " 30 10 70 5 6 4 - lAQ=" },
     }) |sample| {
         var buffer: [64]u8 = undefined;

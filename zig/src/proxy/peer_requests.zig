@@ -28,6 +28,8 @@ pub const declined_status = 504;
 pub const row = std.math.maxInt(u16);
 /// An object with more bytes of headers and metadata is sent as a plain response.
 const entry_head_bytes_max = 32768;
+/// The stored time of a request can be this much too late, because its duration is rounded down.
+const round_margin_s = 1;
 
 /// The state of an exchange on the peer port.
 pub const State = struct {
@@ -55,11 +57,20 @@ pub const State = struct {
     /// See `protocol.Request`.
     write_age_s: ?u32 = null,
     etag_hash: u32 = 0,
+    /// When the sender's revalidation round began, by this node's wall clock, or 0 if it has none.
+    round_began_s: u32 = 0,
 
     /// Whether only fetch/lookup.zig can decide if a cached response is recent enough for the
     /// sender.
     pub fn mayBeOutdated(self: *const State) bool {
-        return self.lags_on_purges or self.write_age_s != null;
+        return self.lags_on_purges or self.write_age_s != null or self.round_began_s != 0;
+    }
+
+    /// Whether the origin may have last confirmed an object before the sender's revalidation round.
+    /// A 304 can update the object's `born` time without its `request_time_s`.
+    pub fn predatesRound(self: *const State, object: *const Object, request_time_s: u64) bool {
+        return self.round_began_s != 0 and
+            @max(request_time_s, object.born()) <= self.round_began_s + round_margin_s;
     }
 
     /// Return the rules that do not apply; see `Tag` in neuro/sites/compiler.py. The sender has
@@ -104,6 +115,11 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
         header.write_age_s,
         header.etag_hash orelse 0,
     };
+    if (header.round_age_ms) |age_ms| {
+        const began_ms = (loop.wallUs() / std.time.us_per_ms) -| age_ms;
+        const lead_s = loop.shared.cluster.clock_lead_s.load(.monotonic);
+        exchange.from_peer.round_began_s = @intCast(began_ms / std.time.ms_per_s + lead_s);
+    }
     if (exchange.from_peer.offers_redirect and !request.is_object_api) {
         const keys = &loop.shared.challenge_keys;
         exchange.from_peer.redirect_grant = .issue(keys, request, loop.wall_s);

@@ -179,6 +179,8 @@ pub const State = struct {
     /// hashes of the URLs that have been reported for it. See fetch/peers/invalidations.zig.
     invalidation_batch: Atomic(u64) = .init(0),
     recent_invalidations: [1024]Atomic(u64) = @splat(.init(0)),
+    /// The most by which the times of a copy were too late, because a peer's clock was ahead.
+    clock_lead_s: Atomic(u32) = .init(0),
     previous_owners: PreviousOwners = .{},
     writes: WriteHistory = .{},
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),

@@ -6,6 +6,7 @@
 //! load per hit. neuro.purge.lag_monitor decides when rounds begin.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Object = @import("../arena/object_layout.zig").Object;
 const Slab = @import("slab.zig").Slab;
 const isUpTo = @import("purge/purge.zig").isUpTo;
@@ -20,10 +21,13 @@ const Round = packed struct(u64) {
 
 pub const Rounds = struct {
     current: std.atomic.Value(Round) = .init(.{}),
+    /// The monotonic time at which the current round began, or 0 outside a round.
+    began_us: std.atomic.Value(u64) = .init(0),
 
     /// Begin a round for the objects up to `generation`, or end the round if that is null. Calls
     /// must not be concurrent.
     pub fn advance(self: *Rounds, generation: ?u32) void {
+        self.began_us.store(if (generation == null) 0 else sys.monotonicMicroseconds(), .seq_cst);
         const number = self.current.load(.monotonic).number +% 1;
         self.current.store(
             .{

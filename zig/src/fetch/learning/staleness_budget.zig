@@ -177,6 +177,7 @@ pub fn decide(
 pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scratch.Error!bool {
     return input.snapshot.settings.has_staleness_budget and
         !input.loop().slab.needsRevalidation(object) and
+        input.from_peer.round_began_s == 0 and
         try coversClient(input, scratch) and
         try coversObject(input, scratch, object);
 }

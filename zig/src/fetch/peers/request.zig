@@ -69,6 +69,8 @@ pub const State = struct {
     is_body_streamed: bool = false,
     /// Whether the request has the cache's own range.
     has_range: bool = false,
+    /// The start of the revalidation round that the request has stated, or 0.
+    round_began_us: u64 = 0,
     progress: response.Progress = .{},
 };
 
@@ -110,11 +112,12 @@ pub fn routeOf(input: *const Input) *const cluster.Route {
     );
 }
 
-/// Whether there are peers, and this node knows of all purges. A peer may have missed the same
-/// ones.
+/// Whether there are peers, and this node can state how recent their responses must be.
 pub fn mayUsePeers(input: *const Input) bool {
     const loop = input.loop();
-    if (loop.cluster.peers.len == 0 or loop.slab.revalidation.isActive()) return false;
+    if (loop.cluster.peers.len == 0) return false;
+    // The copy of a third node could be older than the sender's revalidation round.
+    if (input.from_peer.round_began_s != 0) return false;
     // A peer would not send the identity to the origin, and might store the response.
     if (input.snapshot.decision.isForOneUser()) return false;
     return loop.shared.cluster.known_position.load(.seq_cst) != cluster.position_unknown;
@@ -306,6 +309,11 @@ pub fn serialize(
             try input.clientAddress(scratch),
     };
     writes.describe(&self.writes, input, &header);
+    self.round_began_us = loop.slab.revalidation.began_us.load(.seq_cst);
+    if (self.round_began_us != 0) {
+        const age_us = loop.now_us -| self.round_began_us;
+        header.round_age_ms = std.math.lossyCast(u32, age_us / std.time.us_per_ms);
+    }
     peer_protocol.write(header, &value) catch unreachable;
 
     var headers = if (is_anonymous)

@@ -324,6 +324,9 @@ fn readCopy(
         .headers = headers,
         .skew_s = if (@abs(skew_s) > clock_tolerance_s) skew_s else 0,
     };
+    if (skew_s < copy.skew_s) {
+        _ = input.loop().shared.cluster.clock_lead_s.fetchMax(@intCast(-skew_s), .monotonic);
+    }
     const meta = &copy.meta;
     meta.request_time_s, meta.response_time_s = .{
         copy.shift(meta.request_time_s),
@@ -385,6 +388,10 @@ fn evaluateCopy(
     copy: *const Copy,
 ) Error!Verdict {
     const loop = input.loop();
+    // A copy that is stored now would be exempt from a round that has begun since the request.
+    if (loop.slab.revalidation.began_us.load(.seq_cst) > self.round_began_us) {
+        return discard(input, .sent_miss);
+    }
     if (!self.progress.is_accepted) {
         // Only the node that has contacted the origin can decide that a stale response will do.
         const is_stale_lookup = self.source.?.operation == .lookup and
