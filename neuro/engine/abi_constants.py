@@ -74,6 +74,7 @@ Control = IntEnum(
         "SET_LOG_REASON",
         "COUNT_WAITERS",
         "UNCACHEABLE_FOR",
+        "TAKE_ACTIVE_ORIGIN",
     ],
     start=0,
 )

@@ -1187,6 +1187,8 @@ enum {
     /* The following operations take a request collapsing key. */
     NC_CONTROL_COUNT_WAITERS,        /* returns the requests that wait for its fetch; -1 without one */
     NC_CONTROL_UNCACHEABLE_FOR,      /* returns the remaining milliseconds of hit-for-miss */
+    /* Statistics (upstream/origin_state.zig). */
+    NC_CONTROL_TAKE_ACTIVE_ORIGIN,   /* returns an origin that was used since it was last taken, or 0 */
 };
 /* Run a control operation. Also returns -1 if the engine has stopped. */
 int64_t nc_engine_control(nc_engine *engine, uint32_t operation, uint64_t number, const uint8_t *key, uint64_t length);

@@ -31,6 +31,7 @@ const anonymous_mappings = @import("../anonymous_mappings.zig");
 const peer_connections = @import("peer_connections.zig");
 const miss_scratch_bytes = @import("../fetch/state/context.zig").scratch_bytes;
 const peer_client = @import("../fetch/drivers/peer_client.zig");
+const stall_meter = @import("../proxy/stall_meter.zig");
 const Engine = @import("engine.zig").Engine;
 const Misses = @import("../fetch/miss.zig").Misses;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
@@ -96,7 +97,10 @@ pub const Thread = struct {
         var ready: [event_count_max]linux.epoll_event = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
             if (self.engine.is_pausing.load(.acquire)) return;
-            const count = sys.os.epoll_wait(worker.epoll, &ready, ready.len, self.timeoutMs());
+            var timeout_ms = self.timeoutMs();
+            const is_long = timeout_ms < 0 or timeout_ms > stall_meter.heartbeat_ms;
+            if (is_long and self.fetches.count > 0) timeout_ms = stall_meter.heartbeat_ms;
+            const count = sys.os.epoll_wait(worker.epoll, &ready, ready.len, timeout_ms);
             self.iterate(ready[0..@intCast(@max(count, 0))]);
             if (count < event_count_few and self.fetches.isBurst()) {
                 _ = sys.os.nanosleep(&coalescing_sleep, null);

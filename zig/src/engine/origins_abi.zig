@@ -203,6 +203,7 @@ pub export fn nc_engine_control(
         .set_objects_end => shared.cluster.objects_end.store(number, .seq_cst),
         .set_invalidation_batch => shared.cluster.invalidation_batch.store(number, .seq_cst),
         .choose_handling => return @backingInt(chooseHandling(engine, text) catch return -1),
+        .take_active_origin => return @intCast(@intFromPtr(engine.pools.active_origins.take())),
         .find_fill => return findFill(engine, text),
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
         .prepare_dry_run => return @intCast(dry_run.prepare(engine) catch return -1),

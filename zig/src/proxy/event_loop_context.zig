@@ -25,6 +25,7 @@ const Link = @import("../net/transport_interface.zig").Link;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
+const StallMeter = @import("stall_meter.zig").StallMeter;
 
 /// Size of the output buffer. It fits the largest response head plus a small body.
 const out_bytes = 131072;
@@ -84,6 +85,7 @@ pub const LoopContext = struct {
     now_ms: u64 = 0,
     /// Monotonic time in microseconds, updated at the start of an iteration and by each flush.
     now_us: u64 = 0,
+    stalls: StallMeter = .{},
     iteration_us: u64 = 0,
     wall_iteration_us: u64 = 0,
     wall_s: u64 = 0,
@@ -113,9 +115,9 @@ pub const LoopContext = struct {
     // ------------------------------------------------------------ clocks
 
     pub fn readClocks(self: *LoopContext) void {
-        self.iteration_us = sys.monotonicMicroseconds();
+        self.readMonotonicClock();
+        self.iteration_us = self.now_us;
         self.wall_iteration_us = sys.wallMicroseconds();
-        self.now_us = self.iteration_us;
         self.now_ms = self.iteration_us / 1000;
         self.wall_s = self.wall_iteration_us / 1_000_000;
         wall_clock_offset.record(self.wall_iteration_us, sys.bootMicroseconds());
@@ -123,7 +125,9 @@ pub const LoopContext = struct {
     }
 
     pub fn readMonotonicClock(self: *LoopContext) void {
-        self.now_us = sys.monotonicMicroseconds();
+        const now_us = sys.monotonicMicroseconds();
+        self.stalls.recordGap(now_us -| self.now_us);
+        self.now_us = now_us;
     }
 
     /// Return the wall time of the latest clock read, in microseconds.

@@ -94,6 +94,7 @@ pub const ControlOperation = enum(u32) {
     set_log_reason = c.NC_CONTROL_SET_LOG_REASON,
     count_waiters = c.NC_CONTROL_COUNT_WAITERS,
     uncacheable_for = c.NC_CONTROL_UNCACHEABLE_FOR,
+    take_active_origin = c.NC_CONTROL_TAKE_ACTIVE_ORIGIN,
 };
 
 /// The purge methods that the control plane handles; the argument of `set_routing`.

@@ -135,9 +135,11 @@ pub const Fetch = struct {
     first_byte_us: u64 = 0,
     /// How long the fetch has waited for this thread, and not for the origin, before the headers.
     node_delay_us: u64 = 0,
+    /// The total of the thread's `StallMeter` at the start.
+    earlier_stalls_us: u64 = 0,
     queued_at_us: u64 = 0,
     stepped_at_us: u64 = 0,
-    /// The time from the start to the latest bytes of the response.
+    /// The time from the start to the latest bytes of the response, without the node's stalls.
     last_byte_us: u64 = 0,
     moved_ms: u64 = 0,
     /// Overrides the origin's between-bytes timeout if it is longer.
@@ -157,6 +159,7 @@ pub const Fetch = struct {
 
     pub fn destroy(self: *Fetch) void {
         const fetches = self.fetches;
+        fetches.pool.all.active_origins.add(self.origin);
         self.dropConnection();
         if (self.name != 0) _ = fetches.by_id.remove(self.name);
         if (self.is_due) fetches.due.remove(&self.in_due);
@@ -255,6 +258,7 @@ pub const Fetch = struct {
         self.phase = .wanting;
         self.started_us = self.fetches.loop.now_us;
         self.stepped_at_us = self.started_us;
+        self.earlier_stalls_us = self.fetches.loop.stalls.total_us;
         self.wake();
         if (self.origin.bucket.is_enabled.load(.acquire) and !flags.is_probe) {
             self.gateway = .{};
@@ -323,6 +327,7 @@ pub const Fetch = struct {
     }
 
     pub fn step(self: *Fetch) void {
+        self.fetches.pool.all.active_origins.add(self.origin);
         if (self.phase != .new and !self.hasHead()) self.recordNodeDelay();
         if (self.phase == .wanting) self.findConnection() catch self.fail(.closed);
         if (self.phase == .dialing) self.continueDial() catch self.fail(.closed);
@@ -368,6 +373,8 @@ pub const Fetch = struct {
             const arrived_us = sys.monotonicMicroseconds() -| age_us;
             delay_us = @max(delay_us, now_us -| arrived_us);
         }
+        // Python supplies the addresses and the TLS settings, and it may be late too.
+        if (self.phase == .dialing and self.dial.?.state != .connecting) delay_us = never;
         self.node_delay_us += @min(delay_us, now_us -| self.stepped_at_us);
         self.stepped_at_us = now_us;
     }
@@ -575,10 +582,16 @@ pub const Fetch = struct {
         if (self.reading.state != .head or self.reading.interim_count != interim_count) {
             self.moved_ms = self.fetches.loop.now_ms;
         }
-        self.last_byte_us = self.fetches.loop.now_us -| self.started_us;
+        const elapsed_us = self.fetches.loop.now_us -| self.started_us;
+        const stalled_us = self.fetches.loop.stalls.total_us - self.earlier_stalls_us;
+        self.last_byte_us = @max(self.first_byte_us, elapsed_us -| stalled_us);
         if (had_head or self.reading.state == .head) return;
         const status = self.reading.head.status;
-        self.first_byte_us = self.last_byte_us -| self.node_delay_us;
+        const most_us = elapsed_us -| self.node_delay_us;
+        const least_us = @min(most_us, elapsed_us -| stalled_us);
+        self.first_byte_us = self.origin.latency.estimate(least_us, most_us);
+        self.last_byte_us = @max(self.first_byte_us, self.last_byte_us);
+        self.node_delay_us = elapsed_us - self.first_byte_us;
         self.stats().recordHead(status, self.first_byte_us);
         // The origin would parse any unread part of this request as the next one.
         const is_read = self.hasSentRequest() and

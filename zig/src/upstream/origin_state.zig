@@ -12,6 +12,7 @@ const BucketSettings = @import("bucket_gateway.zig").Settings;
 const ConnectionSlots = @import("connection_slots.zig").ConnectionSlots;
 const Client = @import("../tls/origin_tls.zig").Client;
 const FairSlots = @import("../shared/limits/fair_slots.zig").FairSlots;
+const TypicalLatency = @import("../proxy/stall_meter.zig").TypicalLatency;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
 pub const Options = extern struct {
@@ -85,7 +86,11 @@ pub const Origin = struct {
     /// Live streams, which have `streamsMax` slots of their own.
     streams: FairSlots = .{},
     bucket: BucketSettings = .{},
+    latency: TypicalLatency = .{},
     next: ?*Origin = null,
+    /// Whether the origin is in `ActiveOrigins`, and its successor there.
+    is_active: Atomic(bool) = .init(false),
+    next_active: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),
     /// Whether Python has requests waiting for a connection.
     is_scarce: Atomic(bool) = .init(false),
@@ -159,6 +164,30 @@ pub const Origin = struct {
         };
         abi_types.addCounters(Stats, out, &self.shared_stats);
         for (self.per_thread) |*thread| abi_types.addCounters(Stats, out, &thread.stats);
+    }
+};
+
+/// The origins that fetches have used, so that Python need not read the counters of idle ones.
+/// This is a lock-free stack. Any thread may add to it, and only one may take from it.
+pub const ActiveOrigins = struct {
+    top: Atomic(?*Origin) = .init(null),
+
+    pub fn add(self: *ActiveOrigins, origin: *Origin) void {
+        if (origin.is_active.load(.monotonic) or origin.is_active.swap(true, .acquire)) return;
+        origin.next_active = self.top.load(.monotonic);
+        while (self.top.cmpxchgWeak(origin.next_active, origin, .release, .monotonic)) |top| {
+            origin.next_active = top;
+        }
+    }
+
+    pub fn take(self: *ActiveOrigins) ?*Origin {
+        while (self.top.load(.acquire)) |origin| {
+            if (self.top.cmpxchgWeak(origin, origin.next_active, .acquire, .monotonic) == null) {
+                origin.is_active.store(false, .release);
+                return origin;
+            }
+        }
+        return null;
     }
 };
 

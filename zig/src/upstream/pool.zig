@@ -13,6 +13,7 @@ const abi_types = @import("../shared/abi_types.zig");
 const upstream_connection = @import("connection.zig");
 const Connection = upstream_connection.Connection;
 const Mutex = @import("../threads.zig").Mutex;
+const ActiveOrigins = @import("origin_state.zig").ActiveOrigins;
 const Origin = @import("origin_state.zig").Origin;
 const OriginSet = @import("origin_set.zig").OriginSet;
 const RecordPool = @import("../net/struct_pool.zig").RecordPool;
@@ -30,6 +31,7 @@ pub const Pools = struct {
     records: RecordPool(Connection) = .{},
     /// All origins and origin sets, as linked lists. Used only by Python's thread.
     origins: ?*Origin = null,
+    active_origins: ActiveOrigins = .{},
     sets: ?*OriginSet = null,
 
     pub fn init(self: *Pools) error{NoMemory}!void {
