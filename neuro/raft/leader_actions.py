@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import Heartbeat
-from neuro.raft.types import Entry, EntryKind, LogIndex
+from neuro.raft.types import Entry, EntryKind, LogIndex, NodeId
 from neuro.util.invariants import check
 
 
@@ -29,6 +29,12 @@ def start_round(core: Core) -> None:
     """
     core.round += 1
     core.heartbeat_due_ms = core.now + core.options.heartbeat_ms
-    for peer, progress in core.progress.items():
-        commit = min(core.log.commit_index, progress.match_index)
-        core.send(Heartbeat(core.id, peer, core.term, commit, core.round))
+    for peer in core.progress:
+        send_heartbeat(core, peer)
+
+
+def send_heartbeat(core: Core, peer: NodeId) -> None:
+    """Send a heartbeat of the current round to one peer."""
+    commit = min(core.log.commit_index, core.progress[peer].match_index)
+    is_verifiable = commit >= core.term_start_index
+    core.send(Heartbeat(core.id, peer, core.term, commit if is_verifiable else 0, core.round))

@@ -7,7 +7,7 @@ Source: dissertation section 3.10.
 
 from __future__ import annotations
 
-from neuro.raft import election
+from neuro.raft import election, leader_actions
 from neuro.raft.errors import InvalidTransfer, NotLeader, Transferring
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import TimeoutNow
@@ -95,6 +95,7 @@ def elect_without(core: Core, lost: NodeId) -> None:
     if is_early or core.transfer_target != NO_NODE:
         return
     progress.lost_log_ms = core.now
+    leader_actions.send_heartbeat(core, lost)  # It shows the member that it must not vote.
     transferee = _find_transferee(core, lost)
     if transferee != NO_NODE:
         start_transfer(core, transferee)

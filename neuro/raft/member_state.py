@@ -86,6 +86,8 @@ class Core:
         self.snapshot = snapshot
         self.is_removed = False
         self.is_campaign_blocked = False
+        self.regions: dict[NodeId, str] = {}
+        self.unhealthy: frozenset[NodeId] = frozenset()
         # A restarted member acts as if it had just heard from a leader, because that leader may
         # still be working (dissertation section 4.2.3).
         self.leader_heard_ms = now

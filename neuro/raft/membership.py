@@ -1,4 +1,4 @@
-"""Raft membership changes: proposing, leaving joint consensus, and promoting learners.
+"""Raft membership changes: proposals, joint consensus, promoting learners and replacing voters.
 
 A configuration is active on a member from the moment it is appended until it is truncated.
 
@@ -11,6 +11,7 @@ Source: dissertation sections 4.1 to 4.3, 4.2.1 (catching up), 4.2.2 (removed le
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from neuro.raft import election, leader_actions, leadership_transfer
@@ -24,7 +25,7 @@ from neuro.raft.configuration import (
 from neuro.raft.errors import ChangePending, NotLeader, Transferring
 from neuro.raft.member_state import Core, Role
 from neuro.raft.progress import Progress
-from neuro.raft.types import NO_NODE, EntryKind, LogIndex
+from neuro.raft.types import NO_NODE, EntryKind, LogIndex, NodeId
 
 
 def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
@@ -94,6 +95,50 @@ def promote_caught_up(core: Core) -> None:
             change = Change(ChangeKind.ADD_VOTER, node)
             _append(core, change_configuration(configuration, (change,)))
             return
+
+
+def replace_voter(core: Core) -> None:
+    """Swap a voter with a healthy learner, if the voter is dead or its region has too many voters.
+
+    Only learners that are marked for automatic promotion qualify, and the voter becomes one of
+    them. The swap uses joint consensus, so it is safe even if the voter is only cut off.
+    """
+    configuration = core.log.configuration
+    if not configuration.promotable or is_change_pending(core) or core.transfer_target != NO_NODE:
+        return
+    learners = [
+        node
+        for node in configuration.promotable
+        # A member that has lost its log acknowledges no round until it may vote again.
+        if node not in core.unhealthy
+        and core.progress[node].acked_round
+        and _is_caught_up(core, core.progress[node])
+    ]
+    if learners and (swap := _choose_swap(core, learners)):
+        changes = (
+            Change(ChangeKind.DEMOTE, swap[0], promote=True),
+            Change(ChangeKind.ADD_VOTER, swap[1]),
+        )
+        _append(core, change_configuration(configuration, changes))
+
+
+def _choose_swap(core: Core, learners: Sequence[NodeId]) -> tuple[NodeId, NodeId] | None:
+    """Return a voter other than the leader and the learner to replace it, or None."""
+    voters, regions, options = core.log.configuration.voters, core.regions, core.options
+    silent_ms = {n: core.now - core.progress[n].heard_ms for n in voters if n != core.id}
+    dead = [node for node in silent_ms if silent_ms[node] > options.voter_silent_ms_max]
+    counts = Counter(regions[node] for node in voters if node in regions and node not in dead)
+    learner = min(learners, key=lambda n: counts[regions[n]] if n in regions else len(voters))
+    if dead:
+        return dead[0], learner
+    located = [node for node in silent_ms if node in regions]
+    if not located or learner not in regions:
+        return None
+    voter = max(located, key=lambda node: counts[regions[node]])
+    # With a difference of 1, the next swap would undo this one.
+    is_uneven = counts[regions[voter]] > counts[regions[learner]] + 1
+    are_all_alive = max(silent_ms.values()) < options.election_timeout_ms_min
+    return (voter, learner) if is_uneven and are_all_alive else None
 
 
 def _is_caught_up(core: Core, progress: Progress) -> bool:

@@ -21,6 +21,8 @@ from neuro.raft.types import NO_NODE, EntryKind
 INDEX_MAX: Final = 1 << 62
 """No log gets this long. Indexes have 63 bits on the wire and on disk."""
 NODE_ID_MAX: Final = (1 << 63) - 1
+MISSING_COMMIT: Final = "commits an entry that is not in the log"
+"""From a correct leader, this means that the receiver has lost entries that it acknowledged."""
 
 
 def find_violation(core: Core, message: m.Message) -> str:
@@ -59,8 +61,8 @@ def _check_leader_message(core: Core, message: m.Message) -> str:
         return _check_append(message)
     if isinstance(message, m.InstallSnapshot):
         return _check_snapshot(core, message)
-    if isinstance(message, m.Heartbeat) and message.commit > core.log.last_index:
-        return "commit index is beyond the end of the log"
+    if isinstance(message, m.Heartbeat) and message.commit > core.log.commit_index:
+        return "" if core.log.matches(message.commit, message.term) else MISSING_COMMIT
     return ""
 
 

@@ -98,6 +98,9 @@ class AppendReply(Message):
 class Heartbeat(Message):
     """Leader's heartbeat. `commit` never exceeds the receiver's match index.
 
+    `commit` is 0 or the index of an entry of `term`. The receiver can thus verify that it still has
+    that entry, and not another one from an older copy of its disk.
+
     `round` is the sequence number of this broadcast of heartbeats, which the reply echoes.
     """
 

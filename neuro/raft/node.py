@@ -6,7 +6,7 @@ order documented in `neuro.raft`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeVar
 
 from neuro.native import LogStore
@@ -39,6 +39,7 @@ _LEADER_TICK_STEPS: Final = (
     replication.on_tick,
     election.schedule_quorum_check,
     membership.promote_caught_up,
+    membership.replace_voter,
 )
 """Steps that a leader runs on each tick, for as long as it remains leader."""
 EMPTY_BASE: Final = SnapshotMeta(0, 0, Configuration())
@@ -275,6 +276,11 @@ class Node:
     def block_campaigns(self, *, is_blocked: bool) -> None:
         """Prevent this member from starting elections, even as sole voter, or allow it again."""
         self._core.is_campaign_blocked = is_blocked
+
+    def report_members(self, regions: Mapping[NodeId, str], unhealthy: Iterable[NodeId]) -> None:
+        """Report the known regions of the members, and which members must not replace a voter."""
+        self._core.regions = {node: region for node, region in regions.items() if region}
+        self._core.unhealthy = frozenset(unhealthy)
 
     def resign(self, now: int) -> None:
         """Step down if this is the leader, for example because its snapshot is unreadable."""

@@ -42,6 +42,8 @@ class Options:
     """Number of voters at which learners are no longer promoted. More voters only slow down writes:
     seven already tolerate three failures.
     """
+    voter_silent_ms_max: int = 10_000
+    """Time without a message after which a learner replaces a voter. A restart takes less."""
     snapshot_timeout_ms: int = 30_000
     """Time after which a snapshot that is neither in transfer nor acknowledged is retried."""
     disk_stall_ms_max: int = 4_000

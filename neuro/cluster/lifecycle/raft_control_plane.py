@@ -159,6 +159,7 @@ class RaftControlPlane(Service):
             raise describe_bind_error(error, bind, "--client-bind") from error
         self.client_address = format_address(*api.address)
         driver.client_port = api.address[1]
+        driver.read_regions = lambda: {n: each.region for n, each in plane.read_reports().items()}
         self.status = StoreStatus(driver, state.keys, transport, api, self._clock)
         issuer = None
         if tls is not None and context is not None:
@@ -265,7 +266,9 @@ class RaftControlPlane(Service):
     def _decide_rejoin(self, disk: Disk) -> None:
         """Join instead of bootstrapping if the log is lost and other members may still run."""
         identity, initial_members = load_identity(disk), self._initial_members()
-        has_log = identity is not None and identity.is_complete and not identity.is_voteless
+        has_log = (
+            identity and identity.is_complete and (identity.vote_floor or not identity.is_voteless)
+        )
         if has_log or initial_members is None:
             return
         peers = find_peers_to_rejoin(self._config, initial_members)

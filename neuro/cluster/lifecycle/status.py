@@ -59,7 +59,7 @@ class StoreStatus:
 
     @property
     def can_vote(self) -> bool:
-        """False while a member that started with an empty disk stays out of elections."""
+        """False while a member that started with an empty or older disk stays out of elections."""
         return not self._driver.vote_gate.is_voteless
 
     def list_roles(self) -> dict[int, MemberRole]:

@@ -8,6 +8,11 @@ acknowledged. So it neither votes nor campaigns until one of these holds:
 - It has applied an entry of the current term, so it holds all it acknowledged before this leader's
   election. It never votes in that term or an earlier one, where it may have voted already.
 
+A member that starts from an older copy of its directory looks like one that was only down. It
+detects the loss when a heartbeat commits an entry that it has acknowledged but does not have. It
+then rejects that leader, which forces an election, and the second rule applies to the later term.
+docs/concepts/cluster-consistency.md states what is guaranteed before the detection.
+
 Source: dissertation section 11.7.2, and figure 3.1 on what must persist.
 """
 
@@ -17,7 +22,9 @@ from dataclasses import replace
 
 from neuro.kvstore.log.member_identity_file import Identity
 from neuro.raft import Configuration, Message, Node, NodeId, Term, bootstrap_snapshot
+from neuro.raft.message_validation import MISSING_COMMIT
 from neuro.raft.messages import (
+    LEADER_MESSAGES,
     AppendReply,
     Heartbeat,
     HeartbeatReply,
@@ -32,13 +39,17 @@ _ELECTION = (PreVoteReply, RequestVote, TimeoutNow, VoteReply)
 
 
 class VoteGate:
-    """Filter that hides election messages from a member that started with an empty disk."""
+    """Filter that hides election messages from a member that has an empty or older disk."""
 
     def __init__(self, identity: Identity, initial_members: Configuration | None) -> None:
         self.is_voteless = identity.is_voteless
         self.vote_floor: Term = identity.vote_floor
         """The member never votes in this term or an earlier one."""
         self._node_id = identity.node
+        self.is_outdated = identity.is_voteless and identity.vote_floor > 0
+        """Whether the member is recovering from an older copy of its directory."""
+        if self.is_outdated:
+            initial_members = None
         self._unheard: set[NodeId] = (
             set(initial_members.voters) - {identity.node} if initial_members else set()
         )
@@ -65,6 +76,21 @@ class VoteGate:
         """
         return self.is_voteless and self._bootstrap_position is None
 
+    def detect_loss(self, message: Message, node: Node) -> bool:
+        """Stop voting and campaigning if a message shows that acknowledged entries are missing.
+
+        Returns:
+            Whether that has just happened. The caller must then persist it, with `vote_floor`.
+        """
+        if self.is_voteless or not _commits_missing_entry(message, node):
+            return False
+        self.is_voteless = self.is_outdated = True
+        self.is_decided, self.vote_floor = False, message.term
+        self._bootstrap_position = None
+        self._unheard.clear()
+        node.block_campaigns(is_blocked=True)
+        return True
+
     def admits(self, message: Message, node: Node) -> bool:
         """Whether a message may be passed to the Raft core.
 
@@ -74,11 +100,12 @@ class VoteGate:
         """
         if not self.is_voteless:
             return not isinstance(message, RequestVote) or message.term > self.vote_floor
+        if isinstance(message, LEADER_MESSAGES) and self._is_leader_rejected(message, node):
+            return False
+        if isinstance(message, (PreVote, RequestVote)) and self._is_only_other_voter(message, node):
+            return message.term > self.vote_floor
         if isinstance(message, PreVote):
             self._record_initial_member(message)
-            return False
-        if isinstance(message, Heartbeat) and message.commit > node.last_index:
-            # The leader assumes that this member has entries that its disk lacks.
             return False
         if isinstance(message, PreVoteReply) and message.removed and not message.granted:
             # This reply elects no one, and it explains why no leader will contact this member.
@@ -105,13 +132,23 @@ class VoteGate:
         If that is the current term, the member has recovered all that it may have lost with its
         disk, and may vote in later terms.
         """
-        if self.is_voteless and not self.is_decided and term == current_term:
+        if self.is_voteless and not self.is_decided and term == current_term > self.vote_floor:
             self.vote_floor = current_term
             self.is_decided = True
 
     def open(self) -> None:
         """Enable voting, after the decision has been made durable."""
-        self.is_voteless = False
+        self.is_voteless = self.is_outdated = False
+
+    def _is_leader_rejected(self, message: Message, node: Node) -> bool:
+        """Whether the sender counts on entries that this member has lost."""
+        is_before_loss = not self.is_decided and node.term <= message.term <= self.vote_floor
+        return is_before_loss or _commits_missing_entry(message, node)
+
+    def _is_only_other_voter(self, message: Message, node: Node) -> bool:
+        """Whether the sender is in every quorum, so it has all commits, and needs this vote."""
+        voters = {*node.configuration.voters, *node.configuration.outgoing}
+        return self.is_outdated and voters == {node.id, message.sender}
 
     def _record_initial_member(self, message: PreVote) -> None:
         bootstrap_position = self._bootstrap_position
@@ -124,6 +161,14 @@ class VoteGate:
             self.saw_new_member = message.sender in self._unheard
             self._unheard.discard(message.sender)
             self.is_decided = not self._unheard
+
+
+def _commits_missing_entry(message: Message, node: Node) -> bool:
+    return (
+        isinstance(message, Heartbeat)
+        and node.find_violation(message) == MISSING_COMMIT
+        and node.accepts(message)
+    )
 
 
 def make_lost_log_rejection(heartbeat: Heartbeat, node: Node) -> AppendReply:
@@ -139,7 +184,7 @@ def make_lost_log_rejection(heartbeat: Heartbeat, node: Node) -> AppendReply:
         round=heartbeat.round,
         rejected=True,
         rejected_index=heartbeat.commit,
-        hint_index=node.last_index,
+        hint_index=min(node.last_index, max(0, heartbeat.commit - 1)),
     )
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from neuro.kvstore.driver.applier import Applier
     from neuro.kvstore.driver.apply_waiters import Conditions, Waiters
@@ -65,6 +65,7 @@ class MemberHost(Protocol):
     seeds: dict[NodeId, str]
     incoming: dict[SnapshotMeta, SnapshotOffer]
     client_port: int
+    read_regions: Callable[[], Mapping[NodeId, str]]
     is_over: bool
 
     @property
@@ -90,6 +91,8 @@ class MemberHost(Protocol):
     def fail(self, error: BaseException) -> None: ...
 
     def propose_control(self, payload: bytes) -> None: ...
+
+    def suspend_voting(self) -> None: ...
 
     def run_now(self) -> None: ...
 

@@ -40,6 +40,8 @@ class MessageRouter:
             for message in messages:
                 if message.to != node.id or message.sender == node.id:
                     continue
+                if driver.vote_gate.detect_loss(message, node):
+                    driver.suspend_voting()
                 if not driver.vote_gate.admits(message, node):
                     driver.transport.send(driver.vote_gate.respond(message, node, now_ms))
                     continue

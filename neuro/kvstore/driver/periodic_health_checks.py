@@ -94,8 +94,16 @@ class Housekeeper(Service):
                 self._publish_client_port()
             driver.version.publish()
             self._transfer_if_unhealthy()
+            self._report_members()
             self._request_hash_check()
             await sleep_until_tick(driver.settings.housekeeping_ms / 1_000)
+
+    def _report_members(self) -> None:
+        """Give the Raft core what it needs to choose the voters, if there is a choice."""
+        driver, configuration = self._driver, self._driver.node.configuration
+        if configuration.promotable and configuration.is_voter(driver.node.id):
+            unhealthy = (alarm.node for alarm in driver.alarms())
+            driver.node.report_members(driver.read_regions(), unhealthy)
 
     def _reclaim_space(self) -> None:
         """Compact the log on a full disk, since rejected puts would never trigger a snapshot."""

@@ -29,7 +29,11 @@ from neuro.kvstore.driver.pending_requests import Intake, PendingRequests
 from neuro.kvstore.driver.periodic_health_checks import Housekeeper
 from neuro.kvstore.driver.settings import DriverSettings
 from neuro.kvstore.driver.snapshotter import Snapshotter
-from neuro.kvstore.driver.status_reporter import describe_member, describe_snapshot
+from neuro.kvstore.driver.status_reporter import (
+    describe_member,
+    describe_snapshot,
+    log_outdated_directory,
+)
 from neuro.kvstore.log.filesystem_interface import Disk
 from neuro.kvstore.log.snapshots import StoredSnapshot
 from neuro.kvstore.log.storage import BootstrapOptions, InitialState, Storage
@@ -121,6 +125,8 @@ class Driver(Service, Generic[ResultT]):
         self.member_changes = Changes()  # The configuration, the leader or the members' keys.
         self.leader_change_count = self.restore_count = 0
         self.client_port = 0  # 0 until the client API is listening.
+        self.read_regions: Callable[[], Mapping[NodeId, str]] = dict
+        """Returns the region of each member, over which the voters are spread."""
         self.ended: asyncio.Future[str] = self.loop.create_future()
         self.is_over = False
         """Whether the member has stopped."""
@@ -526,16 +532,28 @@ class Driver(Service, Generic[ResultT]):
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
         self._timer.reschedule()
 
-    async def _enable_voting(self) -> None:
+    def suspend_voting(self) -> None:
+        """Persist that the vote gate has detected an older data directory."""
+        log_outdated_directory(self.node.id)
+        task = self.loop.create_task(self._save_vote_floor(self.storage.suspend_votes))
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    async def _save_vote_floor(self, save: Callable[[Term], None]) -> bool:
         floor = self.vote_gate.vote_floor
         try:
-            await self.writer.run(lambda: self.storage.allow_votes(floor))
+            await self.writer.run(lambda: save(floor))
         except (OSError, NeuroCacheError) as error:
             self.fail(error)
+            return False
+        return True
+
+    async def _enable_voting(self) -> None:
+        if not await self._save_vote_floor(self.storage.allow_votes):
             return
+        self._is_voting_soon = False
         self.vote_gate.open()
         self.node.block_campaigns(is_blocked=False)
-        if not floor:  # The cluster is new.
+        if not self.vote_gate.vote_floor:  # The cluster is new.
             self.node.allow_first_election()
         if self.node.id == min(self.node.configuration.voters, default=0):
             self._start_first_election(self.node.term, self.options.election_timeout_ms_min)

@@ -76,6 +76,19 @@ def describe_snapshot(stored: StoredSnapshot) -> SnapshotInfo:
     return SnapshotInfo(meta.index, meta.term, stored.size_bytes, stored.head.taken_ms)
 
 
+def log_outdated_directory(member: NodeId) -> None:
+    """Log that this member lacks entries that it has acknowledged."""
+    _log.warning(
+        "raft data is outdated",
+        extra={
+            "member": member,
+            "effect": "the node is not ready and does not vote until it has caught up",
+            "fix": "keep the other voters running; if you have not restored an older copy of the "
+            "data directory, the disk has lost synced writes",
+        },
+    )
+
+
 class StatusReporter:
     """Logs changes in a member's leader, alarms and voting status."""
 
@@ -83,6 +96,7 @@ class StatusReporter:
         self._driver = driver
         self._logged_leader: tuple[Term, NodeId] = (0, NO_NODE)
         self._logged_alarms: set[Alarm] = set()
+        self._logged_voters = driver.node.configuration.voters
         self._leaderless_rounds = 0
         self._voteless_rounds = 0
         self._is_removal_logged = False
@@ -91,6 +105,7 @@ class StatusReporter:
         """Log whatever has changed since the last call."""
         node = self._driver.node
         self._log_alarms()
+        self._log_voters()
         if node.is_removed:
             self._log_removal()
         elif self._driver.vote_gate.is_voteless:
@@ -118,6 +133,12 @@ class StatusReporter:
         if leader != self._logged_leader:
             self._logged_leader = leader
             _log.info("raft leader elected", extra={"leader": node.leader, "term": node.term})
+
+    def _log_voters(self) -> None:
+        node = self._driver.node
+        before, self._logged_voters = self._logged_voters, node.configuration.voters
+        if node.role is Role.LEADER and before != self._logged_voters:
+            _log.info("raft voters changed", extra={"voters": self._logged_voters})
 
     def _log_alarms(self) -> None:
         alarms = self._driver.applier.control.alarms
@@ -170,8 +191,8 @@ class StatusReporter:
             extra={
                 "member": node.id,
                 "missing": list(driver.vote_gate.unheard),
-                "reason": "its data directory was empty, and it has neither reached all initial "
-                "members nor caught up with a leader",
+                "reason": "its data directory was empty or outdated, and it has neither reached "
+                "all initial members nor caught up with a leader",
                 "fix": "for a new cluster, start and connect all initial members; after a disk "
                 "loss, the node catches up once the other voters form a quorum",
             },

@@ -61,7 +61,7 @@ class Identity:
         disk_id: Random ID generated when the directory is first used.
         incarnation: Counter that increases on every process start.
         is_complete: False until the directory holds a log.
-        is_voteless: The member started with an empty directory and may have lost earlier votes and
+        is_voteless: The member started with an empty or older directory and may have lost votes and
             entries, so it must not vote yet.
         vote_floor: The member never votes in this term or an earlier one.
     """

@@ -128,7 +128,13 @@ class Storage:
         Raises:
             OSError: The disk failed, and the member must stop.
         """
-        identity = replace(self.identity, is_voteless=False, vote_floor=floor)
+        self._save(replace(self.identity, is_voteless=False, vote_floor=floor))
+
+    def suspend_votes(self, term: int) -> None:
+        """Durably record that the member has lost entries of `term`. Raises like `allow_votes`."""
+        self._save(replace(self.identity, is_voteless=True, vote_floor=term))
+
+    def _save(self, identity: Identity) -> None:
         save_identity(self.disk, identity)
         self.identity = identity
 

@@ -71,7 +71,7 @@ _STORE_REASONS: Final = {
     "requests",
     "store_ended": "the Raft member of this node has failed, so the node misses purges: "
     "fix the cause given in its log, then restart the node",
-    "store_cannot_vote": "this member started with an empty disk, and cannot vote until it has "
+    "store_cannot_vote": "this member has an empty or older disk, and cannot vote until it has "
     "caught up with a leader or reached all initial members",
     "store_removed": "this member was removed from the cluster",
 }

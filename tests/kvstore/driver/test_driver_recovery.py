@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable, Iterator
+from copy import deepcopy
 from dataclasses import replace
 from random import Random
 from typing import ClassVar
@@ -17,7 +18,7 @@ from neuro.kvstore.log.offline_recovery import force_new
 from neuro.kvstore.replica.interfaces import Alarm, AlarmKind, NoSpace, StateCorrupt
 from neuro.kvstore.replica.transport_interfaces import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
-from neuro.raft.messages import AppendReply, InstallSnapshot
+from neuro.raft.messages import AppendReply, Heartbeat, InstallSnapshot, PreVote, RequestVote
 from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import DEADLINE_S, FAST, InMemoryCluster, ListMachine
 from tests.support.waiting import wait_for
@@ -85,6 +86,63 @@ async def test_a_wiped_member_catches_up_although_its_leader_stays_in_office() -
     await case.write(50, b"y")
     await case.wait_until_caught_up()
     await case.group.close()
+
+
+async def restore_older_disk(
+    group: InMemoryCluster, disks: dict[NodeId, FaultDisk], victim: NodeId
+) -> None:
+    """Commit an entry, and restart `victim` without it. It then gets its leader's heartbeat."""
+    await group.stop(victim)
+    older = deepcopy(disks[victim])
+    await group.start(victim)
+    leader = await group.leader()
+    await leader.propose(b"acknowledged")
+    node = leader.node
+    sender = next(each for each in group.members if each != victim)
+    heartbeat = Heartbeat(sender, victim, node.term, node.commit_index, 0)
+    await group.stop(victim)
+    disks[victim] = older
+    member = await group.start(victim)
+    member.router.receive([heartbeat])
+    assert member.status().is_voteless
+
+
+async def test_member_with_an_older_disk_elects_no_leader_that_lacks_a_commit() -> None:
+    case = Case()
+    group = case.group
+    await case.start()
+    await wait_for(lambda: not any(each.status().is_voteless for each in group.members.values()))
+    await group.stop(3)
+    await restore_older_disk(group, case.disks, 2)
+    await group.stop(1)
+    await wait_for(lambda: group.members[2].storage.identity.is_voteless)
+    await group.stop(2)
+    sent: list[Message] = []
+
+    def record(message: Message) -> bool:
+        sent.append(message)
+        return False
+
+    group.network.loses = record
+    member = await group.start(2)
+    await group.start(3)
+    await wait_for(lambda: sum(isinstance(m, PreVote) and m.sender == 3 for m in sent) > 4)
+    assert not any(isinstance(message, RequestVote) for message in sent)
+    await group.start(1)
+    await wait_for(lambda: not member.status().is_voteless)
+    assert group.items(2) == [b"acknowledged"]
+    await group.close()
+
+
+async def test_one_of_two_voters_recovers_from_an_older_disk() -> None:
+    disks = {node: FaultDisk() for node in (1, 2)}
+    group = InMemoryCluster(2, disks.__getitem__, settings=SETTINGS, segment_bytes=4096)
+    await group.start_all()
+    await group.settled_leader()
+    await restore_older_disk(group, disks, 2)
+    await wait_for(lambda: not group.members[2].status().is_voteless)
+    assert group.items(2) == [b"acknowledged"]
+    await group.close()
 
 
 async def test_member_that_gains_its_vote_keeps_its_leader(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,7 @@ from neuro.raft import (
     Role,
 )
 from neuro.raft import messages as m
+from neuro.raft.message_validation import MISSING_COMMIT
 from neuro.raft.progress import Inflight, Progress, ProgressState
 from neuro.util.invariants import InvariantError
 from tests.kvstore.raft.raft_group import RaftGroup
@@ -352,3 +353,21 @@ def test_a_sole_voter_does_not_elect_itself_while_campaigns_are_blocked() -> Non
     assert not group.leaders()
     group.node(1).block_campaigns(is_blocked=False)
     group.elect(1)
+
+
+def test_heartbeat_does_not_commit_a_replaced_entry_from_an_older_disk() -> None:
+    group = RaftGroup()
+    group.elect(1)
+    group.isolate(1)
+    group.propose(1, b"never committed")
+    older = group.members[1].image.copy()
+    group.elect(2)
+    group.heal()
+    group.pass_time(100)
+    group.settle()
+    group.members[1].image = older
+    group.restart(1)
+    group.pass_time(100)
+    heartbeat = next(message for message in group.pending if message.to == 1)
+    assert group.node(1).last_index == group.node(2).commit_index
+    assert group.node(1).step(heartbeat, group.now) == MISSING_COMMIT

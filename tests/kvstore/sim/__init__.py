@@ -18,7 +18,8 @@ stale sector must either be harmless or be rejected at the next start, in which 
 counts as lost. Stale sectors in the last batch are not injected: no log can distinguish them from a
 write that never happened. A lost member never returns under its ID. Disks are lost only while a
 quorum of the others holds everything that was committed, because no protocol survives losing a
-quorum.
+quorum. A disk may also be replaced by an older copy, under the conditions of
+docs/concepts/cluster-consistency.md. Members run the production vote gate, which detects that.
 
 Network fault model
 -------------------

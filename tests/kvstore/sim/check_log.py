@@ -58,6 +58,7 @@ def _check_new_configuration(ledger: GlobalState, entry: Entry, log: RaftLog) ->
     back = set(new.members()).intersection(old.removed)
     require(not back, "removed_stays_out", f"{sorted(back)} came back")
     ledger.configurations[entry.index, entry.term] = new
+    ledger.world.counters["voter_replaced"] += bool(new.learners_next)
 
 
 def _is_legal_step(old: Configuration, new: Configuration) -> bool:

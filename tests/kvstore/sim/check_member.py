@@ -173,6 +173,8 @@ def _check_loss(ledger: GlobalState, process: Shell, view: MemberView) -> None:
         "leader_stability",
         f"leadership was lost {ledger.healed_loss_count} times without a fault",
     )
+    if any(p.lost_entry and p.id in view.match for p in simulation.processes.values()):
+        return  # A member with an older disk forces an election.
     led_ms = ledger.world.now - max(view.led_since, simulation.healed_at)
     require(
         led_ms < STABLE_AFTER_MS or not node.configuration.is_voter(process.id),

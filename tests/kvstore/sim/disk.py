@@ -69,6 +69,12 @@ class Image:
     entries: list[Entry] = field(default_factory=list)
     snapshot: SnapshotFile | None = None
 
+    @property
+    def last_entry(self) -> tuple[int, int]:
+        """The index and term at the end of the log."""
+        last = self.entries[-1] if self.entries else self.base
+        return last.index, last.term
+
     def term_at(self, index: int) -> int | None:
         """The term of the entry at that index, if it is here."""
         offset = index - self.base.index

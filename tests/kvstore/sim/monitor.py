@@ -27,6 +27,8 @@ dissertation's.
     lease_not_early          a lease lasts its time, despite leader changes and clock drift
     recovery_exact           a restart finds what was durable, or the whole write under way too
     recovery_refused         only a damaged disk is refused
+    loss_is_real             only a member with an older disk detects lost entries
+    recovered_before_vote    after that, it has those entries before it votes again
     refused_never_executes   what a client was told to have failed does not happen
     durable_writes           what a client was told to have happened is there at the end
     linearizability          one order explains the clients' history               6.4
@@ -113,6 +115,12 @@ class Monitor:
         """A member is down."""
         self.ledger.views.pop(process.id, None)
         self.ledger.behind.pop(process.id, None)
+
+    def on_older_disk(self, process: Shell) -> None:
+        """Release a member from the terms and votes that its restored disk does not have."""
+        ledger = self.ledger
+        ledger.promised_term.pop(process.id, None)
+        ledger.votes = {key: vote for key, vote in ledger.votes.items() if key[0] != process.id}
 
     def on_ready(self, process: Shell, ready: Ready) -> None:
         """Check the new entries and the stale-term replies in a Ready."""

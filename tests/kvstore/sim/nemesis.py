@@ -6,6 +6,7 @@ It never destroys a quorum's disks, which no protocol survives.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from typing import TYPE_CHECKING, Final
 
 from neuro.raft import Change, ChangeKind
@@ -14,11 +15,14 @@ from tests.kvstore.sim.network import Conditions
 from tests.kvstore.sim.operators import PROCESS_COUNT_MAX, Operators
 
 if TYPE_CHECKING:
+    from neuro.raft import Configuration
+    from tests.kvstore.sim.disk import Image
     from tests.kvstore.sim.process import Process
+    from tests.kvstore.sim.simulated_storage import Files
     from tests.kvstore.sim.simulation import Simulation
 
 
-LOSSES = ("wipe", "disk_flip", "disk_stale")
+LOSSES = ("wipe", "disk_flip", "disk_stale", "disk_older")
 LOSS_TRY_COUNT: Final = 12
 """Attempts to wipe a disk, which is allowed only while the other members hold everything."""
 
@@ -130,6 +134,15 @@ class Nemesis(Operators):
         for process in self._running():
             process.crash()
             self._later(back + self.random.randrange(300), self._restart, process)
+        return True
+
+    def _do_voter_down(self) -> bool:
+        """Stop a voter for long enough that a learner can replace it."""
+        victim = self._victim()
+        if victim is None or not (victim.node and victim.node.configuration.is_voter(victim.id)):
+            return False
+        victim.crash()
+        self._later(victim.options.voter_silent_ms_max + self._duration(), self._restart, victim)
         return True
 
     def _do_pause(self) -> bool:
@@ -331,6 +344,31 @@ class Nemesis(Operators):
             self._expose_damage(victim, self._duration())
         else:
             self._later(60, self._try_turn_back, victim, tries_left - 1)
+
+    def _do_disk_older(self) -> bool:
+        """Take a snapshot of a running member's disk, and restore it later."""
+        victim = self._victim()
+        if victim is None or victim.node is None or victim.is_damaged or victim.lost_entry:
+            return False
+        disk = victim.disk
+        if not disk.batch.is_empty or not disk.sim_storage.has_space:
+            return False
+        copy = deepcopy(disk.sim_storage.files), disk.image.copy()
+        self._later(self._duration(), self._restore_disk, victim, victim.node.configuration, copy)
+        return True
+
+    def _restore_disk(
+        self, victim: Process, configuration: Configuration, copy: tuple[Files, Image]
+    ) -> None:
+        if not self.is_on:
+            return
+        if victim.node is None or not self.simulation.may_restore(victim, configuration):
+            self._later(60, self._restore_disk, victim, configuration, copy)
+            return
+        self.world.counters["older_disk_restored"] += 1
+        self.world.note(f"{victim.id} gets an older disk")
+        victim.restore_disk(*copy)
+        self._later(self.random.choice((5, 100, 900)), self._restart, victim)
 
     def _damageable(self) -> Process | None:
         victim = self._victim()

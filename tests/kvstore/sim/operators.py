@@ -326,6 +326,8 @@ class Operators:
         simulation = self.simulation
         if simulation.wiped_members() or len(simulation.processes) >= PROCESS_COUNT_MAX:
             return False
+        if any(p.lost_entry for p in simulation.processes.values()):
+            return False
         return not any(p.is_damaged and not p.is_wiped for p in simulation.processes.values())
 
     def _propose(self, leader: Process, changes: list[Change]) -> bool:

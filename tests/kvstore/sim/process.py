@@ -20,11 +20,11 @@ from neuro.raft.messages import InstallSnapshot
 from neuro.util.invariants import check
 from tests.kvstore.sim.client_frontend import ClientFrontend, Reply
 from tests.kvstore.sim.clock import Clock
-from tests.kvstore.sim.disk import SnapshotFile
+from tests.kvstore.sim.disk import Batch, Image, SnapshotFile
 from tests.kvstore.sim.global_state import require
 from tests.kvstore.sim.machine import Command, Machine
 from tests.kvstore.sim.shell import FULL_RETRY_MS, Shell
-from tests.kvstore.sim.simulated_storage import DAMAGE, SnapshotFileData
+from tests.kvstore.sim.simulated_storage import DAMAGE, Files, SnapshotFileData
 
 HOUSE_MS: Final = 200
 
@@ -69,6 +69,8 @@ class Process(Shell):
             hard_state=opened.hard_state,
             snapshot=latest,
         )
+        self.gate = self.disk.sim_storage.make_gate()
+        self.node.block_campaigns(is_blocked=self.gate.is_joining)
         self.world.counters["restart"] += self.epoch > 1
         self.world.note(f"{self.id} starts, term {self.node.term}")
         self.simulation.monitor.on_start(self)
@@ -117,6 +119,14 @@ class Process(Shell):
         self.crash()
         self.is_wiped = True
 
+    def restore_disk(self, files: Files, image: Image) -> None:
+        """Stop, and replace the disk with an older copy."""
+        self.lost_entry = self.disk.image.last_entry
+        self.crash()
+        self.disk.sim_storage.files, self.disk.image, self.disk.batch = files, image, Batch()
+        self.disk.sim_storage.remember()
+        self.simulation.monitor.on_older_disk(self)
+
     def pause(self) -> None:
         """Stops running, keeps everything (SIGSTOP)."""
         self.is_paused = True
@@ -160,6 +170,8 @@ class Process(Shell):
         assert self.node is not None
         kind = type(message).__name__
         self.world.note_message(message.sender, message.to, kind, message.term)
+        if not isinstance(message, InstallSnapshot) and not self._pass_gate(message):
+            return
         if isinstance(message, InstallSnapshot) and not self._store_incoming(message, parcel):
             return
         self.simulation.monitor.on_receive(self, message)
@@ -169,6 +181,37 @@ class Process(Shell):
         if isinstance(message, InstallSnapshot) and not self.node.is_installing:
             self._incoming.clear()
             self.disk.sim_storage.discard_verified()
+
+    def _pass_gate(self, message: Message) -> bool:
+        """Whether the vote gate admits a message, as in `MessageRouter.receive`."""
+        node = self.node
+        assert node is not None
+        if self.gate.detect_loss(message, node):
+            require(self.lost_entry, "loss_is_real", "{} lacks the entry of {}", self.id, message)
+            self.world.counters["older_disk_detected"] += 1
+            if not self._save_gate():
+                return False
+        if self.gate.admits(message, node):
+            return True
+        for reply in self.gate.respond(message, node, self.local_now):
+            self.simulation.network.send(reply, None)
+        return False
+
+    def _save_gate(self) -> bool:
+        try:
+            self.disk.sim_storage.save_gate(self.gate)
+        except OSError as error:
+            self._end_by_disk(error)
+        return self.is_running
+
+    def _finish_recovery(self, node: Node, lost_entry: tuple[int, int]) -> None:
+        has_recovered = self.disk.image.holds(*lost_entry)
+        if self.gate.is_voteless and self.gate.is_decided and self._save_gate():
+            require(has_recovered, "recovered_before_vote", "{} lacks {}", self.id, lost_entry)
+            self.gate.open()
+            node.block_campaigns(is_blocked=False)
+        if has_recovered and not self.gate.is_voteless:
+            self.lost_entry = None
 
     def _store_incoming(self, message: InstallSnapshot, parcel: SnapshotFileData | None) -> bool:
         """The bytes come first; False when they are no use, and then nor is the message."""
@@ -237,8 +280,12 @@ class Process(Shell):
         self.run(self._look_around)
 
     def _look_around(self) -> None:
+        if self.node is not None and self.lost_entry:
+            self._finish_recovery(self.node, self.lost_entry)
         if self.node is None:
             return
+        alarms = self.machine.applier.control.alarms
+        self.node.report_members(self.simulation.regions, (alarm.node for alarm in alarms))
         keys = self.machine.keys
         if self.is_leader:
             payload = self._ticker.poll(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.kvstore.driver.disk_loss_guard import VoteGate, clear_heartbeat_round
 from neuro.kvstore.log.filesystem_interface import DiskFull
 from neuro.kvstore.replica.interfaces import Alarm, AlarmKind
 from neuro.kvstore.replica.system_state import must_reject_writes
@@ -60,6 +61,9 @@ class Shell:
         self.is_paused = False
         self.is_wiped = False
         self.is_damaged = False
+        self.gate: VoteGate
+        self.lost_entry: tuple[int, int] | None = None
+        """The end of the log before an older disk was restored, until the member has recovered."""
         self.crashes_at_write = False
         self._is_short = False
         self._ticker = Ticker()
@@ -169,6 +173,8 @@ class Shell:
         self._write()
 
     def _send(self, message: Message) -> None:
+        if self.gate.is_voteless:
+            message = clear_heartbeat_round(message)
         self.simulation.monitor.on_send(self, message)
         parcel = None
         if isinstance(message, InstallSnapshot):
@@ -308,6 +314,8 @@ class Shell:
         result = self.machine.apply(entry)
         self.simulation.monitor.on_apply(self, entry, result)
         self.frontend.on_applied(entry, result)
+        if self.gate.is_voteless and self.node is not None:
+            self.gate.record_applied(entry.term, self.node.term)
         every = self.simulation.swarm.snapshot_every
         snapshot = self.disk.image.snapshot
         since = entry.index - (snapshot.meta.index if snapshot else 0)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 from unittest.mock import patch
 
+from neuro.kvstore.driver.disk_loss_guard import VoteGate
 from neuro.kvstore.log.filesystem_interface import DiskFull
 from neuro.kvstore.log.member_identity_file import IdentityError
 from neuro.kvstore.log.snapshot_format import SnapshotCorrupt
@@ -129,6 +130,15 @@ class SimulatedStorage:
     def _opened(self) -> Storage:
         assert self.storage is not None
         return self.storage
+
+    def make_gate(self) -> VoteGate:
+        """Return the vote gate with which the member starts."""
+        return VoteGate(self._opened.identity, None)
+
+    def save_gate(self, gate: VoteGate) -> None:
+        """Persist a change of the vote gate. Raises `OSError`."""
+        save = self._opened.allow_votes if gate.is_decided else self._opened.suspend_votes
+        save(gate.vote_floor)
 
     def open(self) -> InitialState:
         """Recovers.

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from traceback import format_exception
 from typing import Final
 
-from neuro.raft import Configuration, SnapshotMeta, bootstrap_snapshot
+from neuro.raft import Configuration, Role, SnapshotMeta, bootstrap_snapshot
 from neuro.raft.messages import InstallSnapshot, Message
 from neuro.util.invariants import InvariantError
 from tests.kvstore.sim.clients import Client, Holder, Watcher
 from tests.kvstore.sim.fault_schedule import ScheduledFault, draw_faults
-from tests.kvstore.sim.global_state import Violation, require
+from tests.kvstore.sim.global_state import Violation, has_quorum, require
 from tests.kvstore.sim.monitor import Monitor
 from tests.kvstore.sim.nemesis import Nemesis
 from tests.kvstore.sim.network import Network
@@ -79,7 +79,11 @@ class Simulation:
         self.swarm = swarm or draw_swarm(self.world.random("swarm"))
         self.fault_ms = fault_ms
         voters = tuple(range(1, self.swarm.voter_count + 1))
-        bootstrap = bootstrap_snapshot(Configuration(voters=voters))
+        learners = tuple(len(voters) + 1 + n for n in range(self.swarm.learner_count))
+        members = Configuration(voters=voters, learners=learners, promotable=learners)
+        bootstrap = bootstrap_snapshot(members)
+        chance, count = self.world.random("regions"), self.swarm.region_count
+        self.regions = {n: f"region-{chance.randrange(count)}" for n in members.members() if count}
         has_jumps = "clock_jump" in self.swarm.faults
         self.monitor = Monitor(self.world, bootstrap, has_jumps=has_jumps)
         self.network = Network(self.world, self._deliver, self._report_unreachable)
@@ -95,7 +99,7 @@ class Simulation:
         self._next_id = 0
         self._secrets = self.world.random("secrets")
         with known_secrets(self._secrets):
-            for _ in voters:
+            for _ in members.members():
                 self.add_process(bootstrap)
         self.clients = [Client(self, n + 1) for n in range(self.swarm.client_count)]
         self.watchers = [Watcher(self, n + 1) for n in range(self.swarm.watcher_count)]
@@ -244,6 +248,8 @@ class Simulation:
                 return f"member {node_id} is down"
             if process.machine.applied_index != leader.node.last_index:
                 return f"member {node_id} applied {process.machine.applied_index}"
+            if process.gate.is_voteless:
+                return f"member {node_id} does not vote"
             if process.frontend.has_pending_calls:
                 return f"member {node_id} has pending calls"
         return ""
@@ -325,7 +331,7 @@ class Simulation:
         """True when the others' disks keep a quorum of everything committed."""
         gone = self.monitor.ledger.removed
         alive = [p for p in self.processes.values() if not p.is_wiped and p.id not in gone]
-        if any(p.is_damaged for p in alive):
+        if any(p.is_damaged or p.lost_entry for p in alive):
             return False
         configurations = {
             p.node.configuration for p in alive if p.node is not None and p.node.last_index
@@ -346,6 +352,23 @@ class Simulation:
             if node != victim and self.processes[node].disk.image.holds(last, term)
         ]
         return len(holders) > len(configuration.voters) // 2
+
+    def may_restore(self, victim: Process, configuration: Configuration) -> bool:
+        """Whether the documented conditions hold for restoring a copy with this configuration."""
+        image, alive = victim.disk.image, [p for p in self.processes.values() if not p.is_wiped]
+        nodes = [p.node for p in alive if p.node is not None]
+        if any(p.is_damaged or p.lost_entry for p in alive) or self.wiped_members():
+            return False
+        if any(node.role is Role.CANDIDATE for node in nodes):
+            return False
+        others = [p for p in alive if p is not victim]
+        holders = {p.id for p in others if p.disk.image.holds(*image.last_entry)}
+        return (
+            image.last_entry[1] == image.hard_state.term
+            and next(reversed(self.monitor.ledger.configurations.values())) == configuration
+            and not configuration.is_joint
+            and has_quorum(configuration, holders)
+        )
 
     def _report_unreachable(self, sender: int, peer: int) -> None:
         process = self.processes[sender]

@@ -49,10 +49,15 @@ FAULTS = (
     "joint_cut",
     "crash_big_write",
     "usurp_members",
+    "disk_older",
+    "voter_down",
 )
 
 LATE_FAULTS = ("joint_cut", "crash_big_write", "usurp_members")
 """Drawn after everything else, so that a seed from before they came keeps its shape."""
+
+REPAIR_FAULTS = ("disk_older", "voter_down")
+"""Faults that the cluster repairs by itself. `add_repairs` enables them in 1/3 of the runs."""
 
 EFFECTS = (
     "message_drop",
@@ -82,6 +87,9 @@ EFFECTS = (
     "snapshot_installed",
     "snapshot_second_offer",
     "alarm",
+    "older_disk_restored",
+    "older_disk_detected",
+    "voter_replaced",
     "write_no_space",
     "lease_expired",
     "watch_change",
@@ -107,12 +115,14 @@ class Swarm:
     segment_bytes: int
     watcher_count: int
     holder_count: int
+    learner_count: int = 0
+    region_count: int = 0
 
 
 def draw_swarm(chance: Rng) -> Swarm:
     """Draw the parameters of a run from its random stream."""
     has_steady_clocks = chance.randrange(4) == 0  # Only then is the duration of key leases checked.
-    early = [name for name in FAULTS if name not in LATE_FAULTS]
+    early = [name for name in FAULTS if name not in (*LATE_FAULTS, *REPAIR_FAULTS)]
     faults = tuple(name for name in early if chance.randrange(100) < 55)
     if has_steady_clocks:
         faults = tuple(name for name in faults if name not in ("clock_jump", "clock_freeze"))
@@ -147,4 +157,18 @@ def draw_swarm(chance: Rng) -> Swarm:
     )
     delayed = replace(options, commit_delay_ms=chance.choice((0, 0, 5, 50)))
     late = tuple(name for name in LATE_FAULTS if chance.randrange(100) < 55)
-    return replace(swarm, options=delayed, faults=(*swarm.faults, *late))
+    swarm = replace(swarm, options=delayed, faults=(*swarm.faults, *late))
+    return add_repairs(swarm, chance) if chance.randrange(3) == 0 else swarm
+
+
+def add_repairs(swarm: Swarm, chance: Rng) -> Swarm:
+    """Add learners that wait to replace a voter, and make `REPAIR_FAULTS` frequent."""
+    voter_count = max(3, swarm.voter_count)
+    return replace(
+        swarm,
+        voter_count=voter_count,
+        learner_count=chance.choice((0, 1, 2)),
+        region_count=chance.choice((0, 2, 3)),
+        options=replace(swarm.options, voter_count_max=voter_count, voter_silent_ms_max=1_000),
+        faults=(*swarm.faults, *REPAIR_FAULTS * 2, *("disk_older",) * 4),
+    )

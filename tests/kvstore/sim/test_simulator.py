@@ -27,7 +27,7 @@ from tests.kvstore.sim.rng import Rng
 from tests.kvstore.sim.shrink import chart
 from tests.kvstore.sim.simulated_storage import DAMAGE, SimulatedStorage
 from tests.kvstore.sim.simulation import Simulation
-from tests.kvstore.sim.swarm import EFFECTS, FAULTS, draw_swarm
+from tests.kvstore.sim.swarm import EFFECTS, FAULTS, REPAIR_FAULTS, add_repairs, draw_swarm
 from tests.kvstore.sim.world import World
 from tests.support.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
 
@@ -58,14 +58,24 @@ def test_every_fault_is_injected_and_takes_effect() -> None:
     counters: Counter[str] = Counter()
     for seed in range(1, ALL_FAULTS_SEED_COUNT + 1):
         drawn = draw_swarm(World(seed).random("swarm"))
+        faults = (*FAULTS, "disk_full")  # Few full disks last until a write fails.
         voters = 3 + 2 * (seed % 2)
-        swarm = replace(drawn, faults=FAULTS, fault_gap_ms=250, voter_count=voters)
+        swarm = replace(drawn, faults=faults, fault_gap_ms=250, voter_count=voters)
         swarm = replace(swarm, holder_count=2)
         report = Simulation(seed, swarm=swarm).run()
         assert not report.violation, f"seed {seed}: {report.detail}"
         counters += report.counters
     silent = {name for name in (*FAULTS, *EFFECTS) if not counters[name]}
     assert silent <= RARE, f"{sorted(silent - RARE)} never fired"
+
+
+def test_cluster_replaces_dead_voters_and_recovers_from_older_disks() -> None:
+    swarm = add_repairs(draw_swarm(World(1).random("swarm")), Rng(1))
+    swarm = replace(swarm, faults=(*REPAIR_FAULTS, "disk_older"), fault_gap_ms=700, learner_count=1)
+    report = Simulation(1, swarm=swarm).run()
+    assert not report.violation, report.detail
+    assert report.counters["voter_replaced"]
+    assert report.counters["older_disk_detected"]
 
 
 def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:

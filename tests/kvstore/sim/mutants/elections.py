@@ -207,9 +207,8 @@ ELECTIONS = (
         26,
         "sending a heartbeat counts as a response",
         "leader_actions",
-        "        commit = min(core.log.commit_index, progress.match_index)",
-        "        progress.heard_ms = core.now\n"
-        "        commit = min(core.log.commit_index, progress.match_index)",
+        "        send_heartbeat(core, peer)",
+        "        core.progress[peer].heard_ms = core.now\n        send_heartbeat(core, peer)",
     ),
     plant_core(
         27,
