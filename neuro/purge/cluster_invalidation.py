@@ -2,7 +2,7 @@
 
 The engine invalidates its own cache before the client gets the response, and then reports the URLs
 within a budget (zig/src/fetch/peers/invalidations.zig). They are purged here in batches, for which
-no request waits.
+no request waits. The batches of all nodes share their log entries.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 INTERVAL_S: Final = 0.5
-"""The least time between two batches, which bounds the log entries that clients can cause."""
+"""The least time between two batches, which bounds the purges that clients can cause."""
 BATCH_MAX: Final = 500
 """URLs per batch. The engine's budget keeps their size below that of the largest purge."""
 PENDING_MAX: Final = 2 * BATCH_MAX
@@ -56,9 +56,11 @@ class ClusterInvalidation:
         while not self._has_peers():
             await sleep_until_tick(INTERVAL_S)
         self._begin_batch()
+        now_s = asyncio.get_running_loop().time
         while True:
             await self._has_pending.wait()
             self._begin_batch()
+            due_s = now_s() + INTERVAL_S
             batch = list(islice(self._pending, BATCH_MAX))
             for selector in batch:
                 del self._pending[selector]
@@ -66,7 +68,7 @@ class ClusterInvalidation:
                 self._pending = dict.fromkeys([*self._pending, *batch][:PENDING_MAX])
             if not self._pending:
                 self._has_pending.clear()
-            await asyncio.sleep(INTERVAL_S)
+            await asyncio.sleep(due_s - now_s())
 
     def _begin_batch(self) -> None:
         """Make the engine report the URLs again that it has reported so far."""
@@ -74,7 +76,7 @@ class ClusterInvalidation:
 
     async def _try_purge(self, batch: list[Selector]) -> bool:
         try:
-            await self._purger.purge(batch, is_soft=False, actor=INVALIDATION_ACTOR)
+            await self._purger.purge_eventually(batch, actor=INVALIDATION_ACTOR)
         except (NeuroCacheError, OSError) as error:
             _log.debug("cluster invalidation failed", extra={"reason": str(error)})
             return type(error) is PurgeInvalid  # Repeating it would not help.

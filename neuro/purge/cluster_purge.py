@@ -124,6 +124,10 @@ class ClusterPurges(Service):
             raise self._failure
         return sequence, self._jobs.get(sequence)
 
+    async def submit_batched(self, purge: Purge) -> None:
+        """Append a purge together with those of other nodes, and wait only for its commit."""
+        await self._shared.append_batched(purge)
+
     async def submit_placeholder(self) -> None:
         """Record in the cluster's log that it lacks some purges. Raises the errors of `submit`."""
         async with self._placeholder_lock:

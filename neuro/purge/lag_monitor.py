@@ -1,9 +1,9 @@
 """Bounds how long a cluster node serves content whose purge it has missed.
 
-A node's lease renewals go through the same log as purges. Once a renewal has come back and the
-purges before it are applied, the node has every purge that was committed before it sent the
-renewal. The time since then is the purge lag. It grows without a leader, without etcd, and while
-the disk blocks a purge.
+Each time that a node extends its lease, it also makes a linearizable read of the log. Once that has
+returned and the purges before it are applied, the node has every purge that was committed before it
+began the read. The time since then is the purge lag. It grows without a leader, without etcd, and
+while the disk blocks a purge.
 
 While the lag exceeds `cluster.purge_lag_max`, a revalidation round begins once per that interval.
 See zig/src/slab/revalidation_rounds.zig. Requests never wait for the cluster.

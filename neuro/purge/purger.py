@@ -193,9 +193,7 @@ class Purger(Service):
             PurgeRejected, PurgeUncertain: The cluster has no quorum.
             OSError: The disk write failed, and the purge must be repeated.
         """
-        self._check(selectors)
-        unique = tuple(dict.fromkeys(map(self._normalize, selectors)))
-        purge = Purge(0, self._clock.wall_s(), is_soft, actor, unique)
+        purge = self._make_purge(selectors, is_soft=is_soft, actor=actor)
         purge.to_bytes()
         try:
             async with asyncio.timeout(QUEUE_WAIT_S if self._slots.locked() else None):
@@ -208,6 +206,16 @@ class Purger(Service):
             return await self._execute(purge)
         finally:
             self._slots.release()
+
+    async def purge_eventually(self, selectors: Sequence[Selector], *, actor: str) -> None:
+        """Commit a purge to the cluster without waiting for its effect. Raises as `purge` does."""
+        assert self._shared is not None
+        await self._shared.submit_batched(self._make_purge(selectors, is_soft=False, actor=actor))
+
+    def _make_purge(self, selectors: Sequence[Selector], *, is_soft: bool, actor: str) -> Purge:
+        self._check(selectors)
+        unique = tuple(dict.fromkeys(map(self._normalize, selectors)))
+        return Purge(0, self._clock.wall_s(), is_soft, actor, unique)
 
     async def _execute(self, purge: Purge) -> PurgeReport:
         sequence, job, progress = await self._apply_everywhere(purge)

@@ -22,15 +22,20 @@ def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> 
     return first
 
 
-def start_round(core: Core) -> None:
+def start_round(core: Core, *, is_for_reads: bool = False) -> None:
     """Send a new round of heartbeats. A quorum of replies confirms leadership as of now.
+
+    A round for reads omits the learners, whose replies would confirm nothing.
 
     Source: dissertation sections 6.4 step 3, and 3.4 for heartbeats.
     """
     core.round += 1
-    core.heartbeat_due_ms = core.now + core.options.heartbeat_ms
+    omitted = core.log.configuration.learners if is_for_reads else ()
+    if not omitted:
+        core.heartbeat_due_ms = core.now + core.options.heartbeat_ms
     for peer in core.progress:
-        send_heartbeat(core, peer)
+        if peer not in omitted:
+            send_heartbeat(core, peer)
 
 
 def send_heartbeat(core: Core, peer: NodeId) -> None:

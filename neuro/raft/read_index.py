@@ -46,7 +46,7 @@ def flush(core: Core) -> None:
     """Start a heartbeat round for new reads, or forward them to the leader as one batch."""
     if core.is_round_due:
         core.is_round_due = False
-        leader_actions.start_round(core)
+        leader_actions.start_round(core, is_for_reads=True)
         confirm(core)
     if core.reads_to_forward:
         batch = tuple(core.reads_to_forward)

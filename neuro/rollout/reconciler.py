@@ -29,6 +29,7 @@ from neuro.rollout.canary_response_counts import (
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.file_importer import FileImporter
 from neuro.rollout.origin_connectivity_check import check_new_origins
+from neuro.rollout.report_exchange import ReportExchange
 from neuro.rollout.revision_store import RevisionStore, write_files
 from neuro.rollout.state_machine import Counts, Report
 from neuro.util.atomic_files import replace_file
@@ -60,7 +61,7 @@ SILENCE_S: Final = 15.0
 """How long a canary node may be cut off from the cluster before it rolls back by itself."""
 ERROR_LENGTH_MAX: Final = 1_000
 OVERRIDES_MAX: Final = 10
-"""Limit of the messages in one report, which goes through the log."""
+"""Limit of the messages in one report."""
 _log = logging.getLogger("neuro.server")
 
 
@@ -109,6 +110,7 @@ class Reconciler:
         with contextlib.suppress(OSError):  # A node can start on a full disk.
             self._directory.mkdir(mode=0o700, exist_ok=True)
         self.revision_store = RevisionStore(parts.plane.system)
+        self.reports = ReportExchange(parts.plane, node.id)
         self._changed = asyncio.Event()
         self.importer = FileImporter(
             parts.reloader, self.revision_store, parts.has_peers, self._changed.set
@@ -121,7 +123,7 @@ class Reconciler:
         self._counts: deque[Counts] = deque([Counts()], maxlen=READINGS_KEPT)
         self._baseline_due_s = 0.0
         self._sampler = SiteSampler(parts.edge.read_site_counts, parts.shed)
-        self._counted_s = self._heard_s = self._now_s()
+        self._counted_s = self._now_s()
         self._report = Report()
         self._canary_run: _CanaryRun | None = None
         self._watched: tuple[int, float] | None = None  # Any node's canary phase.
@@ -149,13 +151,6 @@ class Reconciler:
     @property
     def _shared(self) -> SharedText | None:
         return self._reloader.loaded.shared
-
-    def get_live_reports(self) -> dict[int, Report]:
-        """Return the rollout reports of the live nodes, by node ID."""
-        live = {self._node, *(node.id for node in self._parts.plane.nodes())}
-        return {
-            node: each for node, each in self.revision_store.read_reports().items() if node in live
-        }
 
     async def check(
         self, revision: Revision, name: str, *, probes_origins: bool, is_proposal: bool = True
@@ -198,8 +193,8 @@ class Reconciler:
         edge.fetches.watch_responses(self._recent.record)
         subscription = edge.access.subscribe(pick=self._recent.pick)
         watches = contextlib.ExitStack()
-        for owner in (owners.REVISIONS, owners.ROLLOUT_REPORTS):
-            watches.callback(table.watch(owner, lambda _: changed_event.set()))
+        watches.callback(table.watch(owners.REVISIONS, lambda _: changed_event.set()))
+        watches.callback(self._parts.plane.watch_epoch(lambda _: changed_event.set()))
         try:
             await table.wait_current()
             while True:
@@ -237,25 +232,24 @@ class Reconciler:
         await self._check_next(state)
         await self._begin_canary(state)
         self._count(state)
+        self._publish_report()
         try:
-            self._report = replace(
-                self._report, revision=self._shared.number if self._shared else 0
-            )
-            await self.revision_store.report(self._node, self._report)
-            self._heard_s = self._now_s()
             await self._advance(version, state)
             await self.importer.submit(version, state)
             await self._purge_everywhere()
         except NeuroCacheError as error:
             _log.debug("revision sync deferred", extra={"reason": error.message})
-            if self._canary_run is not None and self._now_s() - self._heard_s > SILENCE_S:
-                self._report = replace(
-                    self._report,
-                    candidate_error="lost contact with the cluster during the canary phase",
-                )
             return False
         is_busy = state.next or self.apply_error or self._dropped or self._canary_run
         return not is_busy and self.importer.is_settled.is_set()
+
+    def _publish_report(self) -> None:
+        silent_s = self._now_s() - self._parts.plane.purges.synced_at_s
+        if self._canary_run is not None and silent_s > SILENCE_S:
+            error = "lost contact with the cluster during the canary phase"
+            self._report = replace(self._report, candidate_error=error)
+        self._report = replace(self._report, revision=self._shared.number if self._shared else 0)
+        self.reports.publish(self._report)
 
     # ------------------------------------------------------------- active revision
 
@@ -322,7 +316,7 @@ class Reconciler:
         if self._dropped is None:
             return
         number, since_s, hosts = self._dropped
-        is_due = all(report.revision >= number for report in self.get_live_reports().values())
+        is_due = all(report.revision >= number for report in (await self._collect()).values())
         if is_due or self._now_s() > since_s + state_machine.CHECK_S:
             selectors = canary_cache_isolation.make_host_purge_selectors(hosts)
             await self._parts.purger.purge(
@@ -450,7 +444,7 @@ class Reconciler:
         )
 
     def _count(self, state: State) -> None:
-        """Update the response counts once a second at most, or each report would cause another."""
+        """Update the response counts once a second at most."""
         now_s = self._now_s()
         if now_s >= self._baseline_due_s and self._parts.has_peers():  # One node has no canary.
             self._baseline_due_s = now_s + READING_INTERVAL_S
@@ -469,17 +463,28 @@ class Reconciler:
             self._report = replace(self._report, canary_elapsed_s=canary_elapsed_s, samples=samples)
 
     async def _advance(self, version: int, state: State) -> None:
-        if not state.next:
+        entry, age_s = state.find(state.next), self._now_s() - self._step[1]
+        if entry is None or not self._is_coordinator(entry, age_s):
             return
-        age_s = self._now_s() - self._step[1]
-        # A node without a lease does not yet know which other nodes are live.
-        knows_all = (
-            self._parts.plane.own is not None or len(self.revision_store.read_reports()) == 1
+        after = state_machine.advance(state, await self._collect(state.next), age_s)
+        if after != state:
+            await self.revision_store.swap(version, after)
+
+    def _is_coordinator(self, entry: Entry, age_s: float) -> bool:
+        """Whether this node advances the rollout. It is harmless if several nodes do."""
+        plane = self._parts.plane
+        if age_s > entry.canary_s + 2 * state_machine.CHECK_S:
+            return True
+        if plane.own is None:  # A node without a lease does not yet know which others are live.
+            return {*plane.cache_nodes} <= {self._node}
+        return self._node == (
+            entry.node if entry.node in plane.list_leases() else plane.oldest_node
         )
-        if knows_all or age_s > state_machine.CHECK_S:
-            after = state_machine.advance(state, self.get_live_reports(), age_s)
-            if after != state:
-                await self.revision_store.swap(version, after)
+
+    async def _collect(self, candidate: int = 0) -> dict[int, Report]:
+        """Return a report for every live node, which is empty if the node has never replied."""
+        reports = await self.reports.collect(candidate)
+        return dict.fromkeys(self._parts.plane.list_leases(), Report()) | reports
 
     # ------------------------------------------------------------- helpers
 

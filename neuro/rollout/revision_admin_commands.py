@@ -66,7 +66,8 @@ async def run_reconciler(
     commands = RevisionCommands(parts)
     if commands.reconciler.revision_store.read()[1].stable:  # For example, from a restored backup.
         await parts.reloader.set_revision_missing(is_missing=True)
-    async with run_tasks(commands.reconciler.run, commands.restore_saved_revision):
+    tasks = run_tasks(commands.reconciler.run, commands.restore_saved_revision)
+    async with commands.reconciler.reports, tasks:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_WAIT_S):
                 await _wait_for_start(parts, commands.reconciler, is_first_worker=is_first_worker)
@@ -127,9 +128,10 @@ class RevisionCommands:
                 _log.debug("initial revision deferred", extra={"reason": error.message})
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    def describe(self) -> Revisions:
+    async def describe(self) -> Revisions:
         """Return the rollout state, the revision history and each node's active revision."""
-        state, live = self._revision_store.read()[1], self.reconciler.get_live_reports()
+        live = await self.reconciler.reports.collect()
+        state = self._revision_store.read()[1]
         last = state.entries[-1].number if state.entries else 0
         reports = {node: report for node, report in live.items() if report.candidate == last}
         canary_report = reports.get(state.canary_node)

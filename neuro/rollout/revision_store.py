@@ -1,4 +1,4 @@
-"""Replicated storage of configuration revisions, the rollout state and node reports.
+"""Replicated storage of configuration revisions and of the rollout state.
 
 They are kept in the cluster's system table, which KV clients cannot read and which works on both
 etcd and the built-in Raft. A revision is added to the state before its data is written, so data
@@ -8,9 +8,8 @@ that the state does not refer to is garbage.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
-from dataclasses import asdict, fields, replace
+from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
@@ -23,11 +22,8 @@ from neuro.config.shared_sections import digest_settings
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.rollout import state_machine
 from neuro.rollout.state_machine import (
-    Counts,
     Entry,
     Report,
-    SiteCanaryCounts,
-    SiteResponseCounts,
     State,
 )
 from neuro.util.atomic_files import replace_file
@@ -40,7 +36,6 @@ if TYPE_CHECKING:
     from neuro.config.revision import SharedText
 
 _STATE: Final = "config/state"
-_NODES: Final = owners.ROLLOUT_REPORTS.prefix
 _PARTS: Final = "config/part/"
 _PARTS_IN_FLIGHT_MAX: Final = 8
 """Concurrent writes. The largest revision then takes 32 round trips, 512 KiB at a time."""
@@ -64,7 +59,7 @@ class RevisionStore:
 
     async def swap(self, version: int, state: State) -> bool:
         """Compare-and-swap the rollout state. Return False if it has changed since `version`."""
-        data = _pack(state)
+        data = pack_record(state)
         try:
             return await self._table.swap(_STATE, data, version)
         except _INTERRUPTIONS:
@@ -126,21 +121,6 @@ class RevisionStore:
             await self._table.put(name, value)
         except _INTERRUPTIONS:
             await self._table.put(name, value)
-
-    def read_reports(self) -> dict[int, Report]:
-        """Return the last report of each node that has published one, unless it is malformed."""
-        reports = {}
-        for name, data in self._table.items(_NODES).items():
-            # A malformed report stays in the state, so an error here would block every rollout.
-            with contextlib.suppress(ValueError, TypeError):
-                reports[int(name.removeprefix(_NODES))] = _parse_report(data)
-        return reports
-
-    async def report(self, node: int, report: Report) -> None:
-        """Publish a node's rollout report to the cluster, if it has changed."""
-        name, data = f"{_NODES}{node}", _pack(report)
-        if self._table.find(name)[1] != data:
-            await self._table.put(name, data)
 
     async def wait_for_packed(self, entry: Entry, timeout_s: float) -> bytes | None:
         """Wait until a revision's packed data is replicated here. Return it, or None on timeout."""
@@ -209,8 +189,8 @@ def _write_private(file: Path, data: bytes) -> None:
 def _parse_state(data: bytes) -> State:
     if not data:
         return State()
-    known = _read_fields(State, msgpack.unpackb(data))
-    entries = tuple(Entry(**_read_fields(Entry, each)) for each in known.pop("entries"))
+    known = read_fields(State, msgpack.unpackb(data))
+    entries = tuple(Entry(**read_fields(Entry, each)) for each in known.pop("entries"))
     return State(entries=entries, **known)
 
 
@@ -219,33 +199,12 @@ def _join_parts(table: Mapping[str, bytes], entry: Entry) -> bytes | None:
     return data if data is not None and hash_bytes(data) == entry.digest else None
 
 
-def _parse_report(data: bytes) -> Report:
-    """Decode a report. Raise ValueError or TypeError if it is malformed."""
-    report = Report(**_read_fields(Report, msgpack.unpackb(data, use_list=False)))
-    samples = tuple(
-        SiteCanaryCounts(title, SiteResponseCounts(*before), SiteResponseCounts(*during))
-        for title, before, during in report.samples
-    )
-    texts: list[object] = [report.apply_error, report.candidate_error, *report.overrides]
-    numbers: list[object] = [report.revision, report.candidate, report.canary_elapsed_s]
-    numbers += report.before
-    for title, before, during in samples:
-        texts.append(title)
-        numbers += *before, *during
-    for kind, text, changed, total, example in report.replay:
-        texts += kind, text, example
-        numbers += changed, total
-    has_valid_numbers = all(isinstance(each, int) and each >= 0 for each in numbers)
-    if not has_valid_numbers or not all(isinstance(each, str) for each in texts):
-        raise ValueError("a value has the wrong type or is negative")
-    return replace(report, before=Counts(*report.before), samples=samples)
-
-
-def _pack(record: State | Report) -> bytes:
+def pack_record(record: State | Report) -> bytes:
+    """Encode a record with the names of its fields."""
     packed: bytes = msgpack.packb(asdict(record))
     return packed
 
 
-def _read_fields(kind: type[Any], stored: dict[str, Any]) -> dict[str, Any]:
+def read_fields(kind: type[Any], stored: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of dataclass `kind` from a stored record, ignoring unknown keys."""
     return {item.name: stored[item.name] for item in fields(kind) if item.name in stored}

@@ -142,7 +142,7 @@ class RollbackRequest(RequestModel):
 async def list_revisions(services: Services) -> Json[Revisions]:
     """List the revisions of the cluster configuration and the revision that each node runs."""
     with _use_revisions(services) as revisions:
-        return Json(revisions.describe())
+        return Json(await revisions.describe())
 
 
 @router.route("GET", "/api/v1/config/revision", Access.OPERATE, errors=_NOT_FOUND)

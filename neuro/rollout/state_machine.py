@@ -1,8 +1,8 @@
 """Rollout state machine: all nodes validate a revision, one canaries it, all activate it.
 
 These are pure functions without a clock. Any node may take the next step, because the state is
-updated by compare-and-swap, so no coordinator is needed. At most two configurations run at the same
-time. The field names of `Entry`, `State` and `Report` are persisted in the Raft log.
+updated by compare-and-swap. At most two configurations run at the same time. The field names of
+`Entry` and `State` are persisted in the Raft log, and those of `Report` are sent between nodes.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class State:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """One node's progress in a configuration rollout, which it publishes to the cluster.
+    """One node's progress in a configuration rollout, which other nodes request from it.
 
     It holds the revision that the node runs (`revision`), any error that it found in the new
     revision (`candidate_error`), and its response counts before and during the canary phase.
@@ -208,7 +208,9 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
         if report.candidate_error:
             return end(state, f"node {node}: {report.candidate_error}")
     if state.step == CANARY:
-        return _evaluate_canary(state, entry, reports, age_s)
+        if state.canary_node not in live or age_s > entry.canary_s + CHECK_S:
+            return end(state, f"canary node {state.canary_node} stopped reporting")
+        return _evaluate_canary(state, entry, reports)
     if len(reports) < len(live) and age_s <= CHECK_S:
         return state
     if not reports:
@@ -222,12 +224,10 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     return replace(state, step=CANARY, canary_node=busiest)
 
 
-def _evaluate_canary(
-    state: State, entry: Entry, reports: Mapping[int, Report], age_s: float
-) -> State:
+def _evaluate_canary(state: State, entry: Entry, reports: Mapping[int, Report]) -> State:
     canary = reports.get(state.canary_node)
-    if canary is None or age_s > entry.canary_s + CHECK_S:
-        return end(state, f"canary node {state.canary_node} stopped reporting")
+    if canary is None:
+        return state
     others = [report for node, report in reports.items() if node != state.canary_node]
     is_over = canary.canary_elapsed_s >= entry.canary_s
     comparisons = _compare(canary, others)

@@ -124,7 +124,6 @@ class SharedCache(Service):
                 {
                     "node": node.id,
                     "content_address": node.content_address,
-                    "load": node.load,
                 }
                 for node in plane.metadata.nodes()
             ],

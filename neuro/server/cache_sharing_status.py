@@ -14,7 +14,6 @@ class LiveNode(TypedDict):
 
     node: int
     content_address: str
-    load: Annotated[int, "In thousandths"]
 
 
 class Shared(TypedDict):

@@ -134,6 +134,27 @@ class Changes:
         while self.sleepers:
             _resolve(self.sleepers.pop(), True)
 
+    async def wait_until(self, condition: Callable[[], object], timeout_s: float) -> bool:
+        """Check a condition at each notification, and return whether it held within `timeout_s`."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + timeout_s
+        while not condition():
+            if not await self.sleep(deadline_s - loop.time()):
+                return bool(condition())
+        return True
+
+    async def sleep(self, timeout_s: float) -> bool:
+        """Return True at the next notification, or False after `timeout_s`."""
+        loop = asyncio.get_running_loop()
+        woken: asyncio.Future[bool] = loop.create_future()
+        timer = loop.call_later(timeout_s, _resolve, woken, False)
+        self.sleepers.add(woken)
+        try:
+            return await woken
+        finally:
+            timer.cancel()
+            self.sleepers.discard(woken)
+
 
 class Watcher:
     """One task's wait for `Changes`. The first wait always ends at the next tick."""
@@ -154,15 +175,8 @@ class Watcher:
 
     async def _sleep(self, due_in_s: float) -> bool:
         """Return True at a change or at the deadline, and False at the end of `idle_s`."""
-        loop, idle_s = asyncio.get_running_loop(), find_tick_delay_s(self._idle_s)
-        woken: asyncio.Future[bool] = loop.create_future()
-        timer = loop.call_later(min(due_in_s, idle_s), _resolve, woken, due_in_s < idle_s)
-        self._changes.sleepers.add(woken)
-        try:
-            return await woken
-        finally:
-            timer.cancel()
-            self._changes.sleepers.discard(woken)
+        idle_s = find_tick_delay_s(self._idle_s)
+        return await self._changes.sleep(min(due_in_s, idle_s)) or due_in_s < idle_s
 
 
 def _resolve(future: asyncio.Future[bool], result: bool) -> None:

@@ -70,18 +70,16 @@ def make_commands() -> list[bytes]:
         key(op.TICK, 0, 500),
         key(op.DELETE, "c", False),
         key(op.COMPACT, 2),
-        says(told.JOIN, 1, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"a:3"),
+        says(told.JOIN, 1, 0, b"a:3 a:1"),
         says(told.CHANGES, 1, 11, metadata.pack_changes([holding], [b"x" * 16])),
         says(told.COUNTS, 1, 11, metadata.COUNTED.pack(b"k" * 16, 7)),
-        says(told.RENEW, 1, 11, metadata.LOAD.pack(5)),
         says(told.PURGE, 1, 0, PURGE.to_bytes()),
-        says(told.APPLIED, 1, 11, metadata.POSITION.pack(1)),
         says(told.PATTERNS, 1, 0, metadata.STARTED.pack(NOW_S) + b"patterns"),
         says(told.SYSTEM, 1, 0, metadata.pack_system_value("name", b"secret", 0)),
         says(told.OBJECTS, 1, 0, b"".join(make_object_messages())),
         says(told.PURGE, 1, 0, PURGE.to_bytes() * 2),
-        says(told.JOIN, 2, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"b:3"),
-        says(told.LEAVE, 2, 21),
+        says(told.JOIN, 2, 0, b"b:3 b:1"),
+        says(told.LEAVE, 2, 19),
         key(op.LEASE_REVOKE, 2),
         key(op.SESSION_CLOSE, 1),
     ]
@@ -91,7 +89,6 @@ def make_refused() -> list[bytes]:
     """Return commands that are rejected after `make_commands`, each with a different text."""
     key, says, op, told = keys.make_payload, metadata.make_command, keys.Op, metadata.Op
     put, equal = ["put", "k", b"", 0], ["k", "version", "=", 0]
-    joins = metadata.JOIN_HEAD.pack
     return [
         *(b"\x93", b"\x90", msgpack.packb([1, 1, -1, 0, 0, []]), key(99), key(op.PUT)),  # type: ignore[arg-type]
         *(key(op.PUT, name, b"", 0) for name in (1, "", "a" * 9_999, "\n")),
@@ -105,12 +102,7 @@ def make_refused() -> list[bytes]:
         *(key(op.TXN, [["k", *rest]], [], []) for rest in (["version", "~", 0], ["x", "=", 0])),
         *(key(op.TXN, [], operations, []) for operations in ([1], [["x"]], [put, put])),
         *(b"\x4d", b"\x4d\x02" + bytes(20), says(99, 1, 0), says(told.JOIN, 1, 0)),  # type: ignore[arg-type]
-        *(says(told.JOIN, 1, 0, joins(1, 0, 0)), says(told.RENEW, 9, 9, b"\0\0")),
-        *(
-            says(told.RENEW, 1, 11),
-            says(told.RENEW, 1, 11, b"\xff\xff"),
-            says(told.COUNTS, 1, 11, b"x"),
-        ),
+        *(says(told.LEAVE, 9, 9), says(told.COUNTS, 1, 11, b"x")),
         *(
             says(told.CHANGES, 1, 11),
             says(told.CHANGES, 1, 11, b"\1\0\0\0"),

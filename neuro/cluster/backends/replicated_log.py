@@ -85,7 +85,7 @@ class ReplicatedLog(Protocol):
     ) -> dict[str, Any]:
         """Append a command and return its result once it has been applied locally.
 
-        The result of a JOIN contains the `epoch` that identifies this node's later commands.
+        A JOIN begins a lease. Its result has the `epoch` that identifies its later commands.
 
         Raises:
             LeaseLost: The lease of `epoch` has expired. The command had no effect.
@@ -93,6 +93,19 @@ class ReplicatedLog(Protocol):
             OutcomeUnknown: The command may have been appended, or may still be.
             CommandRejected: The state machine rejected the command.
         """
+        ...
+
+    async def renew(self, *, timeout_ms: int) -> None:
+        """Extend this node's lease, and wait for all commands committed so far. Writes nothing.
+
+        Raises:
+            LeaseLost: The lease has expired.
+            NeuroCacheError: The cluster is unreachable.
+        """
+        ...
+
+    def is_member(self, node: int) -> bool:
+        """Whether a node that has passed the transport's authentication belongs to the cluster."""
         ...
 
     async def compact_history(self) -> None:

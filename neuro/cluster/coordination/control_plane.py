@@ -10,15 +10,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import LeaseLost
+from neuro.cluster.coordination.health_gossip import HealthGossip
+from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.coordination.object_log import ObjectLog
 from neuro.cluster.coordination.purge_log import ClusterPurgeLog
-from neuro.cluster.metadata import Op, commands, member_reports
+from neuro.cluster.metadata import Op, commands, member_reports, owners
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
+from neuro.cluster.metadata.member_reports import MemberRecord, MemberRecords, MemberReport
+from neuro.cluster.metadata.node_registry import NO_SLOT
 from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.errors import NeuroCacheError
 from neuro.util.service import Service, cancel_tasks
@@ -39,6 +45,7 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.metadata.control_plane_interfaces import Announcement, CacheEntry
     from neuro.cluster.metadata.node_registry import NodeRegistry
+    from neuro.kvstore.transport import MemberTransport
 
 _log = logging.getLogger("neuro.cluster")
 
@@ -49,26 +56,33 @@ class ClusterControlPlane(Service):
     def __init__(
         self,
         log: ReplicatedLog,
+        transport: MemberTransport,
         content_address: str,
         *,
         settings: ControlPlaneSettings | None = None,
     ) -> None:
         self._log = log
-        self._address = content_address
+        self._transport, self._address = transport, content_address
         self._settings = settings or ControlPlaneSettings()
         self.member = NodeRegistration(self, self._settings, log.wait_for_peers)
-        self.purges = ClusterPurgeLog(log, self.member, self._settings)
+        self.calls = MemberCalls(log, transport)
+        self.health = HealthGossip(log, self.calls, self._settings, self._on_nodes_changed)
+        self.purges = ClusterPurgeLog(log, self.member, self.calls, self._settings)
         self.objects = ObjectLog(log, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
         self.system = ClusterTable(log, propose_ms=self._settings.propose_ms)
-        self._reports = member_reports.MemberReports()
+        self._records = MemberRecords()
+        self._reports: dict[int, MemberReport] | None = None
+        self._on_nodes: Signal[[]] = Signal()
+        self._notified: tuple[NodeRegistry, int] | None = None
         self._seen: tuple[NodeRegistry, int] | None = None
         self._seen_nodes: tuple[NodeInfo, ...] = ()
 
     async def _lifespan(self) -> AsyncIterator[None]:
         """Follow the log, and keep this node registered once the cluster has other members."""
         unsubscribe = self._log.watch(self._on_applied)
-        async with self.purges, self.member, self.objects, self.patterns:
+        self.system.watch(owners.MEMBER_RECORDS, lambda _: self._on_nodes_changed())
+        async with self.purges, self.health, self.member, self.objects, self.patterns:
             yield
         unsubscribe()
 
@@ -121,10 +135,6 @@ class ClusterControlPlane(Service):
             self._seen_nodes = tuple(_describe(record) for record in registry.live())
         return self._seen_nodes
 
-    def report_load(self, load: int) -> None:
-        """Set this node's load, from 0 (idle) to `LOAD_MAX`, for the next lease renewal."""
-        self.member.report_load(load)
-
     # ------------------------------------------------------------- membership
 
     @property
@@ -134,8 +144,8 @@ class ClusterControlPlane(Service):
         return _describe(record) if record is not None else None
 
     def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` whenever the nodes may have changed, until the result is called."""
-        return self._log.watch(listener)
+        """Call `listener` when the nodes or their reports change, until the result is called."""
+        return self._on_nodes.watch(listener)
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
         """Call `listener` with this node's epoch (lease ID), now and on each new registration.
@@ -157,47 +167,85 @@ class ClusterControlPlane(Service):
         """IDs of the members that run a cache, including those that are down."""
         return self._log.cache_nodes
 
+    @property
+    def oldest_node(self) -> int:
+        """ID of the node with the oldest lease, or this node's if there is none."""
+        return self._log.machine.registry.oldest or self._log.node
+
     def list_leases(self) -> dict[int, NodeRecord]:
         """Return the registry record of each node that holds a lease, by ID."""
-        return {record.node: record for record in self._log.machine.registry.live()}
+        return self._log.machine.registry.leases.copy()
 
     def list_forgotten(self) -> set[int]:
         """Return the IDs of the nodes that have left and have not registered again."""
-        return self._reports.list_forgotten(self._log.machine)
+        return self._records.list_forgotten(self._log.machine)
 
-    def read_reports(self) -> Mapping[int, member_reports.MemberReport]:
-        """Return the last health report of each current or former member, by ID."""
-        return self._reports.read(self._log.machine.system)
+    def read_reports(self) -> Mapping[int, MemberReport]:
+        """Return the health report of each current or former member, by ID.
 
-    async def write_report(self, node: int, report: member_reports.MemberReport) -> None:
-        """Replace the health report of a member.
+        Without a current report, a member has only the version and the region of its record.
+        """
+        if self._reports is None:
+            current = self.health.read()
+            self._reports = current | {
+                node: MemberReport(version=record.version, region=record.region)
+                for node, record in self.read_records().items()
+                if node not in current
+            }
+        return self._reports
+
+    def read_records(self) -> Mapping[int, MemberRecord]:
+        """Return the record of each current or former member, by ID."""
+        return self._records.read(self._log.machine.system)
+
+    async def write_record(self, node: int, record: MemberRecord) -> None:
+        """Replace the record of a member.
 
         Raises:
             ReplicaError: The write was not confirmed.
         """
-        await self.system.put(f"{member_reports.PREFIX}{node}", report.to_bytes())
+        await self.system.put(f"{member_reports.PREFIX}{node}", record.to_bytes())
+
+    async def record_down(self, node: int, since_s: int) -> None:
+        """Add to a member's record when its lease ended, unless the record changes meanwhile."""
+        name = f"{member_reports.PREFIX}{node}"
+        record = self.read_records().get(node)
+        if record is not None and not (record.down_since_s or record.is_forgotten):
+            data = replace(record, down_since_s=since_s).to_bytes()
+            await self.system.swap(name, data, self.system.find(name)[0])
 
     # ------------------------------------------------------------- log
 
     def _on_applied(self) -> None:
-        epoch = self.member.epoch
-        known = self._log.machine.registry.nodes.get(self._log.node)
+        epoch, registry = self.member.epoch, self._log.machine.registry
+        known = registry.nodes.get(self._log.node)
         if known is not None and known.epoch == epoch and not known.is_alive:
             self.member.lose_lease(epoch)
         self.purges.on_applied()
         self.system.on_applied()
+        if self._notified != (registry, registry.version):
+            self._notified = registry, registry.version
+            self.health.on_members_changed()
+            self.purges.confirmations.on_members_changed()
+            self._on_nodes_changed()
+
+    def _on_nodes_changed(self) -> None:
+        self._reports = None
+        self._on_nodes()
 
     # ------------------------------------------------------------- channel
 
-    async def join(self, load: int) -> int:
+    async def join(self) -> int:
         """Register this node with a new lease, and return the lease's ID (its epoch)."""
-        head = commands.JOIN_HEAD.pack(self._settings.lease_ttl_ms, load, self.purges.position)
-        result = await self._propose(Op.JOIN, 0, head + self._address.encode())
+        addresses = f"{self._address} {self._transport.advertised}"
+        result = await self._propose(Op.JOIN, 0, addresses.encode())
         return int(result["epoch"])
 
-    async def renew(self, epoch: int, load: int) -> None:
-        """Extend this node's lease with ID `epoch`, and report the node's current load."""
-        await self._propose(Op.RENEW, epoch, commands.LOAD.pack(load))
+    async def renew(self, epoch: int) -> None:
+        """Extend this node's lease with ID `epoch`, and wait for all commands committed so far."""
+        await self._log.renew(timeout_ms=self._settings.propose_ms)
+        if self._log.machine.registry.find(self._log.node, epoch) is None:
+            raise LeaseLost("this node's lease has expired")
 
     async def leave(self, epoch: int) -> None:
         """End this node's lease, if it has not expired already."""
@@ -214,6 +262,9 @@ class ClusterControlPlane(Service):
             The number of announcements rejected because the object directory is full.
         """
         announced = [record for record in changes.values() if record is not None]
+        own = self._log.machine.registry.find(self._log.node, epoch)
+        if own is not None and own.slot == NO_SLOT:
+            return len(announced)
         withdrawn = [key for key, record in changes.items() if record is None]
         body = commands.pack_changes(announced, withdrawn)
         result = await self._propose(Op.CHANGES, epoch, body)
@@ -228,7 +279,7 @@ class ClusterControlPlane(Service):
 
 
 def _describe(record: NodeRecord) -> NodeInfo:
-    return NodeInfo(record.node, record.address, record.epoch, record.is_alive, record.load)
+    return NodeInfo(record.node, record.address, record.epoch, record.is_alive)
 
 
 # -- Sharing of access patterns through the log. Every replica keeps a bounded history.

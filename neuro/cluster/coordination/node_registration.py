@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
-from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX
 from neuro.errors import NeuroCacheError
 from neuro.util.service import Service, run_tasks
 
@@ -37,15 +36,15 @@ ACCESS_COUNT_MAX: Final = 2**32 - 1
 class Channel(Protocol):
     """Interface for sending a node's updates to the cluster. Calls may raise `NeuroCacheError`."""
 
-    async def join(self, load: int) -> int:
+    async def join(self) -> int:
         """Register the node with a new lease, and return the lease's ID (its epoch).
 
         The node starts with no objects in the cluster's object directory.
         """
         ...
 
-    async def renew(self, epoch: int, load: int) -> None:
-        """Extend the node's lease and report its load.
+    async def renew(self, epoch: int) -> None:
+        """Extend the node's lease, and wait for all commands committed so far.
 
         Raises:
             LeaseLost: The lease has expired.
@@ -94,7 +93,6 @@ class NodeRegistration(Service):
         """Epoch of the current lease, or 0 if there is none."""
         self.renewed_at_s = 0.0
         """Event loop time at which the last successful lease request was sent."""
-        self.load = 0
         self.batches_sent = 0
         self.changes_sent = 0
         self.changes_rejected = 0
@@ -128,10 +126,6 @@ class NodeRegistration(Service):
         self.pending.withdraw(key_hash)
         self._has_pending.set()
 
-    def report_load(self, load: int) -> None:
-        """Set the load to send with the next lease renewal, clamped from 0 (idle) to `LOAD_MAX`."""
-        self.load = min(max(load, 0), LOAD_MAX)
-
     def lose_lease(self, epoch: int) -> None:
         """Treat the lease of `epoch` as expired and register again immediately."""
         if epoch and epoch == self.epoch:
@@ -148,9 +142,9 @@ class NodeRegistration(Service):
             epoch, sent_s = self.epoch, asyncio.get_running_loop().time()
             try:
                 if epoch:
-                    await self._channel.renew(epoch, self.load)
+                    await self._channel.renew(epoch)
                 else:
-                    self.epoch = await self._channel.join(self.load)
+                    self.epoch = await self._channel.join()
                     self._has_lease.set()
                     self.on_epoch(self.epoch)
                 self.renewed_at_s = sent_s
@@ -303,7 +297,7 @@ class ControlPlaneSettings:
 
     lease_ttl_ms: int = 10_000
     """How long peers keep requesting objects from a dead node, at the cost of one peer timeout
-    each. Shorter leases add more log entries while idle.
+    each.
     """
     gather_s: float = 0.05
     """Batching delay for announcements. Peers learn of an object after about twice this time."""

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import CommandRejected
 from neuro.cluster.coordination.command_batcher import CommandBatcher
-from neuro.cluster.metadata import Op, commands
+from neuro.cluster.coordination.purge_confirmations import PurgeConfirmations
+from neuro.cluster.metadata import Op
 from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeProgress,
     PurgeRejected,
@@ -26,50 +27,57 @@ from neuro.cluster.metadata.control_plane_interfaces import (
 from neuro.engine.cache.purge_rule import Purge, PurgeInvalid
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
-from neuro.util.service import Service, run_tasks
+from neuro.util.service import Service, cancel_tasks, run_tasks
+from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.cluster.coordination.member_calls import MemberCalls
     from neuro.cluster.coordination.node_registration import ControlPlaneSettings, NodeRegistration
-    from neuro.cluster.metadata.node_registry import NodeRegistry
 
 _log = logging.getLogger("neuro.cluster")
 
 REPLAY_MAX: Final = 512
 """Purges per call of `replay`. Applying them occupies the event loop for about 20 ms."""
+BATCH_INTERVAL_S: Final = 0.25
+"""Interval of the log entries that `append_batched` causes in the entire cluster."""
+_PROCEDURE: Final = "purge-batched"
 
 
 class ClusterPurgeLog(Service):
     """Implementation of `SharedPurgeLog` that stores purges in the replicated log."""
 
     def __init__(
-        self, log: ReplicatedLog, member: NodeRegistration, settings: ControlPlaneSettings
+        self,
+        log: ReplicatedLog,
+        member: NodeRegistration,
+        calls: MemberCalls,
+        settings: ControlPlaneSettings,
     ) -> None:
         self._log = log
         self._member = member
         self._settings = settings
         self._batcher = CommandBatcher(log, Op.PURGE, settings)
+        self._calls = calls
+        self._next_batch: asyncio.Task[None] | None = None
+        self.confirmations = PurgeConfirmations(log, calls, lambda: self.position)
         self.position = 0
         self.is_current = False
         self.has_left = False
         self._log_identity = self._identity = log.identity
         self._seen_sequence = 0
-        self._seen: tuple[NodeRegistry, int] | None = None
+        self._seen_table = log.machine.purges
         self._on_purges: Signal[[]] = Signal()
         self._on_position: Signal[[]] = Signal()
-        self._position_changed = asyncio.Event()
-        self._registry_changed = asyncio.Event()
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        unsubscribe = self._member.on_epoch.watch(lambda _: self._position_changed.set())
-        async with (
-            run_tasks(self._become_current, self._report_position, self._detect_removal),
-            self._batcher,
-        ):
-            yield
-            unsubscribe()
+        tasks = run_tasks(self._become_current, self._detect_removal)
+        async with tasks, self._batcher, self.confirmations:
+            with self._calls.offer(_PROCEDURE, self._append_to_batch):
+                yield
+            await cancel_tasks(self._next_batch)
 
     @property
     def identity(self) -> bytes:
@@ -101,6 +109,25 @@ class ClusterPurgeLog(Service):
             raise PurgeRejected(f"nothing was purged: {error.message}") from error
         return int(result["sequence"]) - later_count
 
+    async def append_batched(self, purge: Purge) -> None:
+        """Commit a purge through the node with the oldest lease, or directly if that fails."""
+        node, message = self._log.machine.registry.oldest, purge.to_bytes()
+        if node == self._log.node:
+            await self._append_to_batch(message)
+            return
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s := self._settings.purge_attempt_ms / 1_000):
+                if await self._calls.call(node, _PROCEDURE, message, wait_s=wait_s):
+                    return
+        await self.append(purge)
+
+    async def _append_to_batch(self, message: bytes) -> int:
+        purge = Purge.from_bytes(message)
+        if self._next_batch is None or self._next_batch.done():
+            self._next_batch = asyncio.create_task(sleep_until_tick(BATCH_INTERVAL_S))
+        await asyncio.shield(self._next_batch)
+        return await self.append(purge)
+
     def replay(self, after: int) -> Replay:
         """Return the next `REPLAY_MAX` purges with a sequence number above `after`, in order.
 
@@ -125,17 +152,15 @@ class ClusterPurgeLog(Service):
         if sequence > self.position:
             self.position = sequence
             self._on_position()
-            self._position_changed.set()
+            self.confirmations.on_position_changed()
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
         """Wait until all live nodes have applied a purge or time runs out; return the progress."""
-        if not (progress := self._compute_progress(sequence)).pending:
-            return progress
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                while self._compute_progress(sequence).pending:
-                    await self._registry_changed.wait()
-        return self._compute_progress(sequence)
+        applied = await self.confirmations.collect(sequence, timeout_s)
+        own, members = self._log.node, {self._log.node, *self._log.cache_nodes}
+        live = members & {own, *self._log.machine.registry.leases}
+        groups = live & applied, live - applied, members - live
+        return PurgeProgress(*(tuple(sorted(nodes)) for nodes in groups))
 
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever the purge log changes; return an unsubscribe function."""
@@ -147,19 +172,13 @@ class ClusterPurgeLog(Service):
 
     def on_applied(self) -> None:
         """Notify waiters and listeners after the local replica has applied commands."""
-        machine = self._log.machine
-        seen = machine.registry, machine.registry.version
-        if self._seen != seen:
-            self._seen = seen
-            self._registry_changed.set()
-            self._registry_changed = asyncio.Event()
-        last = machine.purges.last_sequence
-        is_other = self._log.identity != self._log_identity
-        if is_other:
+        old, self._seen_table = self._seen_table, self._log.machine.purges
+        identity, last = self._identity, self.last_sequence
+        if self._log.identity != self._log_identity:
             self._set_identity(self._log.identity)
-        elif last < self._seen_sequence:
+        elif old is not self._seen_table and not self._seen_table.continues(old):
             self._reset_positions()
-        if is_other or last != self._seen_sequence:
+        if identity != self._identity or last != self._seen_sequence:
             self._seen_sequence = last
             self._on_purges()
 
@@ -179,22 +198,6 @@ class ClusterPurgeLog(Service):
         self._identity = blake2b(self._identity, digest_size=len(self._identity)).digest()
         self.position = 0
 
-    def _compute_progress(self, sequence: int) -> PurgeProgress:
-        applied: list[int] = []
-        pending: list[int] = []
-        down: list[int] = []
-        for node, reported in self._list_positions().items():
-            position = self.position if node == self._log.node else reported
-            (down if position is None else applied if position >= sequence else pending).append(
-                node
-            )
-        return PurgeProgress(tuple(applied), tuple(pending), tuple(down))
-
-    def _list_positions(self) -> dict[int, int | None]:
-        """Return the position that each node has reported, or None if it is down, sorted by ID."""
-        live = {record.node: record.position for record in self._log.machine.registry.live()}
-        return {node: live.get(node) for node in sorted({self._log.node, *self._log.cache_nodes})}
-
     async def _become_current(self) -> None:
         await self._log.wait_current()
         self.on_applied()  # Makes the identity final before `is_current` is set.
@@ -207,22 +210,3 @@ class ClusterPurgeLog(Service):
         await self._log.wait_removal()
         self.has_left = True
         self._on_purges()
-
-    async def _report_position(self) -> None:
-        while True:
-            await self._position_changed.wait()
-            self._position_changed.clear()
-            epoch, position = self._member.epoch, self.position
-            if not epoch:
-                continue  # The position is sent when the node registers.
-            try:
-                await self._log.propose(
-                    Op.APPLIED,
-                    epoch,
-                    commands.POSITION.pack(position),
-                    timeout_ms=self._settings.propose_ms,
-                )
-            except NeuroCacheError as error:
-                _log.debug("reporting purge position failed", extra={"reason": error.message})
-                await asyncio.sleep(self._settings.retry_s)
-                self._position_changed.set()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +18,7 @@ from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.etcd.snapshots import EtcdMaintenance
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.metadata.limits import NODE_COUNT_MAX
 from neuro.cluster.pki.peer_tls_contexts import (
     CertificateWatch,
     ContentTls,
@@ -27,6 +29,14 @@ from neuro.config.secret import read_secret
 from neuro.errors import StartError
 from neuro.kvstore.mtls.certificates import CertificateError, make_server_context
 from neuro.kvstore.server.server import reject_clients
+from neuro.kvstore.transport import (
+    Member,
+    MemberTransport,
+    TransportLimits,
+    TransportProtocol,
+    TransportSettings,
+    make_transport,
+)
 from neuro.util.listener import describe_bind_error
 from neuro.util.service import Service
 from neuro.util.units import format_address
@@ -40,6 +50,9 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.status import CertificateFile, ControlPlane
 
 _MS_PER_S: Final = 1_000
+TRANSPORT_LIMITS: Final = TransportLimits(
+    inbound_count_max=NODE_COUNT_MAX, members_seen_max=2 * NODE_COUNT_MAX
+)
 
 
 class EtcdControlPlane(Service):
@@ -57,6 +70,7 @@ class EtcdControlPlane(Service):
         self._content_address = content_address
         self._client: EtcdClient | None = None
         self._log: EtcdLog | None = None
+        self._transport: MemberTransport | None = None
         self._certificates: list[CertificateWatch] = []
         self._maintenance: EtcdMaintenance | None = None
         self.content_tls: ContentTls | None = None
@@ -78,16 +92,43 @@ class EtcdControlPlane(Service):
         """
         cluster, node = self._config.cluster, self._config.node.id
         settings = ControlPlaneSettings(purge_lag_max_ms=cluster.purge_lag_max_ms)
-        silence_s = settings.lease_ttl_ms / _MS_PER_S
         history_s = self._config.etcd.history_ms / _MS_PER_S
         async with contextlib.AsyncExitStack() as stack:
             await self._reject_kv_clients(stack)
             client = self._client = EtcdClient(await self._make_access(stack))
-            log = self._log = EtcdLog(client, cluster.name, node, silence_s=silence_s)
+            log = self._log = EtcdLog(
+                client, cluster.name, node, lease_ttl_ms=settings.lease_ttl_ms
+            )
             self._maintenance = EtcdMaintenance(client, log, history_s=history_s)
-            self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
+            transport = await self._open_transport(stack)
+            self.plane = ClusterControlPlane(
+                log, transport, self._content_address, settings=settings
+            )
             async with log, self._maintenance, self.plane:
                 yield
+
+    async def _open_transport(self, stack: contextlib.AsyncExitStack) -> MemberTransport:
+        """Listen on the cluster port, where the other members send their calls."""
+        cluster, node = self._config.cluster, self._config.node
+        settings = TransportSettings(
+            Member(cluster.name, node.id, incarnation=time.time_ns()),
+            cluster.raft_bind,
+            tls=find_tls_files(self._config),
+            is_insecure=node.insecure,
+            protocol=TransportProtocol(cluster.transport),
+            limits=TRANSPORT_LIMITS,
+        )
+        transport = make_transport(settings)
+        try:
+            await stack.enter_async_context(transport.serve(None))
+        except OSError as error:
+            raise describe_bind_error(error, cluster.raft_bind, "--raft-bind") from error
+        self._transport = transport
+        return transport
+
+    def _reload_transport(self) -> None:
+        if self._transport is not None:
+            self._transport.channel_factory.reload()
 
     async def _reject_kv_clients(self, stack: contextlib.AsyncExitStack) -> None:
         """Load the node's certificates, and reject KV clients with an explanatory error."""
@@ -101,7 +142,9 @@ class EtcdControlPlane(Service):
                     error.message,
                     hint="issue the node's certificate with `neurocache ctl ca issue`",
                 ) from error
-            watch = watch_certificates(files, (context, tls.client), [tls.trust.reload])
+            watch = watch_certificates(
+                files, (context, tls.client), [tls.trust.reload, self._reload_transport]
+            )
             self._certificates.append(await stack.enter_async_context(watch))
         bind = config.cluster.client_bind
         reason = (

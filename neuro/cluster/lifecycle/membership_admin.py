@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from neuro.cluster.metadata.member_reports import MemberReport
+from neuro.cluster.metadata.member_reports import MemberRecord
 from neuro.errors import ClusterChangeRejected, NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
 
@@ -83,7 +83,7 @@ class MembershipAdmin:
             text = f"node {node} is running: stop it first, and wait until it is reported as down"
             raise ClusterChangeRejected(text, reason="change_invalid")
         try:
-            await plane.write_report(node, MemberReport(is_forgotten=True))
+            await plane.write_record(node, MemberRecord(is_forgotten=True))
         except NeuroCacheError as error:
             raise ClusterChangeRejected(
                 error.message, reason=error.code, is_certain=False

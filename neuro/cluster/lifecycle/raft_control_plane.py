@@ -148,9 +148,10 @@ class RaftControlPlane(Service):
         """
         config, state, tls = self._config.cluster, self._state, self.content_tls
         enter, extensions = stack.enter_async_context, make_extensions()
-        log = stack.enter_context(contextlib.closing(RaftLog(driver, state)))
         settings = ControlPlaneSettings(purge_lag_max_ms=config.purge_lag_max_ms)
-        plane = self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
+        log = await enter(RaftLog(driver, state, lease_ttl_ms=settings.lease_ttl_ms))
+        plane = ClusterControlPlane(log, transport, self._content_address, settings=settings)
+        self.plane = plane
         table, trust, bind = plane.system, tls.trust if tls else None, config.client_bind
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
@@ -176,7 +177,7 @@ class RaftControlPlane(Service):
             await enter(self._certificates)
         await enter(run_tasks(partial(self._watch_start, driver, self.status)))
         await enter(run_tasks(partial(self._watch_failure, driver)))
-        await enter(TickProposer(driver, state, self._clock, state.choose_lease_tick_ms))
+        await enter(TickProposer(driver, state.keys, self._clock))
         await enter(plane)
         rotation = SecretRotation(driver, table, issuer)
         await enter(run_tasks(rotation.run))

@@ -1,6 +1,6 @@
 """The combined state machine of a cluster: the KV store plus the cache metadata.
 
-It routes each command to one of the two, and gives them a shared clock, hash and snapshot.
+It routes each command to one of the two, and gives them a shared hash and snapshot.
 
 A snapshot is `NCS1`, then frames of kind (1 byte), length (4 bytes, big-endian) and data, then a
 frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns and system values
@@ -22,10 +22,9 @@ from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load
 from neuro.cluster.metadata.system_table import SystemValues
 from neuro.cluster.metadata.tables import PatternTable
 from neuro.kvstore.state_machine import CommandResult, KvStateMachine
-from neuro.kvstore.state_machine.clock_tick_scheduler import LEASE_TICK_MS
 
 MAGIC: Final = b"NCS1"
-HEAD_VERSION: Final = 1
+HEAD_VERSION: Final = 2
 PATTERNS_VERSION: Final = 1
 SYSTEM_VERSION: Final = 1
 _END, _KEYS, _HEAD, _SHARDS, _PATTERNS, _SYSTEM, _OBJECTS = range(7)
@@ -50,43 +49,11 @@ class ReplicatedState:
         chain = self.metadata.chain
         return blake2b(self.keys.state_hash + chain, digest_size=_DIGEST_BYTES).digest()
 
-    @property
-    def time_ms(self) -> int:
-        """The replicated clock: elapsed milliseconds that leaders have committed to the log."""
-        return self.keys.time_ms
-
-    @property
-    def lease_count(self) -> int:
-        """Number of client and node leases, which need the replicated clock to advance."""
-        return self.keys.lease_count + self.metadata.registry.live_count
-
-    @property
-    def session_count(self) -> int:
-        """Number of open KV client sessions."""
-        return self.keys.session_count
-
-    def choose_lease_tick_ms(self) -> int:
-        """Return the interval of the clock's ticks, each of which every member writes to disk.
-
-        Ticks are rare while there are only node leases, and none is close to its deadline. A
-        renewal counts from the last tick, so such a lease can end up to 1/4 of its TTL early.
-        """
-        registry = self.metadata.registry
-        if self.keys.lease_count or registry.dirty_mask:
-            return LEASE_TICK_MS
-        left_ms = min((each.deadline_ms - self.time_ms for each in registry.live()), default=0)
-        return max(LEASE_TICK_MS, left_ms // 4)
-
     def apply(self, index: int, term: int, payload: bytes) -> CommandResult:
         """Apply a committed command to the KV store or the metadata, and return its result."""
-        keys = self.keys
         if payload and payload[0] == COMMAND_MARK:
-            return self.metadata.apply(index, term, payload, keys.time_ms)
-        before_ms = keys.time_ms
-        result = keys.apply(index, term, payload)
-        if keys.time_ms != before_ms:
-            self.metadata.pass_time(keys.time_ms)
-        return result
+            return self.metadata.apply(index, term, payload)
+        return self.keys.apply(index, term, payload)
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state and return its chunks, which another thread may read."""

@@ -4,13 +4,11 @@ Commands use fixed-size records instead of MessagePack, because one can list tho
 Sizes are in bytes and integers are little-endian:
 
     header    mark 1, version 1, op 1, node 2, epoch 8
-    JOIN      ttl_ms 4, load 2, purge position 8, content address in UTF-8
-    RENEW     load 2
+    JOIN      content address and cluster address in UTF-8, separated by a space
     LEAVE     no body
     CHANGES   count of announced 4, announced (60 each), withdrawn (16 each)
     COUNTS    key and count (20 each)
     PURGE     purge messages, see neuro.engine.cache.purge_rule
-    APPLIED   purge position 8
     PATTERNS  Unix start time of the newest pattern 8, patterns, see access_patterns
     SYSTEM    expected revision 8, name length 1, name, value; see SystemValues
     OBJECTS   messages for the object table, see object_table
@@ -29,10 +27,7 @@ COMMAND_MARK: Final = 0x4D
 """First byte of a metadata command. KV commands start with 0x96, control entries with 0xC1."""
 COMMAND_VERSION: Final = 1
 _HEAD: Final = struct.Struct("<BBBHQ")
-JOIN_HEAD: Final = struct.Struct("<IHQ")
-LOAD: Final = struct.Struct("<H")
 COUNT: Final = struct.Struct("<I")
-POSITION: Final = struct.Struct("<Q")
 STARTED: Final = struct.Struct("<Q")
 DIRECTORY_ENTRY: Final = struct.Struct("<16s32sQI")
 COUNTED: Final = struct.Struct("<16sI")
@@ -44,12 +39,10 @@ class Op(IntEnum):
     """Operation code of a metadata command. The values are stored on disk and must not change."""
 
     JOIN = 1
-    RENEW = 2
     LEAVE = 3
     CHANGES = 4
     COUNTS = 5
     PURGE = 6
-    APPLIED = 7
     PATTERNS = 8
     SYSTEM = 9
     OBJECTS = 10

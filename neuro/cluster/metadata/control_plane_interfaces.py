@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 KEY_HASH_BYTES: Final = 16
 _HASH_CONTEXT: Final = b"nc-cache-key"
-LOAD_MAX: Final = 1_000
 
 
 class PurgeRejected(NeuroCacheError):
@@ -80,8 +79,6 @@ class NodeInfo:
     epoch: int
     """ID of the node's lease, which changes each time it registers."""
     is_alive: bool
-    load: int = 0
-    """Last reported load, from 0 (idle) to `LOAD_MAX`."""
 
 
 class Metadata(Protocol):
@@ -107,10 +104,6 @@ class Metadata(Protocol):
         """Return the nodes with a live lease, including this one, sorted by ID."""
         ...
 
-    def report_load(self, load: int) -> None:
-        """Set this node's load, from 0 (idle) to `LOAD_MAX`, for the next lease renewal."""
-        ...
-
 
 class Membership(Protocol):
     """This node's lease in the cluster.
@@ -125,7 +118,7 @@ class Membership(Protocol):
         ...
 
     def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` whenever the nodes may have changed, until the result is called."""
+        """Call `listener` when the nodes or their reports change, until the result is called."""
         ...
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
@@ -202,6 +195,10 @@ class SharedPurgeLog(Protocol):
             PurgeUncertain: The outcome is unknown.
             PurgeInvalid: The purge is too large.
         """
+        ...
+
+    async def append_batched(self, purge: Purge) -> None:
+        """Like `append`, but share a log entry with those of other nodes, which takes longer."""
         ...
 
     def replay(self, after: int) -> Replay:

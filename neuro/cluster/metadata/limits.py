@@ -14,11 +14,9 @@ SWEEP_ENTRY_COUNT: Final = 8_192
 """Entries scanned per command while a node's slot is being freed. This takes under 0.1 ms, and 1
 million entries take 122 commands.
 """
-DEAD_COUNT_MAX: Final = 256
-"""Nodes remembered after their lease has expired. `NODE_ID_MAX` is 255."""
-TTL_MS_MIN: Final = 1_000
-TTL_MS_MAX: Final = 600_000
-ADDRESS_BYTES_MAX: Final = 512
+NODE_COUNT_MAX: Final = 4_096
+"""Nodes that hold a lease. As many again are remembered after their lease has ended."""
+ADDRESS_BYTES_MAX: Final = 1_024
 PURGE_COUNT_MAX: Final = 131_072
 PURGE_BYTES_MAX: Final = 16 << 20
 """Purge history kept for nodes that were down: over 10 minutes at 100 purges per second, with URLs

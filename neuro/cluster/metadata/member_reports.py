@@ -1,30 +1,64 @@
-"""Health reports that the members of a cluster publish to each other.
+"""What the members of a cluster publish about themselves, beyond their leases.
 
-A lease shows only that a node is running. Its report adds what that node alone knows, such as its
-version and why it is not ready. Reports are values in the replicated system table, so they need no
-log command of their own and work with both backends. They are kept after a member is removed; the
-range of node IDs bounds their number.
+A `MemberRecord` has the few facts that must outlast a node's process, and is stored in the system
+table. A `MemberReport` has the node's current health. It is kept only in memory, and spreads from
+node to node (`neuro.cluster.coordination.health_gossip`).
 """
 
 from __future__ import annotations
 
 import json
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Final, get_args, get_origin, get_type_hints
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Final, Self, get_args, get_origin, get_type_hints
 
 from neuro.cluster.metadata import owners
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from neuro.cluster.metadata import MetadataStateMachine
     from neuro.cluster.metadata.system_table import SystemValues
 
-PREFIX: Final = owners.MEMBER_REPORTS.prefix
+PREFIX: Final = owners.MEMBER_RECORDS.prefix
+_get_field_types: Final[Callable[[type], dict[str, type]]] = cache(get_type_hints)
 
 
 @dataclass(frozen=True, slots=True)
-class MemberReport:
+class _JsonFields:
+    def to_bytes(self) -> bytes:
+        """Encode the fields as JSON."""
+        return json.dumps(asdict(self), separators=(",", ":")).encode()
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Self | None:
+        """Decode the fields, ignoring those of newer builds. Return None if it is malformed."""
+        types = _get_field_types(cls)
+        try:
+            fields = json.loads(data)
+            known = types.keys() & fields.keys()
+            values = {name: _convert(fields[name], types[name]) for name in known}
+        except (ValueError, TypeError, AttributeError):
+            return None
+        return cls(**values)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberRecord(_JsonFields):
+    """The lasting facts about a current or former member."""
+
+    version: str = ""
+    region: str = ""
+    down_since_s: int = 0
+    """Unix time at which the member's lease ended, or 0 while it runs."""
+    is_forgotten: bool = False
+    """Whether the node has left, so that its absence is not a fault. Set by the node when it shuts
+    down, or by an operator. It has no effect on a Raft voter.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class MemberReport(_JsonFields):
     """A node's description of itself, and of what it has observed about other members."""
 
     epoch: int = 0
@@ -39,34 +73,12 @@ class MemberReport:
     """URLs in the `origins_down` of other members that this node does reach."""
     has_no_origin: bool = False
     """Whether the node has origins and reaches none of them."""
-    last_seen: tuple[tuple[int, int], ...] = ()
-    """ID and Unix time of the last contact, for each member that is down."""
+    unresponsive: tuple[int, ...] = ()
+    """Members that hold a lease, but whose cluster port the node cannot reach."""
     behind: tuple[int, ...] = ()
     """Members whose Raft log is far behind this leader's."""
-    is_forgotten: bool = False
-    """Whether the node has left, so that its absence is not a fault. Set by the node when it shuts
-    down, or by an operator. It has no effect on a Raft voter.
-    """
     down_sites: tuple[str, ...] = ()
     """Sites that respond with 503 on the node, because something that they need is unusable."""
-
-    def to_bytes(self) -> bytes:
-        """Encode the report as JSON."""
-        return json.dumps(asdict(self), separators=(",", ":")).encode()
-
-    @classmethod
-    def from_bytes(cls, data: bytes) -> MemberReport | None:
-        """Decode a report, ignoring the fields of newer builds. Return None if it is malformed."""
-        try:
-            fields = json.loads(data)
-            known = _FIELD_TYPES.keys() & fields.keys()
-            values = {name: _convert(fields[name], _FIELD_TYPES[name]) for name in known}
-        except (ValueError, TypeError, AttributeError):
-            return None
-        return cls(**values)  # type: ignore[arg-type]
-
-
-_FIELD_TYPES: Final = get_type_hints(MemberReport)
 
 
 def _convert(value: object, hint: type) -> object:
@@ -80,27 +92,27 @@ def _convert(value: object, hint: type) -> object:
     return value
 
 
-class MemberReports:
-    """Decoder of the reports in a replica's system table, which caches its last result."""
+class MemberRecords:
+    """Decoder of the records in a replica's system table, which caches its last result."""
 
     def __init__(self) -> None:
+        self._decode = lru_cache(owners.MEMBER_RECORDS.count_max)(MemberRecord.from_bytes)
         self._seen: tuple[SystemValues, int] | None = None
-        self._reports: dict[int, MemberReport] = {}
+        self._records: dict[int, MemberRecord] = {}
 
-    def read(self, table: SystemValues) -> Mapping[int, MemberReport]:
-        """Return the valid reports by node ID."""
-        if self._seen != (current := (table, table.count_changes(owners.MEMBER_REPORTS))):
+    def read(self, table: SystemValues) -> Mapping[int, MemberRecord]:
+        """Return the valid records by node ID."""
+        if self._seen != (current := (table, table.count_changes(owners.MEMBER_RECORDS))):
             self._seen = current
-            self._reports = {
-                int(node): report
+            self._records = {
+                int(node): record
                 for name, (_, data) in table.items(PREFIX).items()
                 if (node := name.removeprefix(PREFIX)).isdecimal()
-                and (report := MemberReport.from_bytes(data)) is not None
+                and (record := self._decode(data)) is not None
             }
-        return self._reports
+        return self._records
 
     def list_forgotten(self, machine: MetadataStateMachine) -> set[int]:
         """Return the IDs of the nodes that have left and have not registered again."""
-        reports = self.read(machine.system)
-        forgotten = {node for node, report in reports.items() if report.is_forgotten}
-        return forgotten - {record.node for record in machine.registry.live()}
+        records, leases = self.read(machine.system).items(), machine.registry.leases
+        return {node for node, record in records if record.is_forgotten and node not in leases}

@@ -29,7 +29,6 @@ class Owner:
 
 REVISIONS: Final = Owner("config/", 1_024, 49 * MIB, is_backed_up=True)
 """The rollout state, and 48 MiB of configuration revisions."""
-ROLLOUT_REPORTS: Final = Owner("config/node/", bytes_max=8 * MIB)
 ACME_ACCOUNTS: Final = Owner("account/", is_backed_up=True, is_copied_to_files=True)
 CERTIFICATES: Final = Owner(
     "certificate/", 4_096, 24 * MIB, is_backed_up=True, is_copied_to_files=True
@@ -43,7 +42,7 @@ GENERATION: Final = Owner("generation")
 """One value, which changes whenever the session ticket keys must be replaced."""
 JOIN: Final = Owner("join/")
 """The managed CA and the join tokens."""
-MEMBER_REPORTS: Final = Owner("member/", bytes_max=2 * MIB)
+MEMBER_RECORDS: Final = Owner("member/", bytes_max=2 * MIB)
 DNS: Final = Owner("dns/", 512)
 """A health report and a DNS-01 challenge response for each node."""
 MODELS: Final = Owner("models/", bytes_max=8 * MIB)

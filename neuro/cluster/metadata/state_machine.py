@@ -14,8 +14,8 @@ import msgpack
 from neuro import native
 from neuro.cluster.metadata import commands, limits
 from neuro.cluster.metadata.commands import Command, Op
-from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
-from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
+from neuro.cluster.metadata.control_plane_interfaces import CacheEntry
+from neuro.cluster.metadata.node_registry import NO_SLOT, SHARD_COUNT, NodeRecord, NodeRegistry
 from neuro.cluster.metadata.object_table import ObjectTable
 from neuro.cluster.metadata.system_table import SystemValues
 from neuro.cluster.metadata.tables import PatternTable, PurgeTable
@@ -48,10 +48,10 @@ class MetadataStateMachine:
 
     # ------------------------------------------------------------- commands
 
-    def apply(self, index: int, term: int, payload: bytes, time_ms: int) -> CommandResult:
+    def apply(self, index: int, term: int, payload: bytes) -> CommandResult:
         """Apply a committed metadata command and return its result, which may be a rejection."""
         try:
-            result = CommandResult(codes.OK, 0, self._execute(index, payload, time_ms))
+            result = CommandResult(codes.OK, 0, self._execute(index, payload))
         except CommandRejected as rejection:
             result = CommandResult(rejection.code, 0, rejection.details)
         self._sweep()
@@ -59,103 +59,72 @@ class MetadataStateMachine:
         self.chain = blake2b(link, digest_size=len(CHAIN_START)).digest()
         return result
 
-    def pass_time(self, time_ms: int) -> None:
-        """Advance the replicated clock to `time_ms` and expire node leases."""
-        if self.registry.expire(time_ms):
-            self.entries.set_live(self.registry.live_mask)
-        self._sweep()
-
-    def _execute(self, index: int, payload: bytes, time_ms: int) -> dict[str, Any]:
+    def _execute(self, index: int, payload: bytes) -> dict[str, Any]:
         try:
             command = commands.parse_command(payload)
             step = _STEPS.get(command.op)
             if step is None:
                 raise ValueError("unknown command")
-            return step(self, command, index, time_ms)
+            return step(self, command, index)
         except ValueError as error:
             raise CommandRejected(codes.INVALID_REQUEST, reason=str(error)) from None
 
-    def _join(self, command: Command, index: int, time_ms: int) -> dict[str, Any]:
-        head = commands.JOIN_HEAD
-        if len(command.body) < head.size:
-            raise ValueError("malformed command: truncated join")
-        ttl_ms, load, position = head.unpack_from(command.body)
-        address = command.body[head.size :]
-        is_good = limits.TTL_MS_MIN <= ttl_ms <= limits.TTL_MS_MAX and load <= LOAD_MAX
-        if not is_good or len(address) > limits.ADDRESS_BYTES_MAX or not command.node:
-            raise ValueError("invalid node registration: ID, TTL, load or address out of range")
+    def _join(self, command: Command, index: int) -> dict[str, Any]:
+        addresses = command.body.decode("utf-8", "replace").split(" ")
+        if len(addresses) != 2 or len(command.body) > limits.ADDRESS_BYTES_MAX or not command.node:
+            raise ValueError("invalid node registration: expected an ID and two addresses")
         registry = self.registry
         registry.end(command.node)
-        if (slot := registry.free_slot()) is None and registry.dirty_mask:
+        if len(registry.leases) >= limits.NODE_COUNT_MAX:
+            raise CommandRejected(codes.LIMIT_REACHED, limit="nodes")
+        if registry.free_slot() == NO_SLOT and registry.dirty_mask:
             self.entries.sweep(0, limits.ENTRY_COUNT_MAX, registry.dirty_mask)
             registry.record_swept(SHARD_COUNT)
-            slot = registry.free_slot()
-        if slot is None:
-            self.entries.set_live(registry.live_mask)
-            raise CommandRejected(codes.LIMIT_REACHED, limit="nodes")
-        registry.join(
-            NodeRecord(
-                *(command.node, index, slot, ttl_ms, time_ms + ttl_ms, load),
-                *(address.decode("utf-8"), position),
-            )
-        )
+        content, cluster = addresses
+        registry.join(NodeRecord(command.node, index, registry.free_slot(), content, cluster))
         self.entries.set_live(registry.live_mask)
         return {"epoch": index}
 
-    def _renew(self, command: Command, _index: int, time_ms: int) -> dict[str, Any]:
-        record = self._find(command)
-        (load,) = _unpack(commands.LOAD, command.body)
-        if load > LOAD_MAX:
-            raise ValueError("invalid lease renewal: load out of range")
-        deadline_ms = time_ms + record.ttl_ms
-        self.registry.put(record._replace(deadline_ms=deadline_ms, load=load))
-        return _NOTHING
-
-    def _leave(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _leave(self, command: Command, _index: int) -> dict[str, Any]:
         self.registry.end(self._find(command).node)
         self.entries.set_live(self.registry.live_mask)
         return _NOTHING
 
-    def _change(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _change(self, command: Command, _index: int) -> dict[str, Any]:
         record = self._find(command)
         announced, withdrawn = commands.split_changes(command.body)
+        if record.slot == NO_SLOT:
+            return _NOTHING
         self.entries.withdraw(record.slot, withdrawn)
         rejected = self.entries.announce(record.slot, announced)
         return {"refused": rejected} if rejected else _NOTHING
 
-    def _count(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _count(self, command: Command, _index: int) -> dict[str, Any]:
         self._find(command)
         if len(command.body) % commands.COUNTED.size:
             raise ValueError("malformed command: truncated records")
         self.entries.count_accesses(command.body)
         return _NOTHING
 
-    def _purge(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _purge(self, command: Command, _index: int) -> dict[str, Any]:
         if not 0 < len(command.body) <= MESSAGE_BYTES_MAX:
             raise ValueError("the purge is empty or too large")
         for message in commands.split_messages(command.body):
             self.purges.append(message)
         return {"sequence": self.purges.last_sequence}
 
-    def _change_objects(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _change_objects(self, command: Command, _index: int) -> dict[str, Any]:
         self.objects.apply(command.body)
         return {"sequence": self.objects.last_sequence}
 
-    def _record_position(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
-        record = self._find(command)
-        (position,) = _unpack(commands.POSITION, command.body)
-        if record.position < position <= self.purges.last_sequence:
-            self.registry.put(record._replace(position=position))
-        return _NOTHING
-
-    def _store_patterns(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _store_patterns(self, command: Command, _index: int) -> dict[str, Any]:
         head, body = commands.STARTED, command.body
         if not head.size < len(body) <= head.size + limits.PATTERNS_BATCH_BYTES_MAX:
             raise ValueError("the batch of access patterns is empty or too large")
         self.patterns.append(head.unpack_from(body)[0], body[head.size :])
         return _NOTHING
 
-    def _store_system_value(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
+    def _store_system_value(self, command: Command, index: int) -> dict[str, Any]:
         name, value, expected = commands.split_system_value(command.body)
         if len(value) > limits.SYSTEM_VALUE_BYTES_MAX:
             raise ValueError("the secret is too large")
@@ -222,23 +191,14 @@ class MetadataStateMachine:
         self.entries.set_live(self.registry.live_mask)
 
 
-Step = Callable[[MetadataStateMachine, Command, int, int], dict[str, Any]]
+Step = Callable[[MetadataStateMachine, Command, int], dict[str, Any]]
 _STEPS: Final[dict[int, Step]] = {
     Op.JOIN: MetadataStateMachine._join,
-    Op.RENEW: MetadataStateMachine._renew,
     Op.LEAVE: MetadataStateMachine._leave,
     Op.CHANGES: MetadataStateMachine._change,
     Op.COUNTS: MetadataStateMachine._count,
     Op.PURGE: MetadataStateMachine._purge,
-    Op.APPLIED: MetadataStateMachine._record_position,
     Op.PATTERNS: MetadataStateMachine._store_patterns,
     Op.SYSTEM: MetadataStateMachine._store_system_value,
     Op.OBJECTS: MetadataStateMachine._change_objects,
 }
-
-
-def _unpack(form: Any, body: bytes) -> tuple[int, ...]:
-    if len(body) != form.size:
-        raise ValueError("malformed command: truncated command")
-    values: tuple[int, ...] = form.unpack(body)
-    return values

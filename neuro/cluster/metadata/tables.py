@@ -7,6 +7,7 @@ up.
 from __future__ import annotations
 
 from collections import deque
+from hashlib import blake2b
 from itertools import islice
 from typing import Any
 
@@ -53,6 +54,18 @@ class PurgeTable:
         numbers = range(start, self.last_sequence + 1)[:count_max]
         kept = [(number, self._messages[number - first]) for number in numbers]
         return kept, sequence + 1 >= first
+
+    def digest(self, sequence: int) -> bytes | None:
+        """Return a hash of the purge with this number, or None if it is not retained."""
+        later_count = self.last_sequence - sequence
+        if not 0 <= later_count < len(self._messages):
+            return None
+        return blake2b(self._messages[-1 - later_count], digest_size=16).digest()
+
+    def continues(self, earlier: PurgeTable) -> bool:
+        """Whether this history has the last purge of an earlier one, or has evicted it."""
+        last = earlier.last_sequence
+        return self.last_sequence >= last and self.digest(last) in (None, earlier.digest(last))
 
     def to_fields(self) -> list[Any]:
         """Serialize the table for a snapshot."""

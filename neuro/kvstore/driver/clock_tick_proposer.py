@@ -9,12 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.state_machine import Ticker
-from neuro.kvstore.state_machine.clock_tick_scheduler import LEASE_TICK_MS
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -54,9 +52,7 @@ class TickProposer(Service):
         replica: Replica[CommandResult],
         machine: TimedMachine,
         clock: Clock,
-        choose_lease_tick_ms: Callable[[], int] = lambda: LEASE_TICK_MS,
     ) -> None:
-        self._choose_lease_tick_ms = choose_lease_tick_ms
         self._planned_lease_count = -1  # The number for which the task is waiting for a tick.
         self._replica = replica
         self._machine = machine
@@ -108,7 +104,6 @@ class TickProposer(Service):
         """Wait for the next tick, or for a change of the leader or of the number of leases."""
         now_ms, count = self._clock.monotonic_ms(), self._machine.lease_count
         self._ticker.observe(self._machine.time_ms, now_ms)
-        self._ticker.lease_tick_ms = self._choose_lease_tick_ms()
         self._planned_lease_count = count
         self._has_changed.clear()
         with contextlib.suppress(TimeoutError):

@@ -26,11 +26,10 @@ class Ticker:
     Each member has its own. `now_ms` arguments are that member's monotonic time.
     """
 
-    __slots__ = ("_measured_from_ms", "_proposed_at_ms", "_time_ms", "lease_tick_ms")
+    __slots__ = ("_measured_from_ms", "_proposed_at_ms", "_time_ms")
 
     def __init__(self) -> None:
         self._time_ms: int | None = None
-        self.lease_tick_ms = LEASE_TICK_MS
         self._measured_from_ms = 0
         self._proposed_at_ms: int | None = None
 
@@ -52,7 +51,7 @@ class Ticker:
     def find_due_ms(self, lease_count: int) -> int:
         """Return the time of the next tick, if there are leases or sessions."""
         since_ms = self._measured_from_ms if self._proposed_at_ms is None else self._proposed_at_ms
-        return since_ms + (self.lease_tick_ms if lease_count else SESSION_TICK_MS)
+        return since_ms + (LEASE_TICK_MS if lease_count else SESSION_TICK_MS)
 
     def poll(self, time_ms: int, lease_count: int, session_count: int, now_ms: int) -> bytes | None:
         """Return the payload of a `TICK` command if one is due, or None.

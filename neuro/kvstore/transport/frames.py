@@ -1,4 +1,4 @@
-"""Frames of the peer protocol: handshake, message batches and snapshot transfers.
+"""Frames of the peer protocol: handshake, message batches, snapshot transfers and calls.
 
 The connecting side sends messages and the accepting side only responds to the handshake, so each
 direction between two members has its own connection.
@@ -13,6 +13,8 @@ direction between two members has its own connection.
                         -> {"c", "i", "g", "at": offset, "part": bytes}  ...
                         -> {"c", "i", "g", "end": true}
                         <- {"c", "i", "g", "done": true}    or   {"reject": reason}
+    type "calls"        -> {"c", "i", "g", "call": [number, request]}  ...
+                        <- {"c", "i", "g", "call": [number, reply]}  ...  in any order
 
 Every frame carries the cluster name and the sender's incarnation, which exposes a rebuilt member or
 a second process on a copied disk. The bootstrap ID keeps clusters with the same name apart. Unknown
@@ -45,10 +47,11 @@ Frame = dict[str, Any]
 
 
 class ChannelType(StrEnum):
-    """Purpose of a peer connection: Raft messages or one snapshot transfer."""
+    """Purpose of a peer connection: Raft messages, one snapshot transfer, or calls."""
 
     MESSAGES = "messages"
     SNAPSHOT = "snapshot"
+    CALLS = "calls"
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +193,10 @@ class FrameWriter:
         """Encode the reply that confirms a snapshot is verified and durable."""
         return _encoder.encode({**self._mark, "done": True})
 
+    def call(self, number: int, body: object) -> bytes:
+        """Encode the request or the reply of a call."""
+        return _encoder.encode({**self._mark, "call": [number, body]})
+
 
 _REJECTION_HINTS: Final = {
     "cluster_id": "the cluster names differ; check `cluster.name`",
@@ -306,6 +313,19 @@ def decode_done(frame: Frame, member: Member) -> None:
     check_sender(frame, member)
     if frame.get("done") is not True:
         _reject("done")
+
+
+def decode_call(frame: Frame, member: Member) -> tuple[int, Any]:
+    """Decode the number and the body of a request or a reply.
+
+    Raises:
+        MessageMalformed: The frame does not belong to a call.
+    """
+    check_sender(frame, member)
+    values = frame.get("call")
+    if type(values) is not list or len(values) != 2:
+        _reject("call")
+    return _integer(values[0]), values[1]
 
 
 class FrameReader:

@@ -1,4 +1,4 @@
-"""Accepting side of the peer protocol: the handshake, then messages or a snapshot.
+"""Accepting side of the peer protocol: the handshake, then messages, a snapshot or calls.
 
 Any protocol violation closes the channel, and no part of the offending frame reaches the Raft core.
 """
@@ -11,6 +11,7 @@ from typing import Protocol
 
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotOffer
+from neuro.kvstore.transport.calls import CALLS_MAX, CallHandler
 from neuro.kvstore.transport.channel import Channel, MessageMalformed, PeerRejected, TransportError
 from neuro.kvstore.transport.frames import (
     PROTOCOL_VERSION,
@@ -21,6 +22,7 @@ from neuro.kvstore.transport.frames import (
     Hello,
     Member,
     check_bootstrap_id,
+    decode_call,
     decode_chunk,
     decode_hello,
     decode_messages,
@@ -40,6 +42,7 @@ class Host(Protocol):
     member: Member
     frame_writer: FrameWriter
     probe_id: str
+    call_handler: CallHandler | None
 
     @property
     def receiver(self) -> MemberReceiver:
@@ -66,6 +69,7 @@ class Inbound:
         self._offer: SnapshotOffer | None = None
         self._received = 0
         self._finishing: asyncio.Task[None] | None = None
+        self._calls: set[asyncio.Task[None]] = set()
         self._is_over = False
         self.hello: Hello | None = None
         loop = asyncio.get_running_loop()
@@ -95,7 +99,7 @@ class Inbound:
             self._reject(unwanted.code, unwanted)
 
     def on_writable(self) -> None:
-        """Do nothing, since replies are too small to need flow control."""
+        """Do nothing, since a peer that does not read its replies is disconnected."""
 
     def channel_closed(self, reason: str) -> None:
         """Cancel pending work and unregister the channel."""
@@ -103,6 +107,8 @@ class Inbound:
         self._hello_timer.cancel()
         if self._finishing is not None:
             self._finishing.cancel()
+        for call in self._calls:
+            call.cancel()
         _log.debug("peer channel closed", extra={"peer": self.peer, "reason": reason})
         self._host.on_closed(self)
 
@@ -116,6 +122,8 @@ class Inbound:
             messages = decode_messages(frame, peer, node)
             if messages:
                 self._host.receiver.receive(messages, read_version(frame))
+        elif self.hello.channel_type is ChannelType.CALLS:
+            self._start_call(*decode_call(frame, peer))
         elif self._offer is None:
             offer = decode_offer(frame, peer, node)
             self._received = self._host.receiver.begin_snapshot(offer)
@@ -154,6 +162,17 @@ class Inbound:
         self._hello_timer.cancel()
         self.hello = hello
         self._channel.write(encode_welcome(me))
+
+    def _start_call(self, number: int, request: object) -> None:
+        if len(self._calls) >= CALLS_MAX or self._channel.is_full:
+            raise PeerRejected("the peer has too many calls in progress", reason="busy")
+        self._calls.add(task := asyncio.create_task(self._reply(number, request)))
+        task.add_done_callback(self._calls.discard)
+
+    async def _reply(self, number: int, request: object) -> None:
+        handler = self._host.call_handler
+        reply = None if handler is None else await handler(self.peer, request)
+        self._channel.write(self._host.frame_writer.call(number, reply))
 
     def _handle_chunk(self, offer: SnapshotOffer, frame: Frame, peer: Member) -> None:
         part = decode_chunk(frame, peer)

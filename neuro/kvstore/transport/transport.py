@@ -1,4 +1,4 @@
-"""The peer transport: outbound links, inbound channels and snapshot transfers.
+"""The peer transport: outbound links, inbound channels, snapshot transfers and calls.
 
 It decides which peers may connect and reports losses to the driver. It never blocks: Raft tolerates
 loss, so messages are dropped instead.
@@ -17,11 +17,12 @@ import secrets
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from neuro.errors import FrameError, UnitError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.kvstore.replica.transport_interfaces import MemberReceiver, SnapshotOffer, SnapshotSource
+from neuro.kvstore.transport.calls import CallChannel, CallHandler
 from neuro.kvstore.transport.channel import Channel, ChannelFactory, PeerRejected, TransportError
 from neuro.kvstore.transport.frames import (
     ChannelType,
@@ -112,6 +113,9 @@ class MemberTransport:
         self._links: dict[NodeId, PeerLink] = {}
         self._inbound: set[Inbound] = set()
         self._transfers: dict[NodeId, _Transfer] = {}
+        self._call_channels: dict[NodeId, CallChannel] = {}
+        self.call_handler: CallHandler | None = None
+        """Replies to the calls of peers. Without it, every reply is None."""
         self._unreachable: set[NodeId] = set()
         self._block_nodes: Collection[NodeId] = ()
         self._is_closed = False
@@ -134,8 +138,10 @@ class MemberTransport:
         return cast("MemberReceiver", self._receiver)
 
     @contextlib.asynccontextmanager
-    async def serve(self, receiver: MemberReceiver) -> AsyncIterator[None]:
+    async def serve(self, receiver: MemberReceiver | None) -> AsyncIterator[None]:
         """Bind `address`, and accept peers now or, with `waits_for_peers`, once one exists.
+
+        Without a `receiver`, the transport carries only calls.
 
         Raises:
             OSError: The address cannot be bound.
@@ -180,7 +186,11 @@ class MemberTransport:
             transfer.task.cancel()
         for inbound in tuple(self._inbound):
             inbound.close()
-        await asyncio.gather(*(transfer.task for transfer in transfers), return_exceptions=True)
+        calls = list(self._call_channels.values())
+        for channel in calls:
+            channel.close("the transport is closed")
+        tasks = *(transfer.task for transfer in transfers), *(channel.task for channel in calls)
+        await asyncio.gather(*tasks, return_exceptions=True)
         for link in links:
             await link.wait_closed()
         await self.channel_factory.close()
@@ -220,6 +230,24 @@ class MemberTransport:
                 continue
             self.stats.messages_sent += len(batch)
             link.send(batch)
+
+    async def call(self, peer: NodeId, address: str, request: object, timeout_s: float) -> Any:
+        """Send a request to a peer's `call_handler`, and return the reply.
+
+        Args:
+            address: Where to connect, unless `set_peers` has given an address.
+
+        Raises:
+            TransportError: The peer is unreachable, or has not replied in time.
+        """
+        if self._is_closed or self.is_muted:
+            raise TransportError("the transport is closed")
+        address, channel = self._find_address(peer) or address, self._call_channels.get(peer)
+        if channel is not None and channel.address != address:
+            channel.close("the peer has another address")
+        if channel is None or channel.is_closed:
+            channel = self._call_channels[peer] = CallChannel(self, peer, address)
+        return await channel.call(request, timeout_s)
 
     def send_snapshot(self, source: SnapshotSource) -> None:
         """Start sending a snapshot to a peer, unless the same file and term is being sent.
@@ -296,6 +324,8 @@ class MemberTransport:
         if peer in self._block_nodes:
             text = f"the admission of node {peer} to the cluster was revoked"
             raise PeerRejected(text, reason="certificate", peer=peer)
+        if self._receiver is None and hello.channel_type is not ChannelType.CALLS:
+            raise PeerRejected("this node does not run Raft", reason="channel_type", peer=peer)
         self._forget_silent()
         if incarnation < self._incarnations.get(peer, 0) and self._is_present(peer):
             raise PeerRejected(
@@ -320,8 +350,8 @@ class MemberTransport:
                 older.close()
         if hello.address and hello.channel_type is ChannelType.MESSAGES:
             self._learned[peer] = hello.address
-        if is_restarted:
-            self.receiver.report_restarted(peer)
+        if is_restarted and self._receiver is not None:
+            self._receiver.report_restarted(peer)
 
     def on_closed(self, inbound: Inbound) -> None:
         """Unregister a closed channel. A peer's learned address is dropped with its last one."""

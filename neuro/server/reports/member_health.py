@@ -1,7 +1,7 @@
 """The health of each cluster member, as one model for all status output.
 
 `ctl status`, `doctor`, `/readyz`, the metrics and the dashboard all show the result of
-`evaluate_members`. It is computed from replicated state (membership, leases and member reports), so
+`evaluate_members`. It is computed from what all nodes share (membership, leases and reports), so
 followers and nodes on etcd reach the same result as the Raft leader. This module does no I/O.
 
 | State | Meaning |
@@ -38,13 +38,11 @@ class ClusterView:
     roles: Mapping[int, MemberRole]
     """All members, including this node and those that are down."""
     reports: Mapping[int, MemberReport]
-    """The replicated reports, and this node's current one."""
+    """The other members' reports, and this node's current one."""
     epochs: Mapping[int, int] = field(default_factory=dict)
     """The lease ID of each node that holds a lease."""
     is_current: bool = True
     """Whether this node receives the cluster's updates. If not, leases and reports are outdated."""
-    purges_behind: Collection[int] = ()
-    """Nodes that have not applied a purge in time."""
     last_seen_s: Mapping[int, float] = field(default_factory=dict)
     """Seconds since the last sign of life."""
     dns: Mapping[int, str] = field(default_factory=dict)
@@ -61,6 +59,7 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
     leader_report = view.find_report(leader)
     sources = view.roles if view.is_current else (view.own,)
     reached = {url for node in sources for url in view.find_report(node).origins_up}
+    unresponsive = {other for node in sources for other in view.find_report(node).unresponsive}
     rows: list[MemberHealth] = []
     for node, role in sorted(view.roles.items()):
         report, reasons, origins = view.find_report(node), list[str](), list[str]()
@@ -68,8 +67,8 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
         down_sites = [] if state else list(report.down_sites)
         if state is None:
             reasons = list(report.reasons)
-            if view.is_current and node in view.purges_behind:
-                reasons.append("purges_behind")
+            if view.is_current and node in unresponsive:
+                reasons.append("cluster_port_unreachable")
             if view.is_current and node in leader_report.behind:
                 reasons.append("log_behind")
             origins = [url for url in report.origins_down if report.has_no_origin or url in reached]

@@ -1,6 +1,6 @@
 """Publishes this node's health report, and gathers the input of the member health model.
 
-The monitor polls the local replica, so a status request never waits for the cluster.
+The monitor reads only local memory, so a status request never waits for the cluster.
 `neuro.server.reports.member_health` interprets the data.
 """
 
@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 import neuro
-from neuro.cluster.metadata.member_reports import MemberReport
+from neuro.cluster.metadata.member_reports import MemberRecord, MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
 from neuro.util.service import Service, run_tasks
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from neuro.cluster.coordination.control_plane import ClusterControlPlane
     from neuro.cluster.lifecycle.membership_admin import Control
-    from neuro.cluster.metadata import NodeRecord
     from neuro.config import Config
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole
@@ -83,8 +82,13 @@ class MemberMonitor(Service):
         self._find_reasons = find_reasons
         self._list_down_sites = list_down_sites
         self._dns = dns
-        self._leases: Mapping[int, NodeRecord] = {}  # At the previous poll.
-        self._seen_ms: dict[int, int] = {}  # Unix time of each member's last sign of life.
+        self._record = MemberRecord(neuro.__version__, self._region)
+        self._live: set[int] = set()
+        self._current_ms = 0  # Unix time at which `_live` was last known to be current.
+        self._down_since_ms: dict[int, int] = {}
+        self._unrecorded: set[int] = set()  # Members whose record may not say that they are down.
+        self._down_elsewhere: set[str] = set()
+        self._have_members_changed = True
         self._purge_sequences: deque[int] = deque([0], maxlen=PURGE_LAG_POLLS + 1)
 
     async def _lifespan(self) -> AsyncIterator[None]:
@@ -92,16 +96,18 @@ class MemberMonitor(Service):
         if (plane := self._plane) is None:
             yield
             return
-        loops = partial(self._observe_forever, plane), partial(self._report_forever, plane)
+        loops = partial(self._observe_forever, plane), partial(self._record_forever, plane)
+        unsubscribe = plane.watch_nodes(self._on_members_changed)
         async with run_tasks(*loops):
             yield
+        unsubscribe()
         if self._can_leave():
             await self._report_leaving(plane)
 
     @property
     def is_report_pending(self) -> bool:
-        """Whether the cluster has yet to store this node's first report, which has its region."""
-        return self._plane is not None and self._node not in self._plane.read_reports()
+        """Whether the cluster has yet to store this node's record, which has its region."""
+        return self._plane is not None and self._node not in self._plane.read_records()
 
     @property
     def is_unregistered(self) -> bool:
@@ -115,14 +121,12 @@ class MemberMonitor(Service):
         """Return the health of every member, including this node, sorted by ID."""
         plane, now_ms = self._plane, self._clock.wall_ms()
         leases = {} if plane is None else plane.list_leases()
-        due = self._purge_sequences[0]
         view = ClusterView(
             own=self._node,
             roles=self._list_roles(),
             reports={**self._read_reports(), self._node: self._make_report()},
             epochs={node: lease.epoch for node, lease in leases.items()},
             is_current=self._is_current(),
-            purges_behind={node for node, lease in leases.items() if lease.position < due},
             last_seen_s={
                 node: max(0, now_ms - seen_ms) / _MS_PER_S
                 for node, seen_ms in self._merge_last_seen().items()
@@ -156,12 +160,12 @@ class MemberMonitor(Service):
         return self._leaves_on_shutdown and self._list_roles()[self._node] in ("learner", "node")
 
     async def _report_leaving(self, plane: ClusterControlPlane) -> None:
-        report = replace(self._make_report(), epoch=plane.member.epoch, is_forgotten=True)
+        record = replace(self._record, is_forgotten=True)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S):
                 while True:
                     with contextlib.suppress(NeuroCacheError):
-                        await plane.write_report(self._node, report)
+                        await plane.write_record(self._node, record)
                         return
                     await sleep_until_tick(POLL_S)
         fix = f"if the node does not return, run `neurocache ctl members forget {self._node}`"
@@ -175,21 +179,28 @@ class MemberMonitor(Service):
         return {} if self._plane is None else self._plane.read_reports()
 
     def _merge_last_seen(self) -> dict[int, int]:
-        """Combine this node's observations with reported ones, which survive its restart."""
-        seen_ms = dict(self._seen_ms)
-        for report in self._read_reports().values():
-            for node, seen_s in report.last_seen:
-                seen_ms[node] = max(seen_ms.get(node, 0), seen_s * _MS_PER_S)
-        return seen_ms
+        """Combine this node's observations with the records, which survive its restart."""
+        records = {} if self._plane is None else self._plane.read_records()
+        seen_ms = {node: each.down_since_s * _MS_PER_S for node, each in records.items()}
+        seen_ms |= self._down_since_ms | dict.fromkeys(self._live, self._current_ms)
+        for peer in () if self._store is None else self._store.list_replication_progress():
+            if peer.has_replied:
+                seen_ms[peer.node] = self._clock.wall_ms() - peer.silent_ms
+        return {node: at_ms for node, at_ms in seen_ms.items() if at_ms}
+
+    def _list_reasons(self) -> tuple[str, ...]:
+        is_behind = self._plane and self._plane.purges.position < self._purge_sequences[0]
+        return (*self._find_reasons(), *(["purges_behind"] if is_behind else []))
 
     def _make_report(self) -> MemberReport:
-        """Return this node's current report, without `epoch` and `last_seen`."""
+        """Return this node's current report, without `epoch`."""
         peers = () if self._store is None else self._store.list_replication_progress()
         responding = [peer for peer in peers if peer.has_replied and peer.silent_ms < SILENT_MS_MAX]
         return MemberReport(
             version=neuro.__version__,
             region=self._region,
-            reasons=tuple(self._find_reasons()),
+            reasons=self._list_reasons(),
+            unresponsive=() if self._plane is None else self._plane.health.list_unresponsive(),
             down_sites=tuple(sorted(self._list_down_sites())[:SITES_REPORTED_MAX]),
             origins_down=tuple(sorted(self._origins.down)[:ORIGINS_REPORTED_MAX]),
             origins_up=tuple(sorted(self._origins.confirmed_up)[:ORIGINS_REPORTED_MAX]),
@@ -197,45 +208,50 @@ class MemberMonitor(Service):
             behind=tuple(peer.node for peer in responding if peer.lag > LOG_LAG_MAX),
         )
 
+    def _on_members_changed(self) -> None:
+        self._have_members_changed = True
+
     async def _observe_forever(self, plane: ClusterControlPlane) -> None:
         while True:
-            leases = plane.list_leases() if self._is_current() else {}
-            now_ms = self._clock.wall_ms()
-            for node, lease in leases.items():
-                # Each renewal replaces the record, even if its values stay the same.
-                if self._leases.get(node, lease) is not lease:
-                    self._seen_ms[node] = now_ms
-            for peer in () if self._store is None else self._store.list_replication_progress():
-                if peer.has_replied:
-                    self._seen_ms[peer.node] = now_ms - peer.silent_ms
-            self._leases = leases
+            if is_current := self._is_current():
+                if self._have_members_changed:
+                    self._observe_members(plane)
+                self._current_ms = self._clock.wall_ms()
             if plane.purges.last_sequence < self._purge_sequences[-1]:  # The log was replaced.
                 self._purge_sequences.clear()
                 self._purge_sequences.append(0)
             self._purge_sequences.append(plane.purges.last_sequence)
-            down_elsewhere = {
-                url
-                for node, report in plane.read_reports().items()
-                if node in leases and node != self._node
-                for url in report.origins_down
-            }
-            self._origins.watch(down_elsewhere, probes_new_origins=len(leases) > 1)
+            self._origins.watch(
+                self._down_elsewhere if is_current else set(),
+                probes_new_origins=is_current and len(self._live) > 1,
+            )
             await sleep_until_tick(POLL_S)
+            if (own := plane.own) is not None and self._is_current():
+                plane.health.publish(self._make_report(), own.epoch)
 
-    async def _report_forever(self, plane: ClusterControlPlane) -> None:
+    def _observe_members(self, plane: ClusterControlPlane) -> None:
+        self._have_members_changed = False
+        before, self._live = self._live, set(plane.list_leases())
+        self._down_since_ms |= dict.fromkeys(before - self._live, self._current_ms)
+        self._unrecorded = (self._unrecorded | before) - self._live
+        self._down_elsewhere = {
+            url
+            for node, report in plane.read_reports().items()
+            if node != self._node
+            for url in report.origins_down
+        }
+
+    async def _record_forever(self, plane: ClusterControlPlane) -> None:
+        """Keep this node's record current. One node also records when the others went down."""
         while True:
             await sleep_until_tick(POLL_S)
-            if (own := plane.own) is None or not self._is_current():
+            if plane.own is None or not self._is_current():
                 continue
-            known = plane.read_reports().get(self._node)
-            # A time that is already reported is kept, so that rounding cannot cause a write.
-            seen_s = {node: ms // _MS_PER_S for node, ms in self._merge_last_seen().items()}
-            seen_s |= dict(known.last_seen) if known is not None else {}
-            rows = self.list_members() if seen_s.keys() - plane.list_leases().keys() else ()
-            down = (row["node"] for row in rows if row["state"] == "down")
-            last_seen = tuple((node, seen_s[node]) for node in down if node in seen_s)
-            report = replace(self._make_report(), epoch=own.epoch, last_seen=last_seen)
-            if report != known:
-                with contextlib.suppress(NeuroCacheError):  # Retried after the next poll.
-                    await plane.write_report(self._node, report)
-                    self._has_reported = True
+            with contextlib.suppress(NeuroCacheError):  # Retried after the next poll.
+                if plane.read_records().get(self._node) != self._record:
+                    await plane.write_record(self._node, self._record)
+                self._has_reported = True
+                while self._unrecorded and plane.oldest_node == self._node:
+                    node = min(self._unrecorded)
+                    await plane.record_down(node, self._down_since_ms[node] // _MS_PER_S)
+                    self._unrecorded.discard(node)

@@ -40,7 +40,8 @@ class MemberHealth(TypedDict):
     ]
     reasons: Annotated[
         list[str],
-        "Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind`",
+        "Why it is draining or lagging: codes of `/readyz`, `purges_behind`, `log_behind` or "
+        "`cluster_port_unreachable`",
     ]
     unreachable_origins: Annotated[list[str], "The origins that cause `no_origin`, at most 32"]
     down_sites: NotRequired[Annotated[list[str], "Its sites that respond with 503, at most 8"]]
@@ -57,7 +58,8 @@ class MemberHealth(TypedDict):
     dns: Annotated[str | None, "Its state in the DNS zone; null if it is not in a zone"]
     last_seen_s: Annotated[
         float | None,
-        "Time since its last lease renewal or Raft message; null if none was observed",
+        "Time since it last held a lease, or since its last message to this Raft leader; "
+        "null if unknown",
         Gauge("member_last_seen_seconds", "Time since the last sign of life of the member"),
     ]
 

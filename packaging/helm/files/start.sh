@@ -29,8 +29,8 @@ use_etcd() {
     local secret=/etc/neurocache/etcd
     options+=(--set cluster.control_plane="etcd://$ETCD_ENDPOINTS")
     options+=(--set cluster.leave_on_shutdown=true)
-    # Other pods connect to this address, so it cannot be 0.0.0.0.
-    options+=(--content-bind "$POD_IP:7501")
+    # Other pods connect to these addresses, so they cannot be 0.0.0.0.
+    options+=(--raft-bind "$POD_IP:7001" --content-bind "$POD_IP:7501")
     [[ ! -d $secret ]] || options+=(--set etcd.tls_ca_file="$secret/ca.crt")
     if [[ -e $secret/tls.crt ]]; then
         options+=(--set etcd.tls_certificate_file="$secret/tls.crt")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -19,20 +20,21 @@ from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient
 from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
 from neuro.cluster.backends.raft import RaftLog
+from neuro.cluster.backends.replicated_log import ReplicatedLog
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
 from neuro.cluster.metadata.access_patterns import AccessPattern
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, hash_key
 from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
-from neuro.kvstore.driver.clock_tick_proposer import TickProposer
 from neuro.kvstore.driver.raft_driver import Driver
 from neuro.kvstore.driver.settings import DriverSettings
 from neuro.kvstore.log.filesystem_interface import RealDisk
 from neuro.kvstore.log.storage import BootstrapOptions
 from neuro.kvstore.state_machine import CommandResult
+from neuro.kvstore.transport import Member, TransportSettings, make_transport
 from neuro.raft import Configuration
-from neuro.util.units import parse_address
+from neuro.util.units import Address, parse_address
 from tests.support.etcd_server import EtcdServer
 from tests.support.in_memory_cluster import FAST, MemoryTransport, Network
 from tests.support.lifecycle import enter_service, exit_service
@@ -58,7 +60,7 @@ SHORT_PURGE_TIMEOUT = replace(SETTINGS, purge_timeout_s=3.0)
 class PlaneCluster(Protocol):
     """Nodes 1 to 3; `planes` holds those that run."""
 
-    planes: dict[int, ClusterControlPlane]
+    planes: dict[int, LoopbackPlane]
 
     async def start(self, node: int) -> ClusterControlPlane: ...
 
@@ -73,7 +75,33 @@ class PlaneCluster(Protocol):
 
     async def heal(self) -> None: ...
 
+    async def count_entries(self) -> int:
+        """Return the number of writes that have gone through consensus."""
+
     async def close(self) -> None: ...
+
+
+class CountingState(ReplicatedState):
+    """Counts the commands in the log, which excludes the entries of elections."""
+
+    applied_count = 0
+
+    def apply(self, index: int, term: int, payload: bytes) -> CommandResult:
+        self.applied_count += 1
+        return super().apply(index, term, payload)
+
+
+class LoopbackPlane(ClusterControlPlane):
+    """A control plane with its own transport for calls."""
+
+    def __init__(self, log: ReplicatedLog, settings: ControlPlaneSettings) -> None:
+        member = Member("test", log.node, time.time_ns())
+        self.transport = make_transport(TransportSettings(member, Address("127.0.0.1", 0)))
+        super().__init__(log, self.transport, f"127.0.0.1:{9000 + log.node}", settings=settings)
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async with self.transport.serve(None), contextlib.asynccontextmanager(super()._lifespan)():
+            yield
 
 
 class RaftCluster:
@@ -96,26 +124,25 @@ class RaftCluster:
             learners=(1,) if has_learner else (),
             addresses=tuple((node, f"127.0.0.1:{node}") for node in {1, *voters}),
         )
-        self.planes: dict[int, ClusterControlPlane] = {}
-        self.states: dict[int, ReplicatedState] = {}
+        self.planes: dict[int, LoopbackPlane] = {}
+        self.states: dict[int, CountingState] = {}
         self._drivers: dict[int, Driver[CommandResult]] = {}
-        self._clocks: dict[int, TickProposer] = {}
+        self._logs: dict[int, RaftLog] = {}
 
     async def start(self, node: int) -> ClusterControlPlane:
         needs_fourth, self._needs_fourth = self._needs_fourth, False
         if needs_fourth:
             await self._start_member(4)
-        driver, state = await self._start_member(node)
-        log = RaftLog(driver, state)
-        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self.settings)
+        log = await self._start_member(node)
+        plane = LoopbackPlane(log, self.settings)
         await enter_service(plane)
         self.planes[node] = plane
         return plane
 
-    async def _start_member(self, node: int) -> tuple[Driver[CommandResult], ReplicatedState]:
+    async def _start_member(self, node: int) -> RaftLog:
         directory = self._directory / str(node)
         directory.mkdir(exist_ok=True)
-        state = self.states[node] = ReplicatedState()
+        state = self.states[node] = CountingState()
         driver = self._drivers[node] = await Driver.open(
             RealDisk(directory),
             BootstrapOptions("test", node, self._initial_members, ReplicatedState().snapshot),
@@ -126,11 +153,9 @@ class RaftCluster:
             clock=LoopClock(),
         )
         await enter_service(driver)
-        clock = self._clocks[node] = TickProposer(
-            driver, state, LoopClock(), state.choose_lease_tick_ms
-        )
-        await enter_service(clock)
-        return driver, state
+        log = self._logs[node] = RaftLog(driver, state, lease_ttl_ms=self.settings.lease_ttl_ms)
+        await enter_service(log)
+        return log
 
     async def stop(self, node: int) -> None:
         await exit_service(self.planes.pop(node))
@@ -143,7 +168,7 @@ class RaftCluster:
         await self._close(node)
 
     async def _close(self, node: int) -> None:
-        await exit_service(self._clocks.pop(node))
+        await exit_service(self._logs.pop(node))
         await exit_service(self._drivers.pop(node))
 
     async def cut(self) -> None:
@@ -152,6 +177,9 @@ class RaftCluster:
 
     async def heal(self) -> None:
         self._network.heal()
+
+    async def count_entries(self) -> int:
+        return max(state.applied_count for state in self.states.values())
 
     async def close(self) -> None:
         self._network.heal()
@@ -167,7 +195,7 @@ class EtcdCluster:
     def __init__(self, directory: Path, settings: ControlPlaneSettings = SETTINGS) -> None:
         self.server = EtcdServer(directory)
         self.settings = settings
-        self.planes: dict[int, ClusterControlPlane] = {}
+        self.planes: dict[int, LoopbackPlane] = {}
         self.logs: dict[int, EtcdLog] = {}
         self._maintenance: dict[int, EtcdMaintenance] = {}
         self.log_bytes_min = LOG_BYTES_MIN
@@ -182,16 +210,18 @@ class EtcdCluster:
     async def start(self, node: int) -> ClusterControlPlane:
         if self.starts_server and not self.server.is_running:
             self.server.start()
-        client = EtcdClient(EtcdAccess((parse_address(self.server.address),)), timeout_s=1.0)
-        silence_s = self.settings.lease_ttl_ms / 1_000
-        log = self.logs[node] = EtcdLog(client, "test", node, silence_s=silence_s)
+        access = EtcdAccess((parse_address(self.server.address),))
+        client = EtcdClient(access, timeout_s=2 * self.settings.purge_attempt_ms / 1_000)
+        log = self.logs[node] = EtcdLog(
+            client, "test", node, lease_ttl_ms=self.settings.lease_ttl_ms
+        )
         await enter_service(log)
         maintenance = EtcdMaintenance(
             client, log, history_s=self.history_s, log_bytes_min=self.log_bytes_min, round_s=0.05
         )
         await enter_service(maintenance)
         self._maintenance[node] = maintenance
-        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self.settings)
+        plane = LoopbackPlane(log, self.settings)
         await enter_service(plane)
         self.planes[node] = plane
         return plane
@@ -210,6 +240,9 @@ class EtcdCluster:
 
     async def heal(self) -> None:
         self.server.resume()
+
+    async def count_entries(self) -> int:
+        return await asyncio.to_thread(self.server.revision)
 
     async def close(self) -> None:
         for node in list(self.planes):

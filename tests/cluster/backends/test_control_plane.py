@@ -13,7 +13,7 @@ import pytest
 
 from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
-from neuro.cluster.metadata import Op, commands, make_command, owners
+from neuro.cluster.metadata import Op, make_command, owners
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
 from neuro.cluster.metadata.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata.commands import pack_system_value
@@ -22,6 +22,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeUncertain,
     hash_key,
 )
+from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.cluster.system.cluster_table import ClusterTable
 from neuro.kvstore.state_machine import Op as KeyOp
 from neuro.kvstore.state_machine import make_payload
@@ -31,6 +32,7 @@ from tests.cluster.backends.cluster_fixtures import (
     KEY,
     KINDS,
     OTHER_KEY,
+    SETTINGS,
     SHORT_LEASES,
     SHORT_PURGE_TIMEOUT,
     PlaneCluster,
@@ -44,10 +46,11 @@ from tests.cluster.backends.cluster_fixtures import (
 from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.support.https import NoEngine
 from tests.support.in_memory_cluster import FAST
+from tests.support.lifecycle import enter_service, exit_service
 from tests.support.programs import find_program
 from tests.support.waiting import wait_for
 
-LEASE_MS = 5_000
+WITHOUT_RETRIES = replace(SETTINGS, lease_ttl_ms=60_000, propose_ms=60_000, purge_attempt_ms=60_000)
 Scenario = Callable[[PlaneCluster], Awaitable[None]]
 
 
@@ -205,11 +208,60 @@ async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
 
 
 @pytest.mark.slow
-@on_all_kinds_at_once(SHORT_LEASES)
-async def test_content_addresses_and_loads_are_published(group: PlaneCluster) -> None:
-    group.planes[1].metadata.report_load(700)
-    await wait_for(lambda: group.planes[2].metadata.nodes()[0].load == 700)
+async def test_content_addresses_are_published(group: PlaneCluster) -> None:
     assert group.planes[2].metadata.nodes()[0].content_address == "127.0.0.1:9001"
+
+
+@on_all_kinds_at_once(WITHOUT_RETRIES)
+async def test_only_the_purge_is_written_and_not_leases_reports_or_confirmations(
+    group: PlaneCluster,
+) -> None:
+    planes = group.planes.values()
+    await wait_for(lambda: all(plane.own for plane in planes))
+    sequence = await group.planes[1].purges.append(purge_of(b"a"))
+    await wait_for(lambda: all(plane.purges.last_sequence >= sequence for plane in planes))
+    before = await group.count_entries()
+    for node, plane in group.planes.items():
+        plane.purges.mark_applied(sequence)
+        plane.health.publish(MemberReport(region=str(node)), plane.member.epoch)
+        await plane._log.renew(timeout_ms=60_000)
+    assert (await group.planes[1].purges.wait_applied(sequence, 60)).applied == (1, 2, 3)
+    await wait_for(lambda: all(len(plane.read_reports()) == 3 for plane in planes))
+    assert group.planes[2].read_reports()[3].region == "3"
+    assert await group.count_entries() == before
+
+
+@pytest.mark.slow
+@on_all_kinds_at_once(WITHOUT_RETRIES)
+async def test_batched_purges_of_all_nodes_share_an_entry(group: PlaneCluster) -> None:
+    collector = group.planes[group.planes[1].oldest_node].purges
+    arrived, append = list[bytes](), collector._append_to_batch
+
+    async def record(message: bytes) -> int:
+        arrived.append(message)
+        return await append(message)
+
+    async def wait_for_all() -> None:
+        await wait_for(lambda: len(arrived) == 2)
+
+    collector._calls._procedures["purge-batched"] = record
+    collector._next_batch = asyncio.create_task(wait_for_all())
+    before = await group.count_entries()
+    await asyncio.gather(*(p.purges.append_batched(purge_of(b"a")) for p in group.planes.values()))
+    assert (collector.last_sequence, await group.count_entries()) == (3, before + 1)
+
+
+@pytest.mark.slow
+async def test_a_blocked_cluster_port_loses_no_purge_and_is_reported(group: PlaneCluster) -> None:
+    blocked = group.planes[1].oldest_node
+    plane = group.planes[1 + blocked % 3]
+    plane.health._silence_max_s = 0
+    await group.planes[blocked].transport.isolate()
+    await plane.purges.append_batched(purge_of(b"a"))
+    await wait_for(lambda: group.planes[blocked].purges.last_sequence)
+    group.planes[blocked].purges.mark_applied(1)
+    assert blocked in (await plane.purges.wait_applied(1, 0.2)).pending
+    await wait_for(lambda: plane.health.list_unresponsive() == (blocked,))
 
 
 async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneCluster) -> None:
@@ -443,7 +495,8 @@ def test_a_snapshot_has_them_and_a_key_of_the_same_name_is_another_thing() -> No
 async def test_only_metadata_changes_notify_listeners() -> None:
     (replica,) = MemoryCluster(1).replicas
     state = ReplicatedState()
-    log = RaftLog(replica, state)
+    log = RaftLog(replica, state, lease_ttl_ms=60_000)
+    await enter_service(log)
     updates: list[int] = []
     index = 0
     log.watch(lambda: updates.append(index))
@@ -459,12 +512,9 @@ async def test_only_metadata_changes_notify_listeners() -> None:
     updates.clear()  # the first call compares with nothing
     apply(make_payload(KeyOp.PUT, "k", b"v", 0))
     assert updates == []
-    join = commands.JOIN_HEAD.pack(LEASE_MS, 0, 0) + b"127.0.0.1:9"
-    apply(make_command(Op.JOIN, 1, 0, join))
-    apply(make_payload(KeyOp.TICK, 0, LEASE_MS - 1))
+    apply(make_command(Op.JOIN, 1, 0, b"a:1 a:2"))
+    apply(make_payload(KeyOp.TICK, 0, 1_000))
     apply(make_payload(KeyOp.PUT, "k", b"v", 0))
     assert updates == [3]
-    apply(make_payload(KeyOp.TICK, LEASE_MS - 1, 1))
-    assert updates == [3, 6], "a lease that ends is news, though no command was said"
-    log.close()
+    await exit_service(log)
     assert not replica.listeners

@@ -149,7 +149,7 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
         access = (parse_address(server.address),)
         secret = Secret(password) if password else None
         client = EtcdClient(EtcdAccess(access, None, user, secret))
-        return EtcdLog(client, "test", 1, silence_s=10)
+        return EtcdLog(client, "test", 1, lease_ttl_ms=10_000)
 
     for user, password, reason in (
         ("", "", "requires a user name and a password"),

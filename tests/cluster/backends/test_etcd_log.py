@@ -17,6 +17,7 @@ from neuro.cluster.backends.etcd import snapshots
 from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient, EtcdCompacted
 from neuro.cluster.backends.etcd.key_layout import EtcdStateWrong, Head, KeyLayout
 from neuro.cluster.backends.etcd.snapshots import load_state, put, store_state
+from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command, object_table
 from neuro.cluster.metadata.commands import pack_system_value
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
@@ -259,6 +260,45 @@ async def test_a_backup_that_is_restored_is_noticed_and_its_purges_are_replayed(
     assert await purges.append(purge_of(b"c")) == 2
 
 
+@pytest.mark.slow
+async def test_a_restore_is_noticed_after_etcd_has_reused_the_revisions(
+    group: EtcdCluster, tmp_path: Path
+) -> None:
+    await start(group, 1)
+    purges = group.planes[1].purges
+    group.server.kill()
+    group.server.save(tmp_path / "backup")
+    await asyncio.to_thread(group.server.start)
+    purges.mark_applied(await purges.append(purge_of(b"lost")))
+    before = purges.identity
+    await exit_service(group.logs[1])
+    group.server.kill()
+    group.server.restore(tmp_path / "backup")
+    await asyncio.to_thread(group.server.start)
+    other = await group.start(2)
+    for _ in range(10):
+        await other.purges.append(purge_of(b"new"))
+    assert 1 not in (await other.purges.wait_applied(1, 0.2)).applied
+    await enter_service(group.logs[1])
+    await wait_for(lambda: purges.identity != before)
+    assert purges.position == 0
+
+
+@pytest.mark.slow
+async def test_a_node_whose_watch_has_missed_a_purge_does_not_count_as_current(
+    group: EtcdCluster,
+) -> None:
+    await start(group, 1, 2)
+    await exit_service(deaf := group.logs[1])
+    await group.planes[2].purges.append(purge_of(b"a"))
+    with pytest.raises(LogUnavailable):
+        await deaf.renew(timeout_ms=300)
+    await enter_service(deaf)
+    now_s = asyncio.get_running_loop().time()
+    await wait_for(lambda: group.planes[1].purges.synced_at_s > now_s)
+    assert group.planes[1].purges.last_sequence
+
+
 async def test_history_is_forgotten_after_a_while(group: EtcdCluster) -> None:
     group.history_s = 0.3
     await start(group, 1)
@@ -280,7 +320,7 @@ async def test_another_version_of_the_format_is_rejected_by_name(group: EtcdClus
     await asyncio.to_thread(group.server.control, "put", "/neurocache/test/head", head)
     await group.start(1)
     await wait_for(
-        lambda: "has format 1, but this build supports format 3" in group.logs[1].last_error
+        lambda: "has format 1, but this build supports format 4" in group.logs[1].last_error
     )
     assert not group.planes[1].purges.is_current
 
@@ -303,7 +343,7 @@ class Pieces:
 async def test_a_state_round_trips_with_or_without_secrets(has_secret: bool) -> None:
     machine = MetadataStateMachine()
     if has_secret:
-        machine.apply(1, 1, make_command(Op.SYSTEM, 1, 0, pack_system_value("a", b"b", 0)), 0)
+        machine.apply(1, 1, make_command(Op.SYSTEM, 1, 0, pack_system_value("a", b"b", 0)))
     pieces = list(snapshots._freeze(machine))
     digest = blake2b(b"".join(pieces), digest_size=16).hexdigest()
     head = Head("test", revision=1, piece_count=len(pieces), digest=digest)

@@ -26,7 +26,8 @@ from neuro.config import load_config
 from neuro.kvstore.log.member_identity_file import Identity
 from neuro.learning.train.model_sync import KnownModel
 from neuro.rollout import state_machine
-from neuro.rollout.revision_store import RevisionStore
+from neuro.rollout.report_exchange import parse_report
+from neuro.rollout.revision_store import RevisionStore, pack_record
 from neuro.server.edge_settings import make_edge_settings
 from neuro.sites.cache_rules_hash import digest_rules
 from tests.support.repository import ROOT
@@ -158,7 +159,7 @@ async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     assert (state_machine.CHECK, state_machine.CANARY) == ("check", "canary")
 
 
-async def test_node_report_round_trips_with_its_stored_keys() -> None:
+def test_node_report_round_trips_with_its_keys() -> None:
     report: dict[str, Any] = {
         "revision": 1,
         "apply_error": "b",
@@ -167,12 +168,7 @@ async def test_node_report_round_trips_with_its_stored_keys() -> None:
     }
     report |= {"replay": [["a", "b", 1, 2, "c"]], "overrides": ["o"], "before": [3, 1]}
     report |= {"canary_elapsed_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
-    store: Any = MemoryStore()
-    store.values["config/node/7"] = stored = msgpack.packb(report)
-    parsed = RevisionStore(store).read_reports()[7]
-    store.values.clear()
-    await RevisionStore(store).report(7, parsed)
-    assert store.values == {"config/node/7": stored}
+    assert pack_record(parse_report(msgpack.packb(report))) == msgpack.packb(report)
 
 
 def test_join_token_record_is_unchanged() -> None:

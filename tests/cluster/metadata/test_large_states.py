@@ -58,7 +58,7 @@ def test_all_sessions_together_keep_results_up_to_a_bound(monkeypatch: pytest.Mo
         sessions.append(log.index)
         assert log.run(Op.TXN, [], [["get", "k"]], [], session=log.index, sequence=1) == "ok"
     state = log.store_and_restore()
-    assert state.session_count == 2
+    assert state.keys.session_count == 2
     assert log.run(Op.PUT, "a", b"", 0, session=sessions[0], sequence=2) == "session_expired"
     assert log.run(Op.PUT, "a", b"", 0, session=sessions[3], sequence=2) == "ok"
 

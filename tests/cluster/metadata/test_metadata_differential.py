@@ -164,12 +164,12 @@ def test_malformed_shard_is_rejected(piece: bytes) -> None:
         MetadataTable(10).load_shard(0, piece)
 
 
-def join(node: int, ttl_ms: int = 1_000) -> bytes:
-    return make_command(Op.JOIN, node, 0, commands.JOIN_HEAD.pack(ttl_ms, 0, 0) + b"host:1")
+def join(node: int) -> bytes:
+    return make_command(Op.JOIN, node, 0, b"host:1 host:2")
 
 
 COMMANDS = st.one_of(
-    st.builds(join, st.integers(0, 4), st.sampled_from([0, 1_000, 5_000])),
+    st.builds(join, st.integers(0, 4)),
     st.builds(
         make_command,
         st.sampled_from([op for op in Op if op is not Op.JOIN]),
@@ -212,7 +212,7 @@ def test_a_restored_state_goes_on_like_the_one_it_was_taken_of(
 def run(state: ReplicatedState, payloads: list[bytes | int], index: int) -> None:
     for number, payload in enumerate(payloads, index):
         if isinstance(payload, int):  # time that passes
-            state.apply(number, 1, make_payload(KeyOp.TICK, state.time_ms, payload))
+            state.apply(number, 1, make_payload(KeyOp.TICK, state.keys.time_ms, payload))
         else:
             state.apply(number, 1, payload)
 

@@ -56,8 +56,6 @@ class FakeMetadata:
     def nodes(self) -> tuple[NodeInfo, ...]:
         return (NodeInfo(1, "", 1, is_alive=True),) * self.node_count
 
-    def report_load(self, load: int) -> None: ...
-
     def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
         return lambda: None
 

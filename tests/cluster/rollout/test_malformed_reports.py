@@ -1,4 +1,4 @@
-"""A malformed report in the replicated state is ignored, and the other nodes' reports are used."""
+"""A malformed report is ignored, and the other nodes' reports are used."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from neuro.dns.feature import parse_report
 from neuro.dns.zone import node_health
-from neuro.rollout.revision_store import RevisionStore
+from neuro.rollout.report_exchange import ReportExchange
 from neuro.rollout.state_machine import Counts, Report, SiteCanaryCounts, SiteResponseCounts
 
 VALID = Report(
@@ -22,10 +22,14 @@ VALID = Report(
 )
 
 
-def read_reports(name: str, data: bytes) -> dict[int, Report]:
-    values = {"config/node/1": msgpack.packb(asdict(VALID)), f"config/node/{name}": data}
-    secrets: Any = SimpleNamespace(items=lambda _prefix: values)
-    return RevisionStore(secrets).read_reports()
+async def read_reports(data: object) -> dict[int, Report]:
+    replies = {1: msgpack.packb(asdict(VALID)), 2: data}
+
+    async def call(node: int, *_arguments: object, **_options: object) -> object:
+        return replies[node]
+
+    plane: Any = SimpleNamespace(list_leases=lambda: replies, calls=SimpleNamespace(call=call))
+    return await ReportExchange(plane, 3).collect()
 
 
 @pytest.mark.parametrize(
@@ -42,17 +46,17 @@ def read_reports(name: str, data: bytes) -> dict[int, Report]:
     ],
     ids=str,
 )
-def test_malformed_rollout_report_is_ignored(report: object) -> None:
-    assert read_reports("2", msgpack.packb(report)) == {1: VALID}
+async def test_malformed_rollout_report_is_ignored(report: object) -> None:
+    assert await read_reports(msgpack.packb(report)) == {1: VALID}
 
 
-def test_rollout_report_with_a_bad_name_or_encoding_is_ignored() -> None:
-    assert read_reports("two", msgpack.packb({})) == {1: VALID}
-    assert read_reports("2", b"\xc1") == {1: VALID}
+async def test_rollout_report_with_a_bad_type_or_encoding_is_ignored() -> None:
+    assert await read_reports(7) == {1: VALID}
+    assert await read_reports(b"\xc1") == {1: VALID}
 
 
-def test_rollout_report_of_another_version_is_read() -> None:
-    assert read_reports("2", msgpack.packb({"revision": 3, "new": 1}))[2] == Report(revision=3)
+async def test_rollout_report_of_another_version_is_read() -> None:
+    assert (await read_reports(msgpack.packb({"revision": 3, "new": 1})))[2] == Report(revision=3)
 
 
 @pytest.mark.parametrize(

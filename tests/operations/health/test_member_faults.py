@@ -6,6 +6,7 @@ import base64
 import contextlib
 import io
 import json
+import re
 import shutil
 import socketserver
 import threading
@@ -195,7 +196,7 @@ def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
     assert "not on 3, 5 (down)" in purged
     dead = read_members(cluster, 2)[3]
     assert (dead["region"], dead["version"]) == ("r3", neuro.__version__)
-    assert dead["last_seen_s"] > 5
+    assert dead["last_seen_s"] > 0
     file = cluster.directory / "new.toml"
     file.write_text("")
     rejected = run(cluster, 2, "ctl", "config", "push", str(file), code=exit_codes.USAGE)
@@ -264,13 +265,13 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
             spawn_on_etcd(cluster, node, etcd)
         cluster.wait_until_ready()
         wait_for_states(cluster, "up up", on=(1, 2))
-        wait_until(lambda: read_members(cluster, 1)[2]["last_seen_s"] is not None, "a renewal")
+        wait_until(lambda: read_members(cluster, 1)[2]["last_seen_s"] is not None, "a lease")
         assert "is running" in run(cluster, 1, "ctl", "members", "forget", "2", code=1)
         cluster.nodes[2].process.terminate()
         wait_for_states(cluster, "up down", on=(1,))
 
-        # Without a snapshot, etcd has no trace of the lease. Only the reports name the member.
-        wait_until(lambda: b'"last_seen":[[2,' in read_values(etcd), "the report of node 1")
+        # Without a snapshot, etcd has no trace of the lease. Only its record names the member.
+        wait_until(lambda: re.search(rb'"down_since_s":[1-9]', read_values(etcd)), "the record")
         cluster.kill(1)
         spawn_on_etcd(cluster, 1, etcd).wait_until_ready()
         assert "node 2 is down: last seen" in run(cluster, 1, "ctl", "status")

@@ -32,7 +32,7 @@ def evaluate(leader: MemberReport = LEADER, third: MemberReport = THIRD, **chang
 
 def test_a_member_that_is_behind_is_lagging() -> None:
     assert evaluate() == "up up up up"
-    assert evaluate(purges_behind={3}) == "up up lagging up"
+    assert evaluate(leader=replace(LEADER, unresponsive=(3,))) == "up up lagging up"
     assert evaluate(leader=replace(LEADER, behind=(3,))) == "up up lagging up"
     assert evaluate(third=replace(THIRD, reasons=("config_behind",))) == "up up lagging up"
 
@@ -53,12 +53,12 @@ def test_an_origin_that_is_down_for_all_members_is_not_the_fault_of_one() -> Non
 
 
 def test_reports_of_newer_builds_are_read() -> None:
-    report = replace(LEADER, last_seen=((3, 1_800_000_000),), reasons=("drained",))
+    report = replace(LEADER, behind=(3,), reasons=("drained",))
     assert MemberReport.from_bytes(report.to_bytes()[:-1] + b',"new":[1]}') == report
 
 
 @pytest.mark.parametrize(
-    "data", [b"\xff", b"[]", b'{"epoch":"1"}', b'{"reasons":[1]}', b'{"last_seen":[[1]]}']
+    "data", [b"\xff", b"[]", b'{"epoch":"1"}', b'{"reasons":[1]}', b'{"behind":[[1]]}']
 )
 def test_malformed_reports_are_ignored(data: bytes) -> None:
     assert MemberReport.from_bytes(data) is None

@@ -134,8 +134,8 @@ function Internals({ status: { store, shared } }: { status: Status }) {
         {shared && (
           <Table
             caption="Shared cache" note={`${count(shared.entries)} directory entries, ${count(shared.purge_last - shared.purge_position)} purges pending`}
-            columns={["Node", "Peer address", "Load"]} textColumns={[1]} isProse empty="None"
-            rows={shared.nodes.map(({ node, content_address, load }) => ({ key: String(node), cells: [`node ${node}`, content_address || NONE, `${Math.round(load / 10)}%`] }))}
+            columns={["Node", "Peer address"]} textColumns={[1]} isProse empty="None"
+            rows={shared.nodes.map(({ node, content_address }) => ({ key: String(node), cells: [`node ${node}`, content_address || NONE] }))}
           />
         )}
       </div>

@@ -49,7 +49,7 @@ READ_BYTES: Final = 256 << 10
 RESPONSE_BYTES_MAX: Final = 64 << 20
 """Response size limit. Pages are kept below 4 MiB, so a larger response is not from etcd."""
 IDLE_COUNT_MAX: Final = 4
-"""Idle connections kept: one each for announcements, the lease, purges and purge positions."""
+"""Idle connections kept: one each for announcements, the lease, purges and uploads."""
 
 
 class EtcdRejected(ReplicaError):
@@ -189,6 +189,30 @@ class EtcdClient:
         """
         response = await self._call("/v3/kv/txn", {"compare": compare, "success": success})
         return bool(response.get("succeeded")), int(response["header"]["revision"])
+
+    async def read_and_count(
+        self, compare: Sequence[dict[str, Any]], key: bytes, counted: tuple[bytes, bytes]
+    ) -> tuple[Page, int] | None:
+        """Read a key, and count the keys of a range, at the newest revision.
+
+        Returns None if a comparison fails. Raises the errors of `read`.
+        """
+        start, end = map(encode_base64, counted)
+        ranges = {"key": encode_base64(key)}, {"key": start, "range_end": end, "count_only": True}
+        request = {"compare": compare, "success": [{"request_range": each} for each in ranges]}
+        response = await self._call("/v3/kv/txn", request, is_read=True)
+        if not response.get("succeeded"):
+            return None
+        found, counts = (each["response_range"] for each in response["responses"])
+        items = [_item(kv) for kv in found.get("kvs", ())]
+        return Page(int(response["header"]["revision"]), items), int(counts.get("count", 0))
+
+    async def has_alarm(self) -> bool:
+        """Whether etcd reports an error, such as a full quota. False if the user may not know."""
+        with contextlib.suppress(EtcdRejected):
+            status = await self._call("/v3/maintenance/status", {}, is_read=True)
+            return bool(status.get("errors"))
+        return False
 
     async def put(self, key: bytes, value: bytes) -> int:
         """Write a key and return its revision. For large values this costs half of a `txn`.

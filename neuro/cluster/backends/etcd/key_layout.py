@@ -2,8 +2,9 @@
 
     /neurocache/CLUSTER/head                     JSON: the log ID and the current snapshot
     /neurocache/CLUSTER/log/GENERATION/WRITER/N  one command of neuro.cluster.metadata
-    /neurocache/CLUSTER/nodes/ID                 the node's load, attached to its lease
+    /neurocache/CLUSTER/nodes/ID                 empty; attached to the node's lease
     /neurocache/CLUSTER/state/GENERATION.ID/N    one chunk of a snapshot
+    /neurocache/CLUSTER/tail                     the key of the newest command
 
 Commands are ordered by etcd revision, not by name. Everything before `state/` is watched as one
 range, so all nodes see commands and lease expiries in the same order.
@@ -21,7 +22,7 @@ from typing import Any, Final
 
 from neuro.errors import NeuroCacheError
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 
 
 class EtcdStateWrong(NeuroCacheError):
@@ -84,6 +85,7 @@ class KeyLayout:
         self.log = self.prefix + b"log/"
         self.nodes = self.prefix + b"nodes/"
         self.states = self.prefix + b"state/"
+        self.tail = self.prefix + b"tail"
 
     def node(self, node: int) -> bytes:
         """Return the etcd key that exists while the node with this ID holds its lease."""

@@ -4,7 +4,8 @@ Each node watches the keys and applies them to its own state machine; etcd does 
 When a lease expires its key is deleted, which all nodes see at the same point in the order.
 
 A command's result is known when the watch delivers it. If a written command does not arrive, the
-watch is considered dead and is restarted.
+watch is considered dead and is restarted. An idle node writes nothing: it extends its etcd lease,
+and reads the `tail` key to verify that its watch has missed no command.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from neuro.cluster.backends.replicated_log import (
     LogUnavailable,
     unwrap_result,
 )
-from neuro.cluster.metadata import MetadataStateMachine, Op, commands, make_command
-from neuro.cluster.metadata.member_reports import MemberReports
+from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
+from neuro.cluster.metadata.member_reports import MemberRecords
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.feature_versions import (
     FIRST_VERSION,
@@ -38,14 +39,16 @@ from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Collection, Sequence
+    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 
-    from neuro.cluster.backends.etcd.client import EtcdClient
+    from neuro.cluster.backends.etcd.client import EtcdClient, Page
     from neuro.kvstore.state_machine import CommandResult
 
 _log = logging.getLogger("neuro.cluster")
 
 RETRY_S: Final = 0.25
+ALARM_INTERVAL_S: Final = 9.0
+"""Interval at which a node checks whether etcd would accept a write."""
 KEY_COST_BYTES: Final = 256
 """Approximate storage overhead of one key in etcd, excluding its value."""
 _MS_PER_S: Final = 1_000
@@ -54,15 +57,10 @@ _MS_PER_S: Final = 1_000
 class EtcdLog(Service):
     """One node's replica of the command log stored in etcd; implements `ReplicatedLog`."""
 
-    def __init__(self, client: EtcdClient, cluster: str, node: int, *, silence_s: float) -> None:
-        """Create the log without connecting.
-
-        Args:
-            silence_s: Time without events after which the watch is restarted. Must exceed the lease
-                renewal interval, because each renewal produces an event.
-        """
+    def __init__(self, client: EtcdClient, cluster: str, node: int, *, lease_ttl_ms: int) -> None:
+        """Create the log without connecting."""
         self._client = client
-        self._silence_s = silence_s
+        self._lease_ttl_s = -(-lease_ttl_ms // _MS_PER_S)
         self.layout = KeyLayout(cluster)
         self.node = node
         self.machine = MetadataStateMachine()
@@ -71,6 +69,8 @@ class EtcdLog(Service):
         """The last seen head record and its revision, or None before the first load."""
         self.revision = 0
         """The etcd revision up to which all changes have been applied."""
+        self.server_revision = 0
+        """The newest known revision of etcd, which includes keys that are not watched."""
         self.log_bytes = 0
         """Approximate size in etcd of the commands since the last snapshot."""
         self.restore_count = 0
@@ -78,9 +78,14 @@ class EtcdLog(Service):
         """Why the watch is not working, or empty while it is."""
         self.write_error = ""
         """Why etcd rejected the last lease request, for example over its quota; else empty."""
-        self._reports = MemberReports()
+        self._records = MemberRecords()
         self._is_loaded = False  # Also False while the state must be reloaded.
         self._lease = 0
+        self._leased_keys: set[bytes] = set()
+        self._tail = b""  # The key of the last applied command.
+        self._alarm_due_s = 0.0
+        self._has_rejected_write = False
+        self._has_events = asyncio.Event()
         self._is_complete = True
         self._done: set[bytes] = set()  # Keys applied at the newest revision.
         self._command_count = 0
@@ -99,17 +104,20 @@ class EtcdLog(Service):
 
     @property
     def is_maintainer(self) -> bool:
-        """Whether this node runs snapshots and compaction, as the live node with the lowest ID."""
-        live = self.machine.registry.live()
-        return self._is_loaded and not self.last_error and bool(live) and live[0].node == self.node
+        """Whether this node runs snapshots and compaction, as the one with the oldest lease."""
+        return self._is_following and self.machine.registry.oldest == self.node
+
+    @property
+    def _is_following(self) -> bool:
+        return self._is_loaded and not self.last_error
 
     # ------------------------------------------------------------- ReplicatedLog
 
     @property
     def cache_nodes(self) -> Collection[int]:
         """IDs of the nodes that have ever registered, except those that have left."""
-        known = {*self.machine.registry.nodes, *self._reports.read(self.machine.system)}
-        return known - self._reports.list_forgotten(self.machine)
+        known = {*self.machine.registry.nodes, *self._records.read(self.machine.system)}
+        return known - self._records.list_forgotten(self.machine)
 
     async def wait_removal(self) -> None:
         """Wait forever, because the etcd backend does not record removals."""
@@ -143,48 +151,93 @@ class EtcdLog(Service):
                 if op is Op.LEAVE:
                     await self._client.revoke_lease(self._lease)
                     return {}
-                if op in (Op.RENEW, Op.JOIN):
-                    return await self._keep_lease(op, body)
+                if op is Op.JOIN:
+                    with self._record_write_error():
+                        return await self._join(body)
                 return await self._append(op, epoch, body)
+        except EtcdRejected:
+            self._has_rejected_write = True
+            raise
         except TimeoutError as error:
             self._client.is_healthy = False
             kind = OutcomeUnknown if is_begun else LogUnavailable
             raise kind("the request to etcd timed out") from error
 
-    async def _keep_lease(self, op: Op, body: bytes) -> dict[str, Any]:
-        """Join or renew. These writes are periodic, so they show whether etcd accepts writes."""
+    async def renew(self, *, timeout_ms: int) -> None:
+        """Extend this node's etcd lease, and wait until the watch has delivered every change."""
         try:
-            result = await (self._join(body) if op is Op.JOIN else self._renew(body))
+            async with asyncio.timeout(timeout_ms / _MS_PER_S):
+                with self._record_write_error():
+                    if not await self._client.renew_lease(self._lease):
+                        raise LeaseLost("this node's lease has expired")
+                    await self._wait_for_tail()
+                    await self._check_writable()
+        except TimeoutError as error:
+            self._client.is_healthy = False
+            raise LogUnavailable("the request to etcd timed out") from error
+
+    def is_member(self, node: int) -> bool:  # noqa: ARG002  (part of the interface)
+        """Return True, because any node with a certificate of the cluster may join."""
+        return True
+
+    @contextlib.contextmanager
+    def _record_write_error(self) -> Iterator[None]:
+        try:
+            yield
         except EtcdRejected as error:
             if error.message != self.write_error:
                 _log.warning("etcd rejects writes", extra={"reason": error.message})
             self.write_error = error.message
             raise
         self.write_error = ""
-        return result
 
     async def _join(self, body: bytes) -> dict[str, Any]:
-        ttl_ms, load, _ = commands.JOIN_HEAD.unpack_from(body)
         if self._lease:
             with contextlib.suppress(EtcdRejected):  # The lease has already expired.
                 await self._client.revoke_lease(self._lease)
-        self._lease = await self._client.grant_lease(-(-ttl_ms // _MS_PER_S))
-        beat = put(self.layout.node(self.node), commands.LOAD.pack(load), self._lease)
+        self._lease = await self._client.grant_lease(self._lease_ttl_s)
+        own = put(self.layout.node(self.node), b"", self._lease)
         # Attach the command to the lease, so that a later replay finds only live nodes.
-        return await self._append(Op.JOIN, 0, body, lease=self._lease, others=[beat])
+        return await self._append(Op.JOIN, 0, body, lease=self._lease, others=[own])
 
-    async def _renew(self, body: bytes) -> dict[str, Any]:
-        if not await self._client.renew_lease(self._lease):
-            raise LeaseLost("this node's lease has expired")
-        key = self.layout.node(self.node)
-        beat = put(key, body, self._lease)
-        if await self._write(key, [has_lease(key, self._lease)], beat) is None:
+    async def _wait_for_tail(self) -> None:
+        """Wait until the newest command and all ends of leases have been applied."""
+        layout = self.layout
+        is_own = has_lease(layout.node(self.node), self._lease)
+        nodes = layout.nodes, end_of(layout.nodes)
+        if (found := await self._client.read_and_count([is_own], layout.tail, nodes)) is None:
             _log.warning(
                 "duplicate node id",
                 extra={"member": self.node, "fix": "give each node its own `--id`"},
             )
             raise LeaseLost(f"another node uses the same node ID ({self.node})")
-        return {}
+        page, lease_count = found
+        self.server_revision, newest = page.revision, (_get_value(page), lease_count)
+        try:
+            while not self._is_following or (
+                self.revision <= page.revision and (self._tail, len(self._leased_keys)) != newest
+            ):
+                self._has_events.clear()
+                await self._has_events.wait()
+        except asyncio.CancelledError:
+            self._restart_watch_in(0)
+            raise
+        self._restart_watch_in(self._lease_ttl_s)
+
+    async def _check_writable(self) -> None:
+        """Try a write if there is a sign that etcd would reject it."""
+        is_suspect = self._has_rejected_write or bool(self.write_error)
+        if not is_suspect and (now_s := asyncio.get_running_loop().time()) >= self._alarm_due_s:
+            self._alarm_due_s = now_s + ALARM_INTERVAL_S
+            is_suspect = await self._client.has_alarm()
+        if is_suspect:
+            key, self._has_rejected_write = self.layout.node(self.node), False
+            await self._client.txn([has_lease(key, self._lease)], [put(key, b"", self._lease)])
+
+    def _restart_watch_in(self, delay_s: float) -> None:
+        if self._watch_timeout is not None:
+            with contextlib.suppress(RuntimeError):  # The timeout has already ended.
+                self._watch_timeout.reschedule(asyncio.get_running_loop().time() + delay_s)
 
     async def _append(
         self, op: Op, epoch: int, body: bytes, *, lease: int = 0, others: Sequence[Any] = ()
@@ -203,7 +256,8 @@ class EtcdLog(Service):
             compare = [is_unchanged(self.layout.head, revision)]
             if epoch:
                 compare.append(has_lease(own, self._lease))
-            outcome = await self._write(key, compare, put(key, command, lease), *others)
+            writes = put(key, command, lease), put(self.layout.tail, key), *others
+            outcome = await self._write(key, compare, *writes)
             if outcome is not None:
                 return unwrap_result(op, outcome)
             page = await self._client.read(self.layout.head)
@@ -226,10 +280,9 @@ class EtcdLog(Service):
             return await result if is_written else None
         finally:
             del self._waiting[key]
-            if is_written and result.cancelled() and self._watch_timeout is not None:
+            if is_written and result.cancelled():
                 # The write was committed but not delivered, so the watch is dead.
-                with contextlib.suppress(RuntimeError):  # The timeout has already ended.
-                    self._watch_timeout.reschedule(0)
+                self._restart_watch_in(0)
 
     # ------------------------------------------------------------- replica
 
@@ -260,18 +313,23 @@ class EtcdLog(Service):
 
     async def _listen(self) -> None:
         """Apply watch events until the watch ends."""
-        loop, layout = asyncio.get_running_loop(), self.layout
+        layout = self.layout
+        # A restored etcd reuses its revisions for other commands.
+        tail = await self._client.read(layout.tail, revision=self.revision)
+        if _get_value(tail) != self._tail:
+            raise EtcdCompacted("etcd has another history: it was restored from a backup")
         start = self.revision + self._is_complete
         watch = self._client.watch(layout.head, layout.watched_end, start)
-        async with asyncio.timeout(self._silence_s) as self._watch_timeout, aclosing(watch):
+        async with asyncio.timeout(self._lease_ttl_s) as self._watch_timeout, aclosing(watch):
             async for events in watch:
-                self._watch_timeout.reschedule(loop.time() + self._silence_s)
+                self._restart_watch_in(self._lease_ttl_s)
                 if self.last_error:
                     _log.info("etcd watch established", extra={"revision": start})
                     self.last_error = ""
                 for item in events.items:
                     self._apply_event(item)
                 self._is_complete = events.is_complete
+                self._has_events.set()
                 if events.items:
                     self._on_applied()
 
@@ -288,8 +346,13 @@ class EtcdLog(Service):
                 raise EtcdCompacted("the cluster was bootstrapped again")
             self._set_head(head, item.mod_revision)
         elif item.key.startswith(self.layout.nodes):
-            self._apply_node_event(self.machine, item)
+            if item.is_deleted:
+                self._leased_keys.discard(item.key)
+                _end_lease(self.machine, self.layout.node_of(item.key), item.mod_revision)
+            else:
+                self._leased_keys.add(item.key)
         elif not item.is_deleted:
+            self._tail = item.key
             self._apply_command(self.machine, item)
 
     def _set_head(self, head: Head, revision: int, log_bytes: int = 0) -> None:
@@ -300,15 +363,7 @@ class EtcdLog(Service):
 
     def _apply_command(self, machine: MetadataStateMachine, item: Item) -> None:
         self.log_bytes += len(item.value) + KEY_COST_BYTES
-        self._settle(item.key, machine.apply(item.mod_revision, 0, item.value, 0))
-
-    def _apply_node_event(self, machine: MetadataStateMachine, item: Item) -> None:
-        node = self.layout.node_of(item.key)
-        known = machine.registry.nodes.get(node)
-        if known is not None and known.is_alive:
-            op = Op.LEAVE if item.is_deleted else Op.RENEW
-            command = make_command(op, node, known.epoch, item.value)
-            self._settle(item.key, machine.apply(item.mod_revision, 0, command, 0))
+        self._settle(item.key, machine.apply(item.mod_revision, 0, item.value))
 
     def _settle(self, key: bytes, outcome: CommandResult) -> None:
         waiting = self._waiting.get(key)
@@ -332,19 +387,31 @@ class EtcdLog(Service):
         live = {layout.node_of(item.key) for item in nodes.items}
         for record in machine.registry.live():
             if record.node not in live:
-                self._apply_node_event(machine, Item(layout.node(record.node), b"", revision, True))
+                _end_lease(machine, record.node, revision)
         self.log_bytes = 0
         for item in sorted(log.items, key=lambda item: item.mod_revision):
             if item.mod_revision > head.revision:
                 self._apply_command(machine, item)
                 await asyncio.sleep(0)
-        for item in nodes.items:
-            self._apply_node_event(machine, item)
+        # A node that crashed, returned and left has a JOIN under a lease that has not expired yet.
+        for node in machine.registry.leases.keys() - live:
+            _end_lease(machine, node, revision)
+        self._tail = _get_value(await client.read(layout.tail, revision=revision))
+        self._leased_keys = {item.key for item in nodes.items}
         # Update together, because a snapshot needs a consistent head, state and revision.
         self.machine, self.revision, self._is_complete = machine, revision, True
         self._set_head(head, page.items[0].mod_revision, self.log_bytes)
-        self._is_loaded = True
+        self._is_loaded, self.server_revision = True, revision
         self.identity = bytes.fromhex(head.identity)
         self.restore_count += 1
         self._is_current.set()
         self._on_applied()
+
+
+def _get_value(page: Page) -> bytes:
+    return page.items[0].value if page.items else b""
+
+
+def _end_lease(machine: MetadataStateMachine, node: int, revision: int) -> None:
+    if (record := machine.registry.leases.get(node)) is not None:
+        machine.apply(revision, 0, make_command(Op.LEAVE, node, record.epoch))

@@ -52,11 +52,12 @@ class LogState(Protocol):
     machine: MetadataStateMachine
     head: tuple[Head, int] | None
     revision: int
+    server_revision: int
     log_bytes: int
 
     @property
     def is_maintainer(self) -> bool:
-        """Whether this node writes the snapshots and compacts etcd, as the lowest live node ID."""
+        """Whether this node writes the snapshots and compacts etcd, as the oldest lease holder."""
 
 
 async def store_state(
@@ -205,7 +206,7 @@ def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     return drain()
 
 
-# -- Periodic snapshots and compaction, run by the live node with the lowest ID.
+# -- Periodic snapshots and compaction, run by the node with the oldest lease.
 
 
 class EtcdMaintenance(Service):
@@ -263,6 +264,7 @@ class EtcdMaintenance(Service):
         now_s, (marked_s, revision) = time.monotonic(), self._mark
         if not self._history_s or now_s - marked_s < self._history_s:
             return
-        self._mark = now_s, self._replicated_log.revision
+        log = self._replicated_log
+        self._mark = now_s, max(log.revision, log.server_revision)
         if revision:
             await self._client.compact(revision)

@@ -1,0 +1,178 @@
+"""Spreads the members' health reports from node to node, without the log.
+
+Each node follows at most `SOURCE_COUNT` others with a long poll, which returns every report that
+the source has learned since the last one. A node therefore receives a changed report at most that
+many times, and an idle node makes the same few calls in a cluster of any size.
+
+The members form a ring in the order of their IDs. A node's sources are at geometrically growing
+distances, like the fingers of Chord (Stoica et al., 2001), so a report needs few hops and has
+several paths. A report ends with the lease under which it was made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.cluster.metadata.member_reports import MemberReport
+from neuro.util.service import Service, cancel_tasks, run_tasks
+from neuro.util.tasks import Changes
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Collection
+
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.cluster.coordination.member_calls import MemberCalls
+    from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+    from neuro.cluster.metadata.node_registry import NodeRegistry
+
+SOURCE_COUNT: Final = 4
+POLL_S: Final = 10.0
+RETRY_S: Final = 1.0
+PAUSE_S_PER_NODE: Final = 0.002
+"""Pause between two updates. It grows with the cluster, so that more changes share a message."""
+REPLY_COUNT_MAX: Final = 64
+_PROCEDURE: Final = "health"
+
+
+class _Entry(NamedTuple):
+    position: int
+    """The number of reports that this node had stored, including this one."""
+    version: int
+    """The position of the report on the node that made it."""
+    report: MemberReport
+    data: bytes
+
+
+def choose_sources(own: int, nodes: Collection[int]) -> set[int]:
+    """Return the nodes whose reports `own` follows: all others in a cluster of up to five."""
+    ring = sorted({own, *nodes})
+    start, steps = ring.index(own), range(SOURCE_COUNT)
+    distances = (max(step + 1, int(len(ring) ** (step / SOURCE_COUNT))) for step in steps)
+    return {ring[(start + distance) % len(ring)] for distance in distances} - {own}
+
+
+class HealthGossip(Service):
+    """The current health report of every live member. `on_change` is called after each update."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        calls: MemberCalls,
+        settings: ControlPlaneSettings,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._log, self._calls, self._on_change = log, calls, on_change
+        # A source that has failed loses its lease before this time, and is then reported as down.
+        self._silence_max_s = 1.5 * settings.lease_ttl_ms / 1_000
+        self._entries: dict[int, _Entry] = {}  # In the order of their positions.
+        self._position = 0
+        self._stored, self._membership = Changes(), Changes()
+        self._has_new_members = asyncio.Event()
+        self._unresponsive: set[int] = set()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        with self._calls.offer(_PROCEDURE, self._list_changes):
+            async with run_tasks(self._follow_sources):
+                yield
+
+    def read(self) -> dict[int, MemberReport]:
+        """Return the reports that were made under a current lease, by node ID."""
+        return {node: each.report for node, each in self._entries.items() if self._has_lease(node)}
+
+    def list_unresponsive(self) -> tuple[int, ...]:
+        """Return the sources that keep their lease, but do not respond to this node."""
+        return tuple(sorted(self._unresponsive))
+
+    def publish(self, report: MemberReport, epoch: int) -> None:
+        """Replace this node's report, unless it is unchanged."""
+        report, known = replace(report, epoch=epoch), self._entries.get(self._log.node)
+        if known is None or known.report != report:
+            self._store(self._log.node, self._position + 1, report, report.to_bytes())
+            self._on_change()
+
+    def on_members_changed(self) -> None:
+        """Choose the sources again."""
+        self._has_new_members.set()
+        self._membership.notify()
+
+    def _has_lease(self, node: int) -> bool:
+        return self._log.machine.registry.find(node, self._entries[node].report.epoch) is not None
+
+    def _store(self, node: int, version: int, report: MemberReport, data: bytes) -> None:
+        self._position += 1
+        self._entries.pop(node, None)
+        self._entries[node] = _Entry(self._position, version, report, data)
+        self._stored.notify()
+
+    async def _list_changes(self, after: int) -> object:
+        """Wait for reports after a position. Return the next position, and the oldest of them."""
+        await self._stored.wait_until(lambda: self._position > after, POLL_S)
+        newer = takewhile(lambda item: item[1].position > after, reversed(self._entries.items()))
+        page = list(newer)[-REPLY_COUNT_MAX:]
+        rows = [[node, each.report.epoch, each.version, each.data] for node, each in page]
+        return [page[0][1].position if page else self._position, rows]
+
+    async def _follow_sources(self) -> None:
+        # A new lease or a replaced registry makes a source send all reports again.
+        tasks: dict[tuple[int, int, NodeRegistry], asyncio.Task[None]] = {}
+        try:
+            while True:
+                self._has_new_members.clear()
+                self._entries = {n: each for n, each in self._entries.items() if self._has_lease(n)}
+                registry = self._log.machine.registry
+                nodes = choose_sources(self._log.node, registry.leases)
+                sources = {(node, registry.leases[node].epoch, registry) for node in nodes}
+                await cancel_tasks(*[tasks.pop(source) for source in tasks.keys() - sources])
+                for source in sources - tasks.keys():
+                    tasks[source] = asyncio.create_task(self._follow(source[0]))
+                await self._has_new_members.wait()
+                await self._pause()
+        finally:
+            await cancel_tasks(*tasks.values())
+
+    async def _follow(self, node: int) -> None:
+        now_s = asyncio.get_running_loop().time
+        position, failed_at_s = 0, None
+        try:
+            while True:
+                reply = await self._calls.call(node, _PROCEDURE, position, wait_s=POLL_S)
+                try:
+                    next_position, rows = reply
+                    is_complete = self._merge(rows)
+                except (TypeError, ValueError):  # There is no reply, or it is malformed.
+                    position, failed_at_s = 0, failed_at_s or now_s()
+                    if now_s() - failed_at_s > self._silence_max_s:
+                        self._unresponsive.add(node)
+                    await asyncio.sleep(RETRY_S)
+                    continue
+                failed_at_s = None
+                self._unresponsive.discard(node)
+                if is_complete:
+                    position = next_position
+                else:
+                    await self._membership.sleep(RETRY_S)
+                await self._pause()
+        finally:
+            self._unresponsive.discard(node)
+
+    def _merge(self, rows: Any) -> bool:
+        """Store the newer reports. Return False if the lease of one has not arrived here yet."""
+        registry, is_complete, position = self._log.machine.registry, True, self._position
+        for node, epoch, version, data in rows:
+            known, record = self._entries.get(node), registry.nodes.get(node)
+            is_known = known and known.report.epoch == epoch and known.version >= version
+            if record is None or record.epoch < epoch:
+                is_complete = False
+            elif not is_known and node != self._log.node and registry.find(node, epoch):
+                report = MemberReport.from_bytes(data)
+                if report is not None and report.epoch == epoch:
+                    self._store(node, int(version), report, data)
+        if self._position != position:
+            self._on_change()
+        return is_complete
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(PAUSE_S_PER_NODE * len(self._log.machine.registry.leases))

@@ -1,0 +1,70 @@
+"""Direct requests between members, for the state that needs no consensus.
+
+They use the cluster port (`cluster.raft_bind`) with both back ends, and work without a quorum.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.transport import TransportError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator
+
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.kvstore.transport import MemberTransport
+
+TIMEOUT_S: Final = 5.0
+"""Time for connecting and for the round trip of a call."""
+_log = logging.getLogger("neuro.cluster")
+
+
+class MemberCalls:
+    """The procedures that this node offers to the other members, and its calls of theirs."""
+
+    def __init__(self, log: ReplicatedLog, transport: MemberTransport) -> None:
+        self._log = log
+        self._transport = transport
+        self._procedures: dict[str, Callable[..., Awaitable[object]]] = {}
+        self.count = 0
+        """Number of calls that this node has made or served."""
+        transport.call_handler = self._serve
+
+    @contextlib.contextmanager
+    def offer(self, name: str, procedure: Callable[..., Awaitable[object]]) -> Iterator[None]:
+        """Serve the calls of `name` while the context is open."""
+        self._procedures[name] = procedure
+        try:
+            yield
+        finally:
+            del self._procedures[name]
+
+    async def call(self, node: int, name: str, *arguments: object, wait_s: float) -> Any:
+        """Call a live member's procedure. Return its result, or None after any failure.
+
+        Args:
+            wait_s: The longest time that the procedure waits before it returns.
+        """
+        if (record := self._log.machine.registry.leases.get(node)) is None:
+            return None
+        self.count += 1
+        address, request = record.cluster_address, [name, *arguments]
+        try:
+            return await self._transport.call(node, address, request, wait_s + TIMEOUT_S)
+        except TransportError as error:
+            _log.debug("member call failed", extra={"peer": node, "reason": error.message})
+            return None
+
+    async def _serve(self, node: int, request: Any) -> object:
+        self.count += 1
+        try:
+            name, *arguments = request
+            procedure = self._procedures.get(name) if self._log.is_member(node) else None
+            return None if procedure is None else await procedure(*arguments)
+        except (TypeError, ValueError, NeuroCacheError) as error:
+            _log.debug("member call rejected", extra={"peer": node, "reason": str(error)})
+            return None

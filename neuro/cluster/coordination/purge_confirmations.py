@@ -1,0 +1,108 @@
+"""Collects the confirmations of a purge directly from the other members.
+
+The node that waits calls each live member, which replies once it has applied the purge. Purges are
+applied in order, so one call per member is in flight, and it covers all earlier purges. A purge for
+which no client waits causes no calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from neuro.util.service import Service, cancel_tasks
+from neuro.util.tasks import Changes
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterable
+
+    from neuro.cluster.backends.replicated_log import ReplicatedLog
+    from neuro.cluster.coordination.member_calls import MemberCalls
+
+REPLY_WAIT_S: Final = 1.0
+"""How long a member that is behind holds a call."""
+RETRY_S: Final = 0.1
+_PROCEDURE: Final = "purge-applied"
+
+
+@dataclass(slots=True, eq=False)
+class _Wait:
+    sequence: int
+    applied: set[int] = field(default_factory=set)
+    pending: set[int] = field(default_factory=set)
+    finished: Changes = field(default_factory=Changes)
+
+
+class PurgeConfirmations(Service):
+    """Both sides of the confirmations. `get_position` returns this node's last applied purge."""
+
+    def __init__(
+        self, log: ReplicatedLog, calls: MemberCalls, get_position: Callable[[], int]
+    ) -> None:
+        self._log, self._calls, self._get_position = log, calls, get_position
+        self._waits: set[_Wait] = set()
+        self._callers: dict[int, asyncio.Task[None]] = {}
+        self._advanced = Changes()
+
+    async def _lifespan(self) -> AsyncIterator[None]:
+        with self._calls.offer(_PROCEDURE, self._confirm):
+            yield
+        await cancel_tasks(*self._callers.values())
+
+    async def collect(self, sequence: int, timeout_s: float) -> set[int]:
+        """Wait until all live nodes have applied a purge. Return those that did so in time."""
+        self._waits.add(wait := _Wait(sequence))
+        try:
+            self._record(self._log.node, self._get_position(), [wait])
+            self._update_pending(wait)
+            await wait.finished.wait_until(lambda: not wait.pending, timeout_s)
+        finally:
+            self._waits.remove(wait)
+        return wait.applied
+
+    def on_position_changed(self) -> None:
+        """Confirm the purges that this node has just applied."""
+        self._advanced.notify()
+        self._record(self._log.node, self._get_position(), self._waits)
+
+    def on_members_changed(self) -> None:
+        """Stop waiting for the nodes whose lease has ended, and wait for new ones."""
+        for wait in self._waits:
+            self._update_pending(wait)
+            wait.finished.notify()
+
+    def _update_pending(self, wait: _Wait) -> None:
+        own = self._log.node
+        wait.pending = {own, *self._log.machine.registry.leases} - wait.applied
+        for node in wait.pending - self._callers.keys() - {own}:
+            self._callers[node] = asyncio.create_task(self._call(node))
+
+    @staticmethod
+    def _record(node: int, position: int, waits: Iterable[_Wait]) -> None:
+        for wait in waits:
+            if wait.sequence <= position:
+                wait.applied.add(node)
+                wait.pending.discard(node)
+                if not wait.pending:
+                    wait.finished.notify()
+
+    async def _call(self, node: int) -> None:
+        try:
+            while waits := [wait for wait in self._waits if node in wait.pending]:
+                sequence = max(wait.sequence for wait in waits)
+                purge = sequence, self._log.machine.purges.digest(sequence)
+                if await self._calls.call(node, _PROCEDURE, *purge, wait_s=REPLY_WAIT_S) is True:
+                    self._record(node, sequence, waits)
+                else:
+                    await asyncio.sleep(RETRY_S)
+        finally:
+            del self._callers[node]
+
+    async def _confirm(self, sequence: int, digest: bytes | None) -> bool:
+        """Whether this node has applied a purge. A restored log reuses sequence numbers."""
+        if not await self._advanced.wait_until(
+            lambda: self._get_position() >= sequence, REPLY_WAIT_S
+        ):
+            return False
+        return self._log.machine.purges.digest(sequence) == digest
