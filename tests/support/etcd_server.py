@@ -47,6 +47,11 @@ class EtcdServer:
     def is_running(self) -> bool:
         return self._process is not None
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
     def start(self) -> None:
         """Start etcd and wait until it responds."""
         program = find_program("etcd")
@@ -125,3 +130,8 @@ class EtcdServer:
         """Return the current revision."""
         status = json.loads(self.control("endpoint", "status", "--write-out", "json"))
         return int(status[0]["Status"]["header"]["revision"])
+
+    def read_log_index(self) -> int:
+        """Return the index of the last entry in etcd's own Raft log."""
+        status = json.loads(self.control("endpoint", "status", "--write-out", "json"))
+        return int(status[0]["Status"]["raftIndex"])

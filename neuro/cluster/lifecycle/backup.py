@@ -56,7 +56,7 @@ async def stream_backup(
         command = make_command(
             Op.SYSTEM, 1, 0, commands.pack_system_value(name, entries[name], ANY_REVISION)
         )
-        left_out += not state.metadata.apply(index, term, command, 0).is_ok
+        left_out += not state.metadata.apply(index, term, command).is_ok
     state.keys = live.keys
     meta = SnapshotMeta(index, term, Configuration(voters=(1,)))
     chunks = encode_snapshot(meta, _CONTROL, state.snapshot())

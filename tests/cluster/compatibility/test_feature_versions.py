@@ -10,7 +10,7 @@ OF_VERSION_1 = {
     *(key_commands.make_payload(key_commands.Op(number))[:HEAD_BYTES] for number in range(1, 12)),
     *(
         metadata_commands.make_command(metadata_commands.Op(number), 1, 1)[:HEAD_BYTES]
-        for number in range(1, 11)
+        for number in (1, 3, 4, 5, 6, 8, 9, 10)
     ),
 }
 

@@ -98,4 +98,4 @@ def test_patterns_cost_neither_time_nor_revisions_of_the_store() -> None:
     state.apply(1, 1, make_payload(KeyOp.PUT, "k", b"v"))
     revision = state.keys.revision
     state.apply(2, 1, share(1, b"first"))
-    assert (state.keys.revision, state.metadata.registry.leases) == (revision, 0)
+    assert (state.keys.revision, state.keys.lease_count) == (revision, 0)

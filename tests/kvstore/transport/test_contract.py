@@ -11,7 +11,8 @@ import pytest
 import uvloop
 
 from neuro.kvstore.replica.interfaces import format_member_address
-from neuro.kvstore.transport import DialState, quic
+from neuro.kvstore.transport import DialState, TransportError, quic
+from neuro.kvstore.transport.calls import CALLS_MAX
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
 from tests.kvstore.transport.transport_contract import MemorySource, keep_sending
@@ -51,6 +52,24 @@ async def test_both_directions_work_at_once(net: Net) -> None:
     await wait_for(lambda: driver_one.messages and driver_two.messages)
     assert driver_one.messages == [heartbeat(2, 1, 2)]
     assert driver_two.messages == [heartbeat(1, 2, 1)]
+
+
+async def test_calls_are_independent_and_recover_from_a_timeout_or_a_flood(net: Net) -> None:
+    one, _, two, _ = await net.pair()
+
+    async def echo(peer: int, request: object) -> object:
+        return [peer, request] if request else await asyncio.Event().wait()
+
+    assert await one.call(2, "", "no handler", 60) is None
+    two.call_handler = echo
+    waiting = asyncio.create_task(one.call(2, "", None, 60))
+    assert await one.call(2, "", b"a", 60) == [1, b"a"]
+    for call in (one.call(2, "", None, 0.01), waiting):
+        with pytest.raises(TransportError, match="no reply"):
+            await call
+    flood = (one.call(2, "", None, 60) for _ in range(CALLS_MAX + 1))
+    assert all("busy" in str(e) for e in await asyncio.gather(*flood, return_exceptions=True))
+    assert await one.call(2, "", b"b", 60) == [1, b"b"]
 
 
 async def test_nothing_is_connected_before_there_is_something_to_say(net: Net) -> None:
