@@ -38,11 +38,6 @@ class CacheInspector:
         self._slab = slab
         self._control = engine.control
 
-    @property
-    def may_miss_purges(self) -> bool:
-        """Whether this node's purge lag exceeds its limit; see `neuro.purge.lag_monitor`."""
-        return self._slab.is_revalidating
-
     def read_lookup(self, lookup: Lookup) -> LookupResult | None:
         """Return the response that the engine has selected, or else the URL's Vary marker."""
         found, marker = (

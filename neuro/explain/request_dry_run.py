@@ -245,7 +245,7 @@ class Explainer:
             return self._describe_hit(request, found.stored, plan, now_s)
         is_joined = plan.may_collapse and self._collapser.waiting(request.collapse_key) is not None
         cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
-        owner = None if self._cache.may_miss_purges else self._find_owner(request.key)
+        owner = self._find_owner(request.key)
         return _describe_decision(cache_status, plan.reason) | {
             "forward": plan.forward,
             "then": _describe_fetch(plan, validators, owner if plan.may_collapse else None),

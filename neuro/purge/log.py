@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 RETAINED_MAX: Final = 16_384
-"""Purges retained for replay after a host crash. Beyond this, the arena is synced to drop them."""
+"""Purges retained for replay at the next start. Beyond this, the arena is synced to drop them."""
 _GENERATION: Final = struct.Struct("<I")  # The generation, which precedes the purge message.
 _SEQUENCE: Final = struct.Struct("<Q")
 _POSITION: Final = struct.Struct("<16sQ")
-_PURGE, _APPLIED, _SHARED = 1, 2, 3
+_PURGE, _LAST, _SHARED = 1, 2, 3
 PURGE_LOG_NAME: Final = "purges"
 """Name of the purge log inside the data directory."""
 GENERATION_ANY: Final = 0
@@ -85,7 +85,7 @@ class LocalPurgeLog:
 
     @property
     def applied_sequence(self) -> int:
-        """Sequence number up to which all purges have been applied."""
+        """Sequence number up to which this process has applied all purges."""
         return self._applied
 
     @property
@@ -170,11 +170,13 @@ class LocalPurgeLog:
         """Return the retained purges with a sequence number above `after`, in order."""
         return [_decode(record) for number, record in self._records.items() if number > after]
 
+    def has_purges(self, *, up_to: int) -> bool:
+        """Whether a purge with a sequence number of at most `up_to` is retained. Thread-safe."""
+        return any(number <= up_to for number in self._records.copy())
+
     def mark_applied(self, sequence: int) -> None:
-        """Record that purges up to `sequence` are applied. May be lost in a host crash."""
-        if sequence > self._applied:
-            self._applied = sequence
-            self._journal.append(_APPLIED, _SEQUENCE.pack(sequence))
+        """Record, only in memory, that purges up to `sequence` are applied."""
+        self._applied = max(self._applied, sequence)
 
     def forget(self, sequence: int) -> None:
         """Drop the purges up to `sequence` and compact the file."""
@@ -193,9 +195,8 @@ class LocalPurgeLog:
             purge = _decode(record).purge
             self._records[purge.sequence] = record
             self._last = max(self._last, purge.sequence)
-        elif record.kind == _APPLIED:
-            self._applied = max(self._applied, *_SEQUENCE.unpack(record.payload))
-            self._last = max(self._last, self._applied)
+        elif record.kind == _LAST:
+            self._last = max(self._last, *_SEQUENCE.unpack(record.payload))
         elif record.kind == _SHARED:
             identity, position = _POSITION.unpack(record.payload)
             self._shared = (identity, position)
@@ -217,9 +218,9 @@ class LocalPurgeLog:
 
     def _compact(self) -> None:
         """Rewrite the file with only the retained purges and the current positions."""
-        applied = self._journal.make_record(_APPLIED, _SEQUENCE.pack(self._applied))
+        last = self._journal.make_record(_LAST, _SEQUENCE.pack(self._last))
         shared = self._journal.make_record(_SHARED, _POSITION.pack(*self._shared))
-        self._journal.compact([*self._records.values(), applied, shared])
+        self._journal.compact([*self._records.values(), last, shared])
 
 
 def _make_full_purge(sequence: int, reason: str) -> LoggedPurge:

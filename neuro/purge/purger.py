@@ -11,6 +11,9 @@ purge goes through these steps:
    acknowledged, a sweep of the whole cache removes the objects, and the rule is dropped.
 
 Concurrent purges share one write and one sweep.
+
+A purge stays in the log until a checkpoint has synced the cache file, and every start applies the
+whole log again. Even without a reboot, a volume can lose the writes that removed the objects.
 """
 
 from __future__ import annotations
@@ -60,6 +63,10 @@ SWEEP_PAUSE_S_MAX: Final = 5.0
 """A sweep is followed by a pause, so that a stream of purges sweeps for about 10% of the time."""
 SWEEP_WAIT_S: Final = 0.1
 """How long a purge response waits for the sweep in order to report the number of objects."""
+CHECKPOINT_INTERVAL_S: Final = 60.0
+"""The least time from a purge to its periodic checkpoint. By then, the kernel has written most
+pages. A longer time would make a start repeat more soft purges, which costs revalidations.
+"""
 ATTACH_POLL_S: Final = 0.05
 DISK_RETRY_S: Final = 2.0
 SAMPLE_COUNT: Final = 10
@@ -151,10 +158,7 @@ class Purger(Service):
             self._enforce()
             self._wakes_sweeper.set()
             _log.info("unfinished purges resumed", extra={"count": len(self._unswept)})
-        elif self._log.last_sequence and self._store.restore_status().previous != "killed":
-            # After a kill, the previous process's removals may not be on disk yet.
-            self._log.forget(self._log.last_sequence)
-        async with run_tasks(self._run_logger, self._run_sweeper):
+        async with run_tasks(self._run_logger, self._run_sweeper, self._run_checkpoints):
             self._is_running = True
             async with self._shared or contextlib.nullcontext():
                 yield
@@ -387,8 +391,7 @@ class Purger(Service):
         found = self._sweep(_pack(by_key), is_dry_run=False, is_by_key=True)
         # Only the caller adds to `_unswept`, so an empty list stays empty until this returns.
         if len(by_key) == len(logged) and not self._unswept:
-            with contextlib.suppress(OSError):  # The purges are durable without this record.
-                self._log.mark_applied(logged[-1].purge.sequence)
+            self._log.mark_applied(logged[-1].purge.sequence)
         return logged, found
 
     def _acknowledge(
@@ -449,6 +452,20 @@ class Purger(Service):
                 self._wakes_sweeper.clear()
             await asyncio.sleep(min(SWEEP_PAUSE_FACTOR * sweep_s, SWEEP_PAUSE_S_MAX))
 
+    async def _run_checkpoints(self) -> None:
+        """Drop applied purges from the log, beginning with those of the previous process."""
+        sequence = self._log.last_sequence
+        while self._log.has_purges(up_to=sequence) and self._log.applied_sequence < sequence:
+            await asyncio.sleep(ATTACH_POLL_S)
+        while True:
+            if self._log.has_purges(up_to=sequence):
+                with contextlib.suppress(OSError):  # The purges stay until the next attempt.
+                    await finish_in_thread(self._store.slab.sync)
+                    async with self._log_lock:
+                        await finish_in_thread(partial(self._log.forget, sequence))
+            sequence = self._log.applied_sequence
+            await asyncio.sleep(CHECKPOINT_INTERVAL_S)
+
     async def _sweep_unswept(self) -> float:
         """Sweep the cache for the purges that are in effect, and return the CPU seconds it took."""
         swept, count = list(self._unswept), len(self._waiting)
@@ -501,18 +518,15 @@ class Purger(Service):
             self._log.forget(self._log.last_sequence)
 
     def _find_unfinished(self) -> list[LoggedPurge]:
-        """Return the purges to reapply, depending on how the previous process ended."""
-        previous = self._store.restore_status().previous
-        if previous == "crashed":
-            after = 0
-        elif previous in ("killed", "clean"):
-            after = self._log.applied_sequence
-        else:
+        """Return the purges that the cache file may not reflect."""
+        if self._store.restore_status().previous not in ("clean", "killed", "crashed"):
+            if self._log.last_sequence:  # The file is empty, and its generations start again.
+                self._log.forget(self._log.last_sequence)
             return []
         now = self._store.slab.generation() or 1
         return [
             replace(entry, generation=now) if entry.generation == GENERATION_ANY else entry
-            for entry in self._log.replay(after)
+            for entry in self._log.replay(0)
         ]
 
 

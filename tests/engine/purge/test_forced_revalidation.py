@@ -163,7 +163,7 @@ async def test_object_api_is_exempt(edge: Edge) -> None:
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_peer_that_may_miss_the_same_purges_is_not_used(origin: ScriptedOrigin) -> None:
+async def test_a_peers_copy_from_before_the_round_is_not_used(origin: ScriptedOrigin) -> None:
     resource = Resource(origin)
     async with run_cluster(run_edge, origin.url, count=2) as cluster:
         owner, other = cluster.ranked(b"/a")
@@ -171,6 +171,40 @@ async def test_peer_that_may_miss_the_same_purges_is_not_used(origin: ScriptedOr
         resource.version = b"2"
         other.edge.slab.begin_revalidation_round()
         assert (await other.edge.get(b"/a")).body == b"2"
+
+
+@pytest.mark.usefixtures("patient_peers")
+@pytest.mark.parametrize("failure", ["reset", "500"])
+async def test_an_origin_failure_does_not_spread_an_old_copy(
+    origin: ScriptedOrigin, failure: str
+) -> None:
+    resource = Resource(origin, b"Cache-Control: max-age=600, stale-if-error=600")
+    async with run_cluster(run_edge, origin.url, count=2) as cluster:
+        owner, other = cluster.ranked(b"/a")
+        await owner.edge.get(b"/a")
+        resource.failure = failure
+        for member in (owner, other):
+            member.edge.slab.begin_revalidation_round()
+        assert (await owner.edge.get(b"/a")).body == b"1"
+        assert (await other.edge.get(b"/a")).status >= 500
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_responses_from_the_current_round_are_shared(origin: ScriptedOrigin) -> None:
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(b"1", b"Cache-Control: max-age=600")
+
+    origin.default = respond
+    async with run_cluster(run_edge, origin.url, count=2) as cluster:
+        for member in cluster.ranked(b"/"):
+            member.edge.slab.begin_revalidation_round()
+        for target in (b"/%d" % number for number in range(600)):
+            for member in cluster.ranked(target):
+                assert (await member.edge.get(target)).body == b"1"
+            if origin.counts[target] == 1:
+                return
+            await asyncio.sleep(0.1)  # The first seconds of a round do not count.
+        pytest.fail("no response was shared")
 
 
 # -- When rounds begin and end.

@@ -35,9 +35,9 @@ def test_purges_come_back_in_order_with_their_numbers(tmp_path: Path) -> None:
     log.append([entry(3)])
     log.close()
     again = LocalPurgeLog(tmp_path / "purges")
-    assert (again.last_sequence, again.applied_sequence) == (3, 1)
+    assert (again.last_sequence, again.applied_sequence) == (3, 0)
     assert times(again) == [1, 2, 3]
-    assert times(again, again.applied_sequence) == [2, 3]
+    assert times(again, 1) == [2, 3]
     again.forget(3)
     again.close()
     last = LocalPurgeLog(tmp_path / "purges")
@@ -137,7 +137,7 @@ def test_a_new_file_takes_the_place_of_one_that_the_disk_rejected(
     log.mark_applied(1)
     log.close()
     again = LocalPurgeLog(tmp_path / "purges")
-    assert (times(again), again.applied_sequence) == ([1, 3], 1)
+    assert (times(again), again.applied_sequence) == ([1, 3], 0)
     assert again.position_in(b"i" * 16) == 7
     again.close()
 
