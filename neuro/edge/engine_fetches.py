@@ -124,9 +124,7 @@ class EngineFetches:
 
     def count_served(self) -> int:
         """Return the number of client requests that were answered from an origin or a peer."""
-        return sum(
-            pool.origin.stats()["client_responses"] for pool in self._upstreams.pools.values()
-        )
+        return self._upstreams.activity.read_totals()["client_responses"]
 
     def count_background(self) -> int:
         """Return the number of background revalidations and streaming fills in the engine."""

@@ -145,6 +145,8 @@ class EdgeService(Service):
         self._text_every = settings.access_text_every
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, OriginSet] = {}
+        self.origins_by_url: dict[str, list[OriginSet]] = {}
+        """The open origin sets, by the URL of each of their members."""
         self._site_id_file = SiteIdFile(data_dir)
         self._health = HealthStore(data_dir)
         self._file_writers = contextlib.AsyncExitStack()  # `release` stops them early.
@@ -200,7 +202,7 @@ class EdgeService(Service):
             self.upstreams,
             queries=self.queries,
             decisions=self.decisions,
-            origins=self._origins,
+            origins=self.origins_by_url,
             get_sites=self.get_sites,
             list_overloaded=self._list_overloaded,
             activity=self.access.activity,
@@ -342,9 +344,16 @@ class EdgeService(Service):
         """Return the counters and state of each origin, by URL."""
         return collect_origin_stats(self._pools.values(), self._origins.values())
 
+    def read_origin_stats(self, urls: Collection[str]) -> dict[str, OriginStats]:
+        """Like `upstream_stats`, but only for those of `urls` that are in use."""
+        sets = {each for url in urls for each in self.origins_by_url.get(url, ())}
+        pools = {member.pool for each in sets for member in each.members}
+        return collect_origin_stats((each for each in pools if each.settings.url in urls), sets)
+
     async def can_connect(self, url: str) -> bool:
         """Whether the configured origin with this URL accepts a test connection, including TLS."""
-        pool = next((each for each in self._pools.values() if each.settings.url == url), None)
+        pools = (m.pool for each in self.origins_by_url.get(url, ()) for m in each.members)
+        pool = next((each for each in pools if each.settings.url == url), None)
         return pool is None or not await pool.probe()
 
     def set_access_sampling(self, every: int) -> None:
@@ -392,8 +401,7 @@ class EdgeService(Service):
             feature.retain_sites(handlers)
         used = {id(each) for handler in handlers for each in handler.origins.sets}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
-            self._origins.pop(gone.settings).stop_probes()
-            self._health.detach(gone)
+            self._close_origins(gone)
         pools = {id(member.pool) for each in self._origins.values() for member in each.members}
         for pool in [each for each in self._pools.values() if id(each) not in pools]:
             self._pools.pop(pool.settings).retire()
@@ -407,6 +415,8 @@ class EdgeService(Service):
         origins = SiteOrigins(rules, [self._open_origins(each) for each in site.origin_sets])
         for each in origins.sets:
             self._health.attach(site.title, each)
+            for member in each.members:
+                self.upstreams.activity.add(member.pool)
         handler = Site(
             rules=rules,
             policy=make_policy(site, rules),
@@ -432,7 +442,21 @@ class EdgeService(Service):
             origins = self._origins[origin_settings] = OriginSet(
                 origin_settings, pools, self.upstreams, clock=self.clock
             )
+            for url in origins.urls:
+                self.origins_by_url.setdefault(url, []).append(origins)
             origins.start_probes(self._background.spawn)
             if self.peers is not None:
-                self.peers.add_origins(origin_settings)
+                self.peers.add_origins(origins)
         return origins
+
+    def _close_origins(self, origins: OriginSet) -> None:
+        self._origins.pop(origins.settings).stop_probes()
+        self._health.detach(origins)
+        for member in origins.members:
+            self.upstreams.activity.add(member.pool)
+        for url in origins.urls:
+            self.origins_by_url[url].remove(origins)
+            if not self.origins_by_url[url]:
+                del self.origins_by_url[url]
+        if self.peers is not None:
+            self.peers.remove_origins(origins)

@@ -159,6 +159,7 @@ class OriginSet:
             error = make_error(pool, Failure(failure), event)
             pool.stats.count_error(error.code, count)
             self._failures.record(error, count)
+        self._upstreams.activity.add(pool)
         self._log_breaker(index)
         self.on_failure(self)
 
@@ -172,6 +173,7 @@ class OriginSet:
         pool = self.members[index].pool
         url, limit = pool.settings.url, pool.settings.connections_max
         error = UpstreamBusy(f"all {limit} connections to {url} are in use", origin=url)
+        self._upstreams.activity.add(pool)
         pool.stats.requests += count
         pool.stats.count_error(error.code, count)
         self._failures.record(error, count)
@@ -197,6 +199,7 @@ class OriginSet:
 
     def _record_health(self, index: int, result: Health) -> None:
         member, is_ok = self.members[index], result is Health.UP
+        self._upstreams.activity.add(member.pool)
         member.pool.stats.probes += 1
         member.pool.stats.probe_failures += not is_ok
         if member.probes.record(is_ok=is_ok):

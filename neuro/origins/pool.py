@@ -17,6 +17,7 @@ from neuro import native
 from neuro.engine.abi_constants import FetchCommand, FetchEventKind
 from neuro.errors import UpstreamError
 from neuro.files.servers import FileServers
+from neuro.origins.activity import OriginActivity
 from neuro.origins.bucket import CredentialsWatcher
 from neuro.origins.client import UpstreamResponse, serialize_request
 from neuro.origins.connection_slots import ConnectionSlots
@@ -60,6 +61,7 @@ class Upstreams:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.pools: dict[int, OriginPool] = {}  # By origin.
+        self.activity = OriginActivity(engine, self.pools)
         self.first_origins: dict[str, native.Origin] = {}  # By URL. They count its requests.
         self.verifiers: dict[int, Callable[[int, bytes], None]] = {}  # By a peer's origin.
         self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
@@ -97,7 +99,7 @@ class Upstreams:
 class OriginPool:
     """The connection pool of one origin, with fair queuing and optional overload protection."""
 
-    _is_peer = False
+    is_peer = False
 
     def __init__(
         self,
@@ -133,7 +135,7 @@ class OriginPool:
             is_lenient=settings.tolerates_loose_framing,
             connect_ms=timeouts.connect_ms,
             is_tls=settings.is_tls,
-            is_peer=self._is_peer,
+            is_peer=self.is_peer,
         )
         self.origin.share_load(upstreams.first_origins.setdefault(settings.url, self.origin))
         self._file_server = None
@@ -165,6 +167,7 @@ class OriginPool:
                 await response.wait_for_headers()
         except UpstreamError as error:
             self.stats.count_error(error.code)
+            self._upstreams.activity.add(self)
             raise
         return response
 
@@ -253,7 +256,7 @@ class OriginPool:
         if self.settings.is_tls:
             self._load_tls()
         # A peer's pool checks for a renewed client certificate before each connection.
-        self.origin.publish(addresses, 0 if self._is_peer else ttl_ms)
+        self.origin.publish(addresses, 0 if self.is_peer else ttl_ms)
 
     def _resume_fetches(self, task: asyncio.Task[None]) -> None:
         fetches, self._unresolved, self._resolving = self._unresolved, [], None

@@ -31,7 +31,8 @@ def collect_origin_stats(
     }
     for site in sites:
         for url, state, weight in site.states():
-            row = by_url[url]
+            if (row := by_url.get(url)) is None:
+                continue
             row["state"] = max(state, row["state"], key=STATES.index)
             row["weight"] = max(weight, row["weight"])
     return by_url

@@ -71,7 +71,7 @@ class AdmissionRegistry(Service):
 
     def list_overloaded(self) -> set[str]:
         """Return the URLs of the origins that are overloaded."""
-        return {url for url, each in self._controllers.items() if each.limiter.is_overloaded}
+        return set(self._overloaded)
 
     def add_site(self, rules: SiteRules, urls: Sequence[str]) -> None:
         """Create the request classifier for a site, and register the site's origin URLs."""

@@ -60,7 +60,7 @@ async def follow_peer_log(
     Raises:
         TapInvalid: The peer is down or unreachable, or has rejected the request.
     """
-    if peers is None or node not in peers.list_peers():
+    if peers is None or node not in peers.list_members():
         raise TapInvalid(f"node {node} is down or is not a member")
     response = await peers.request(node, "control", path + b"?" + urlencode(filters).encode())
     if response is None:

@@ -113,7 +113,7 @@ class PeerPool(OriginPool):
     `tls_files` are the cluster's CA, this node's certificate and its key; None for plaintext.
     """
 
-    _is_peer = True
+    is_peer = True
 
     def __init__(
         self,

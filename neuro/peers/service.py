@@ -92,8 +92,8 @@ class PeerServiceParts:
     find_public_url_problem: Callable[[], str] = str
     """Returns why clients might fail to connect to `public_url`, or an empty string."""
     get_unready_reasons: Callable[[], Sequence[str]] = tuple
-    read_reports: Callable[[], Mapping[int, MemberReport]] = dict
-    """Returns the current health report of each node, including this one."""
+    read_reports: Callable[[Iterable[int]], Mapping[int, MemberReport]] = lambda _: {}
+    """Returns the current health reports of the given nodes."""
 
 
 class PeerService(Service):
@@ -106,7 +106,7 @@ class PeerService(Service):
         *,
         queries: Queries,
         decisions: DecisionLog,
-        origins: Mapping[OriginsSettings, OriginSet],
+        origins: Mapping[str, Collection[OriginSet]],
         get_sites: Callable[[], SiteTable],
         list_overloaded: Callable[[], Collection[str]],
         activity: Changes,
@@ -118,15 +118,16 @@ class PeerService(Service):
             parts.node,
             parts.control.metadata,
             activity,
-            on_change=self._publish,
+            on_change=self._update_routes,
             read_reports=parts.read_reports,
-            list_origins=origins.keys,
+            origins=origins,
             list_overloaded=list_overloaded,
         )
         self._upstreams = upstreams
         self._engine = upstreams.engine
         self._decisions = decisions
-        self._list_origins = origins.values
+        self._origins = origins  # By the URL of each member.
+        self._routes: dict[OriginSet, tuple[object, ...]] = {}  # Those that are not the default.
         self._get_sites = get_sites
         self._clock = clock
         self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)
@@ -202,17 +203,13 @@ class PeerService(Service):
             "connections": read("connections_opened") - closed_count,
         }
 
-    def list_peers(self) -> dict[int, str]:
+    def list_peers(self) -> Mapping[int, str]:
         """Return the address of each other live node in this node's sharing group."""
-        return self.list_members()
+        return self.topology.peers
 
-    def list_members(self) -> dict[int, str]:
+    def list_members(self) -> Mapping[int, str]:
         """Return the address of each other live node that has a peer port."""
-        return {
-            node.id: node.content_address
-            for node in self._control.metadata.nodes()
-            if node.is_alive and node.content_address and node.id != self._parts.node
-        }
+        return self.topology.members
 
     def find_owner(
         self, key: bytes, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
@@ -234,11 +231,17 @@ class PeerService(Service):
         return [] if entry is None else [n for n in entry.nodes if n != self._parts.node]
 
     def rank(self, key: bytes, nodes: Iterable[int]) -> list[int]:
-        """Return the other nodes among `nodes`: near ones in rendezvous order, then far ones."""
+        """Return the other nodes among `nodes`: near ones in rendezvous order, then far ones.
+
+        The nodes of other groups come last, because their distance is unknown.
+        """
         route = self.topology.route((), is_cluster_wide=False)
         distances = {node: rank for rank, node in enumerate(route.fallbacks) if node in route.far}
         others = rank_nodes(key, [node for node in nodes if node != self._parts.node])
-        return sorted(others, key=lambda node: distances.get(node, -1))
+        return sorted(others, key=lambda n: (self._is_in_other_group(n), distances.get(n, -1)))
+
+    def _is_in_other_group(self, node: int) -> bool:
+        return node in self.list_members() and node not in self.list_peers()
 
     def choose_handling(
         self,
@@ -257,6 +260,7 @@ class PeerService(Service):
         """
         request, headers = exchange.request, exchange.headers
         is_far = node in self.topology.route((), is_cluster_wide=False).far
+        is_far |= self._is_in_other_group(node)
         url = request.scheme, request.authority, request.target
         client = (*url, list(headers), b"cookie" in headers, request.is_relayed, True)
         response_bytes, public_url = response.content_length or 0, parse_result(response.headers)[1]
@@ -266,17 +270,31 @@ class PeerService(Service):
 
     # ---------------------------------------------------------- publishing
 
-    def add_origins(self, origins: OriginsSettings) -> None:
+    def add_origins(self, origins: OriginSet) -> None:
         """Publish the routes of newly opened origins, unless the default routes apply."""
-        if self._list_routes([origins]) != self._list_routes([]):
+        self.topology.add_origins(origins.settings)
+        if (routes := self._list_routes([origins.settings])) != self._list_routes([]):
+            self._routes[origins] = routes
             self._publish()
+
+    def remove_origins(self, origins: OriginSet) -> None:
+        """Forget the routes of origins that no site uses any longer."""
+        self._routes.pop(origins, None)
+
+    def _update_routes(self, urls: Collection[str]) -> None:
+        """Compute the routes of the origins with these URLs again, and publish all routes."""
+        default = self._list_routes([])
+        for origins in {each for url in urls for each in self._origins.get(url, ())}:
+            self._routes[origins] = self._list_routes([origins.settings])
+            if self._routes[origins] == default:
+                del self._routes[origins]
+        self._publish()
 
     def _publish(self) -> None:
         if not self._is_running:
             return
         parts, default = self._parts, self._list_routes([])
         pools = [self._get_pool(*each) for each in self.list_peers().items()]
-        routes = ((o.native.number, self._list_routes([o.settings])) for o in self._list_origins())
         view = (
             parts.node,
             parts.tls_files is not None,
@@ -286,7 +304,7 @@ class PeerService(Service):
             [(pool.node, pool.origin_set.number) for pool in pools],
             list(self._certificates.nodes.items()),
             default,
-            sorted(each for each in routes if each[1] != default),
+            sorted((origins.native.number, routes) for origins, routes in self._routes.items()),
         )
         if (encoded := encode(view)) != self._published:
             self._published = encoded
@@ -342,8 +360,10 @@ class PeerService(Service):
         self._on_nodes_changed()
 
     def _on_nodes_changed(self) -> None:
-        self.topology.refresh()
-        self._publish()
+        peers = self.list_peers()
+        self.topology.refresh_members()
+        if peers != self.list_peers() or not self._published:
+            self._publish()
 
     def _on_certificates_changed(self, revoked_node: int) -> None:
         if (pool := self._pools.pop(revoked_node, None)) is not None:
@@ -457,7 +477,8 @@ class PeerService(Service):
             return
         # The expiry time is by the clock of a holder.
         left_s, pools = entry.expires_at - self._clock.wall_s(), self._pools
-        fresh = [n for n in entry.nodes if n in pools and left_s + pools[n].clock.behind_s > 0]
+        holders = filter(self.list_peers().__contains__, entry.nodes)
+        fresh = [n for n in holders if n in pools and left_s + pools[n].clock.behind_s > 0]
         query.reply(encode((fresh, entry.size_bytes, entry.expires_at, entry.content_hash)))
 
     def _record_response(self, query: Query) -> None:

@@ -3,6 +3,7 @@
 Sharing a cache must not make a miss slower than fetching it directly. The nodes therefore divide
 the keys only among peers that are near each other, so each region makes one origin request per
 object. `choose_route` has the policy; `Topology` collects its input. The engine applies the result.
+The peers of a node are the other members of its `sharing_group`.
 """
 
 from __future__ import annotations
@@ -10,15 +11,17 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from neuro.peers.round_trips import measure_round_trips
-from neuro.util.tasks import Changes, Watcher
+from neuro.peers.sharing_group import choose_group
+from neuro.util.tasks import Changes, Watcher, sleep_until_tick
 from neuro.util.units import format_address
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.cluster.metadata.member_reports import MemberReport
@@ -33,8 +36,14 @@ a miss through it takes at most 10% longer.
 POLL_S: Final = 0.25
 PEER_INTERVAL_S: Final = 5.0
 ORIGIN_INTERVAL_S: Final = 60.0
+ORIGIN_PAUSE_S: Final = 1.0
+"""The least time between repeated measurements of origins. With many origins, they take turns."""
+CHANGE_SHARE_MIN: Final = 0.1
+"""A smaller change of a round-trip time is jitter, and does not cause new routes."""
 RETRY_INTERVAL_S: Final = 1.0
 """Interval for a peer whose last measurement has failed."""
+FAILURES_MIN: Final = 2
+"""Consecutive failed measurements after which the keys of a peer get other owners."""
 SAMPLE_COUNT: Final = 3
 """The minimum of this many samples counts, because queuing can only add to a round-trip time."""
 MEASUREMENTS_MAX: Final = 32
@@ -71,6 +80,12 @@ class NetworkView:
     origins_up: Mapping[int, Collection[str]] = field(default_factory=dict)
     """For each peer, the origins that are down for another node and that it does reach."""
     overloaded: Collection[str] = ()
+    silent: Collection[int] = ()
+    """Peers that accept no connections. Without a quorum, a dead node keeps its lease."""
+
+    def list_troubled_origins(self) -> set[str]:
+        """Return the origins that are overloaded, or down for any node."""
+        return set(self.overloaded).union(*self.origins_down.values())
 
 
 def choose_route(
@@ -92,6 +107,7 @@ def choose_route(
     near_s = max(NEAR_S, NEAR_SHARE * origin_s)
     peers = sorted(view.peers_s, key=lambda node: (max(view.peers_s[node], near_s), node))
     far = frozenset(node for node in peers if view.peers_s[node] > near_s)
+    peers = [node for node in peers if node not in view.silent]
 
     # An origin that is down here too is no reason to avoid a peer, which may still have objects.
     lost = list_lost_sets(view.own)
@@ -115,12 +131,22 @@ class _Target:
 
     samples_s: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLE_COUNT))
     due_s: float = 0.0
-    has_failed: bool = False
+    failure_count: int = 0
+    round_trip_s: float = 0.0
+    """The estimate, in whole milliseconds."""
 
     @property
-    def round_trip_s(self) -> float:
-        """The estimate, in whole milliseconds so that jitter does not count as a change."""
-        return round(min(self.samples_s, default=0.0), 3)
+    def has_failed(self) -> bool:
+        return self.failure_count > 0
+
+    def record(self, sample_s: float | None) -> None:
+        """Add a measurement, which is None if the connection has failed."""
+        self.failure_count = self.failure_count + 1 if sample_s is None else 0
+        if sample_s is not None:
+            self.samples_s.append(sample_s)
+            least_s = round(min(self.samples_s), 3)
+            if not math.isclose(least_s, self.round_trip_s, rel_tol=CHANGE_SHARE_MIN):
+                self.round_trip_s = least_s
 
 
 class Topology:
@@ -132,25 +158,35 @@ class Topology:
         metadata: Metadata,
         activity: Changes,
         *,
-        on_change: Callable[[], None] = lambda: None,
-        read_reports: Callable[[], Mapping[int, MemberReport]] = dict,
-        list_origins: Callable[[], Iterable[OriginsSettings]] = tuple,
+        on_change: Callable[[Collection[str]], None] = lambda _: None,
+        read_reports: Callable[[Iterable[int]], Mapping[int, MemberReport]] = lambda _: {},
+        origins: Container[str] = (),
         list_overloaded: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """Create the tracker.
 
         Args:
-            on_change: Called when `route` may give a new result.
-            read_reports: Returns the current health report of each node, including this one.
+            on_change: Called when `route` may give a new result, with the URLs of the origins
+                whose routes may differ from the default ones before or after the change.
+            origins: The URLs of the origins that are in use, which the caller keeps current.
+            read_reports: Returns the current health reports of the given nodes.
         """
         self._activity = activity  # Only requests can overload an origin.
         self._changes = Changes()
         self._metadata = metadata
         self._targets: dict[str, _Target] = {}  # By HOST:PORT.
-        self._origin_addresses: dict[str, str] = {}
-        self._view = NetworkView(own)
+        self._new_origins: dict[str, str] = {}  # HOST:PORT by URL.
+        self._measured_origins: dict[str, tuple[str, _Target]] = {}  # In the order of `due_s`.
+        self._origins_s: dict[str, float] = {}
+        self._view = NetworkView(own, origins_s=self._origins_s)
+        self._regions: dict[int, str] = {}
+        self._group = {own}
+        self.members: dict[int, str] = {}
+        """The address of each other live node that has a peer port."""
+        self.peers: dict[int, str] = {}
+        """The `members` that are in this node's group."""
         self._on_change, self._read_reports = on_change, read_reports
-        self._list_origins, self._list_overloaded = list_origins, list_overloaded
+        self._origins, self._list_overloaded = origins, list_overloaded
 
     def route(self, origin_sets: Iterable[OriginsSettings], *, is_cluster_wide: bool) -> PeerRoute:
         """Return the current peers for a site with these origins; see `choose_route`."""
@@ -159,70 +195,105 @@ class Topology:
 
     def get_peer_reachability(self) -> dict[int, bool]:
         """Return for each live peer whether it accepted the last test connection, if any."""
-        return {node: not self._get(at).has_failed for node, at in self._list_peers().items()}
+        return {node: not self._get(at).has_failed for node, at in self.peers.items()}
 
-    def refresh(self) -> None:
+    def add_origins(self, origins: OriginsSettings) -> None:
+        """Schedule the measurement of newly opened origins."""
+        for origin in (member.origin for member in origins.members):
+            if origin.uses_tcp and origin.url not in self._measured_origins:
+                self._new_origins[origin.url] = format_address(origin.host, origin.port)
+
+    def refresh_members(self) -> None:
         """Read the membership and the health reports again. Call it when they change."""
-        reports, peers = self._read_reports(), self._list_peers()
-        view = NetworkView(
-            self._view.own,
-            {node: self._get(at).round_trip_s for node, at in peers.items()},
-            {url: self._get(at).round_trip_s for url, at in self._origin_addresses.items()},
-            {node: report.origins_down for node, report in reports.items()},
-            {node: report.origins_up for node, report in reports.items()},
-            self._list_overloaded(),
-        )
-        if view != self._view or peers.values() - self._targets.keys():
+        own = self._view.own
+        self.members = {
+            node.id: node.content_address
+            for node in self._metadata.nodes()
+            if node.is_alive and node.content_address and node.id != own
+        }
+        reports = self._read_reports((own, *self.members))
+        regions = {n: reports[n].region if n in reports else "" for n in (own, *self.members)}
+        if regions != self._regions:
+            self._regions, self._group = regions, choose_group(own, regions)
+        peers = {node: address for node, address in self.members.items() if node in self._group}
+        if peers != self.peers:
+            self.peers = peers
             self._changes.notify()
-        if view != self._view:
-            self._view = view
-            self._on_change()
+        self._refresh_view()
 
     async def run(self) -> None:
         """Keep the view current until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._measure_forever())
+            tasks.create_task(self._measure_peers())
+            tasks.create_task(self._measure_origins())
             watcher = Watcher(self._activity, POLL_S)
             while True:
-                self.refresh()
+                self._refresh_view()
                 await watcher.wait()
+
+    def _refresh_view(self) -> None:
+        old, reports = self._view, self._read_reports(self._group)
+        targets = {node: self._get(at) for node, at in self.peers.items()}
+        self._view = view = replace(
+            old,
+            peers_s={node: each.round_trip_s for node, each in targets.items()},
+            silent={node for node, each in targets.items() if each.failure_count >= FAILURES_MIN},
+            origins_down={node: report.origins_down for node, report in reports.items()},
+            origins_up={node: report.origins_up for node, report in reports.items()},
+            overloaded=self._list_overloaded(),
+        )
+        if view != old:
+            urls = old.list_troubled_origins() | view.list_troubled_origins()
+            if (view.peers_s, view.silent) != (old.peers_s, old.silent):
+                urls.update(self._origins_s)
+            self._changes.notify()
+            self._on_change(urls)
 
     def _get(self, address: str) -> _Target:
         return self._targets.get(address) or _Target()
 
-    def _list_peers(self) -> dict[int, str]:
-        nodes = (node for node in self._metadata.nodes() if node.id != self._view.own)
-        return {node.id: node.content_address for node in nodes if node.content_address}
-
-    def _list_origin_addresses(self) -> dict[str, str]:
-        """Return the origins to measure. Their distance matters only if a peer is far."""
-        if max(self._view.peers_s.values(), default=0.0) <= NEAR_S:
-            return {}
-        origins = (member.origin for each in self._list_origins() for member in each.members)
-        return {
-            origin.url: self._origin_addresses.get(origin.url)
-            or format_address(origin.host, origin.port)
-            for origin in origins
-            if origin.uses_tcp
-        }
-
-    async def _measure_forever(self) -> None:
+    async def _measure_peers(self) -> None:
         watcher = Watcher(self._changes, POLL_S)
         while True:
-            peers = self._list_peers().values()
-            self._origin_addresses = self._list_origin_addresses()
-            self._targets = {at: self._get(at) for at in (*peers, *self._origin_addresses.values())}
+            self._targets = {at: self._get(at) for at in self.peers.values()}
             now_s = asyncio.get_running_loop().time()
-            due = [at for at, target in self._targets.items() if target.due_s <= now_s]
-            results = await measure_round_trips({at: at for at in due[:MEASUREMENTS_MAX]})
-            for address, round_trip_s in results.items():
+            due = {at: at for at, target in self._targets.items() if target.due_s <= now_s}
+            for address, round_trip_s in (await measure_round_trips(due)).items():
                 target = self._targets[address]
-                target.has_failed = round_trip_s is None
-                if round_trip_s is not None:
-                    target.samples_s.append(round_trip_s)
-                peer_interval_s = RETRY_INTERVAL_S if target.has_failed else PEER_INTERVAL_S
-                target.due_s = now_s + (peer_interval_s if address in peers else ORIGIN_INTERVAL_S)
-            if results:
-                self.refresh()
+                target.record(round_trip_s)
+                target.due_s = now_s + (RETRY_INTERVAL_S if target.has_failed else PEER_INTERVAL_S)
+            if due:
+                self._refresh_view()
             due_s = min((target.due_s for target in self._targets.values()), default=math.inf)
             await watcher.wait(due_in_s=due_s - asyncio.get_running_loop().time())
+
+    async def _measure_origins(self) -> None:
+        """Measure the origins while a peer is far. Otherwise, their distance does not matter."""
+        watcher = Watcher(self._changes, POLL_S)
+        while True:
+            while max(self._view.peers_s.values(), default=0.0) <= NEAR_S:
+                await watcher.wait()
+            now_s, changed = asyncio.get_running_loop().time(), []
+            due = self._take_due_origins(now_s)
+            results = await measure_round_trips({url: at for url, (at, _) in due.items()})
+            for url, (_, target) in due.items():
+                target.record(results[url])
+                target.due_s = now_s + ORIGIN_INTERVAL_S
+                if target.round_trip_s != self._origins_s.get(url, 0.0):
+                    self._origins_s[url] = target.round_trip_s
+                    changed.append(url)
+            self._measured_origins |= due
+            if changed:
+                self._on_change(changed)
+            await sleep_until_tick(ORIGIN_PAUSE_S)
+
+    def _take_due_origins(self, now_s: float) -> dict[str, tuple[str, _Target]]:
+        """Remove some new origins and the most overdue one, and return those still in use."""
+        new = [*islice(self._new_origins, MEASUREMENTS_MAX)]
+        due = {url: (self._new_origins.pop(url), _Target()) for url in new}
+        oldest = next(iter(self._measured_origins), None)
+        if oldest is not None and self._measured_origins[oldest][1].due_s <= now_s:
+            due[oldest] = self._measured_origins.pop(oldest)
+            if oldest not in self._origins:
+                self._origins_s.pop(oldest, None)
+        return {url: each for url, each in due.items() if url in self._origins}

@@ -390,8 +390,8 @@ class Node(Service):
     def _list_nodes(self) -> list[int]:
         return [row["node"] for row in self.services.monitors.members.list_members()]
 
-    def _read_origin_reports(self) -> Mapping[int, MemberReport]:
-        return self.services.monitors.members.read_origin_reports()
+    def _read_origin_reports(self, nodes: Iterable[int]) -> Mapping[int, MemberReport]:
+        return self.services.monitors.members.read_origin_reports(nodes)
 
     def _find_public_url_problem(self) -> str:
         return self._features[PublicUrlCheck].find_public_url_problem()

@@ -28,10 +28,10 @@ class SavingsCounter:
         return self._totals.copy()
 
     def _count_origin_costs(self) -> dict[str, int]:
-        origins = self._edge.upstream_stats().values()
+        totals = self._edge.upstreams.activity.read_totals()
         return {
-            "origin_requests": sum(each["requests"] for each in origins),
-            "origin_bytes": sum(each["bytes_received"] for each in origins),
-            "origin_responses": sum(sum(each["first_byte"]) for each in origins),
-            "origin_wait_ms": sum(each["first_byte_sum_us"] for each in origins) // 1_000,
+            "origin_requests": totals["requests"],
+            "origin_bytes": totals["bytes_received"],
+            "origin_responses": totals["responses"],
+            "origin_wait_ms": totals["first_byte_sum_us"] // 1_000,
         }

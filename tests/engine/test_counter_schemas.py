@@ -3,7 +3,7 @@
 from pydantic import TypeAdapter
 
 from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, RecoveryStats, SlabStats
-from tests.support.edge import Edge
+from tests.support.edge import Edge, poll_until
 
 
 async def test_counters_have_exactly_the_declared_fields(edge: Edge) -> None:
@@ -15,3 +15,13 @@ async def test_counters_have_exactly_the_declared_fields(edge: Edge) -> None:
         (RecoveryStats, edge.slab.recovery()),
     ):
         assert TypeAdapter(schema).validate_python(stats, strict=True) == stats
+
+
+async def test_only_origins_in_use_are_sampled(edge: Edge) -> None:
+    activity = edge.service.upstreams.activity
+    for count in (1, 2):
+        await poll_until(lambda: not activity.end_period()[1])
+        await edge.get(b"/%d" % count)
+        urls = set(edge.service.upstream_stats())
+        totals, active = activity.end_period()
+        assert (totals["responses"], active) == (count, urls)

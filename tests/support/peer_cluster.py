@@ -152,7 +152,7 @@ class Member:
         """Use this route for all sites, whatever the round-trip times."""
         topology = self.edge.service.peers.topology
         topology.route = lambda *_, **__: route
-        topology._on_change()
+        topology._on_change(topology._origins)
 
     @property
     def sent(self) -> Any:

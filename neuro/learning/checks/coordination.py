@@ -69,7 +69,7 @@ class Coordination(Service):
             self._release(lease)
 
     def list_peers(self) -> list[int]:
-        """Return the other live nodes."""
+        """Return the other nodes of this node's sharing group."""
         return [] if self._peers is None else [*self._peers.list_peers()]
 
     @contextlib.asynccontextmanager
@@ -93,8 +93,12 @@ class Coordination(Service):
             await self._flush()
 
     def notify(self, site: str, notice: Notice, argument: int | bytes = 0) -> None:
-        """Pass a notice to all nodes, including this one. It is not retried."""
-        for node in self.list_peers():
+        """Pass a notice to all nodes, including this one. It is not retried.
+
+        `opened` stays in the sharing group, because it is sent for single pages.
+        """
+        peers = self._peers
+        for node in peers.list_members() if peers and notice != "opened" else self.list_peers():
             self._send_soon(node, site, notice, argument)
         self._on_notice(site, notice, argument)
 

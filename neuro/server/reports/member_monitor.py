@@ -135,17 +135,22 @@ class MemberMonitor(Service):
         )
         return evaluate_members(view)
 
-    def read_origin_reports(self) -> dict[int, MemberReport]:
-        """Return the reports of the running nodes. This node's has only its unreachable origins."""
+    def read_origin_reports(self, nodes: Iterable[int]) -> dict[int, MemberReport]:
+        """Return the regions and the origin health of this node and of the running `nodes`."""
         leases = {} if self._plane is None else self._plane.list_leases()
-        reports = self._read_reports().items()
-        current = {n: each for n, each in reports if n in leases and each.epoch == leases[n].epoch}
-        return current | {self._node: MemberReport(origins_down=tuple(sorted(self._origins.down)))}
+        reports = self._read_reports()
+        current = {
+            node: each if each.epoch == leases[node].epoch else MemberReport(region=each.region)
+            for node in nodes
+            if node in leases and (each := reports.get(node))
+        }
+        own = MemberReport(region=self._region, origins_down=tuple(sorted(self._origins.down)))
+        return current | {self._node: own}
 
     def cannot_fetch(self, reachable: Mapping[int, bool]) -> bool:
         """Whether this node reaches neither its origins nor a peer that does; see `is_cut_off`."""
         return self._origins.are_all_down and is_cut_off(
-            self._origins.down, self.read_origin_reports(), reachable
+            self._origins.down, self.read_origin_reports(self._read_reports()), reachable
         )
 
     def _list_roles(self) -> dict[int, MemberRole]:

@@ -5,6 +5,8 @@ has neither by default. This module therefore watches the request counters. If r
 any response, it opens test connections until one succeeds, so that the result stays correct after
 the traffic has stopped. An origin without failures is probed only in a cluster: once when it is
 new, and whenever another member reports it down. A new directory is always probed.
+
+An origin that is idle and healthy is not sampled, so the work does not grow with their number.
 """
 
 from __future__ import annotations
@@ -38,6 +40,8 @@ accepts connections. A TCP proxy in front of a stopped server behaves like that.
 PROBE_INTERVAL_S: Final = 2.0
 PROBES_MAX: Final = 32
 """Test connections per interval. With more suspect origins, they take turns."""
+NEW_ORIGINS_MAX: Final = 64
+"""On a node with more origins than this, a new one is not probed without a reason."""
 _ORIGIN_FAULTS: Final = tuple(
     error.code
     for error in (UpstreamConnectError, UpstreamTimeout, UpstreamProtocolError, UpstreamClosed)
@@ -78,6 +82,20 @@ class _Origin:
     accepts_connections: bool | None = None
     """Result of the last test connection, or None if there is no current one."""
     probe_round: int = 0
+    sample_number: int = 0
+    """The number of the newest of `samples`."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether only a request or a test connection can change the origin's state."""
+        has_faults = self.samples[-1].origin_faults != self.samples[0].origin_faults
+        is_tested = self.is_suspect or self.accepts_connections is not None
+        return self.is_in_rotation and not (has_faults or is_tested)
+
+    def skip_to(self, number: int) -> None:
+        """Repeat the last sample for the seconds in which the origin was idle."""
+        self.samples.extend([self.samples[-1]] * min(number - self.sample_number, WINDOW_SAMPLES))
+        self.sample_number = number
 
     @property
     def is_new(self) -> bool:
@@ -94,6 +112,7 @@ class _Origin:
         counts = _Counts.read(stats)
         added = counts.since(self.samples[-1])
         self.samples.append(counts)
+        self.sample_number += 1
         self.is_in_rotation = stats["state"] == "up"
         if added.responses:
             self.is_suspect, self.accepts_connections = False, True
@@ -114,6 +133,9 @@ class OriginHealth:
 
     def __init__(self) -> None:
         self._origins: dict[str, _Origin] = {}
+        self._sample_count = 0
+        self._unsettled: set[str] = set()
+        self._new: set[str] = set()
         self.watched: Collection[str] = ()
         """URLs to probe even without failures, because another member cannot reach them."""
         self.probes_new_origins = False
@@ -136,19 +158,29 @@ class OriginHealth:
         """Select the origins that are tested even though no request to them has failed."""
         self.watched, self.probes_new_origins = urls, probes_new_origins
 
-    def sample(self, origins: Mapping[str, OriginStats]) -> None:
-        """Record the counters of all origins, by URL. Call once per second."""
-        self._origins = {
-            url: self._origins.get(url) or _Origin(is_suspect=url.startswith("file:"))
-            for url in origins
-        }
-        for url, origin in self._origins.items():
-            origin.add_sample(origins[url], is_watched=url in self.watched)
-        self.down = {
-            url
-            for url, origin in self._origins.items()
-            if origin.is_unreachable or not origin.is_in_rotation
-        }
+    def list_unsettled(self) -> set[str]:
+        """Return the URLs that the next sample must include, even if they have had no request."""
+        return self._unsettled.union(self.watched)
+
+    def sample(self, origins: Mapping[str, OriginStats], removed: Collection[str] = ()) -> None:
+        """Record the counters of the active and unsettled origins, by URL. Call once per second."""
+        for url in removed:
+            self._origins.pop(url, None)
+            self._new.discard(url)
+        self._unsettled, down = set(), set()
+        for url, stats in origins.items():
+            if (origin := self._origins.get(url)) is None:
+                origin = self._origins[url] = _Origin(is_suspect=url.startswith("file:"))
+                if len(self._origins) <= NEW_ORIGINS_MAX:
+                    self._new.add(url)
+            origin.skip_to(self._sample_count)
+            origin.add_sample(stats, is_watched=url in self.watched)
+            if not origin.is_settled:
+                self._unsettled.add(url)
+            if origin.is_unreachable or not origin.is_in_rotation:
+                down.add(url)
+        self._sample_count += 1
+        self.down = down
 
     async def probe_forever(self, connect: Callable[[str], Awaitable[bool]]) -> None:
         """Test the suspect and watched origins. `connect` returns whether a URL is reachable."""
@@ -156,15 +188,15 @@ class OriginHealth:
         while True:
             await sleep_until_tick(PROBE_INTERVAL_S)
             number += 1
-            due = [
-                (url, origin)
-                for url, origin in self._origins.items()
-                if origin.is_suspect
-                or url in self.watched
-                or (self.probes_new_origins and origin.is_new)
-            ]
+            urls = {url for url in self._unsettled if self._origins[url].is_suspect}
+            urls.update(url for url in self.watched if url in self._origins)
+            if self.probes_new_origins:
+                self._new = {url for url in self._new if self._origins[url].is_new}
+                urls |= self._new
+            due = [(url, self._origins[url]) for url in urls]
             due = sorted(due, key=lambda item: item[1].probe_round)[:PROBES_MAX]
             await asyncio.gather(*(each.probe(partial(connect, url), number) for url, each in due))
+            self._unsettled.update(url for url, _ in due if url in self._origins)
 
     def mark_unreachable(self, origins: dict[str, OriginStats]) -> dict[str, OriginStats]:
         """Change the `state` of origins that are in rotation but unreachable; return `origins`."""
@@ -183,7 +215,8 @@ class OriginHealth:
         The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`
         (no requests). A 5xx response counts as an error.
         """
-        known = self._origins.get(url)
+        if (known := self._origins.get(url)) is not None:
+            known.skip_to(self._sample_count)
         recent = _Counts.read(stats).since(known.samples[0] if known else _ZERO)
         has_successes = recent.responses > recent.server_errors
         if recent.failures or recent.server_errors:

@@ -15,7 +15,7 @@ from neuro.telemetry.schemas.counters import HIT_OUTCOMES, LOOKUP_OUTCOMES
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
+    from neuro.telemetry.schemas.counters import EdgeStats
     from neuro.telemetry.schemas.stats import History, Point
 
 TIERS: Final = ((1, 300), (10, 360), (60, 1_440))
@@ -38,8 +38,8 @@ class RateCounters(NamedTuple):
     durations: tuple[int, ...]
 
 
-def read_counters(engine: EdgeStats, origins: Mapping[str, OriginStats], shed: int) -> RateCounters:
-    """Extract the history's counters from the engine's and the origins' statistics.
+def read_counters(engine: EdgeStats, origins: Mapping[str, int], shed: int) -> RateCounters:
+    """Extract the history's counters from the engine's statistics and the origins' totals.
 
     The `shed` responses of overload protection do not count as errors.
     """
@@ -51,8 +51,8 @@ def read_counters(engine: EdgeStats, origins: Mapping[str, OriginStats], shed: i
             sum(outcomes[name] for name in HIT_OUTCOMES),
             engine["status_class"][5] - shed,
             engine["bytes_sent"],
-            sum(stats["requests"] for stats in origins.values()),
-            sum(stats["bytes_received"] for stats in origins.values()),
+            origins.get("requests", 0),
+            origins.get("bytes_received", 0),
         ),
         tuple(map(sum, zip(engine["hit_duration"], engine["other_duration"], strict=True))),
     )
@@ -91,7 +91,7 @@ class _Tier:
         if elapsed_s < self.interval_s - _EARLY_S:
             return
         self._before = (now_s, counters)
-        # Totals can fall when a reload removes an origin.
+        # A shed request is subtracted from the errors before its response is added.
         rates = [
             round(max(0, new - old) / elapsed_s, 2)
             for new, old in zip(counters.rates, before.rates, strict=True)

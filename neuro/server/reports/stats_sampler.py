@@ -77,11 +77,13 @@ class StatsSampler(Service):
         edge.access.add_budget(self.traffic.budget)
         try:
             while True:
-                origins = edge.upstream_stats()
-                counters = read_counters(edge.stats(), origins, edge.count_shed())
+                totals, urls = edge.upstreams.activity.end_period()
+                counters = read_counters(edge.stats(), totals, edge.count_shed())
                 self.history.add(loop.time(), self._clock.wall_ms() / _MS_PER_S, counters)
                 self.traffic.tick(loop.time())
-                self.health.sample(origins)
+                urls |= self.health.list_unsettled()
+                origins = edge.read_origin_stats(urls)
+                self.health.sample(origins, removed=urls - origins.keys())
                 await sleep_until_tick(TICK_S)
         finally:
             edge.access.unsubscribe(subscription)

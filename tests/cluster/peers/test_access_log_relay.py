@@ -30,5 +30,5 @@ async def test_silence_is_padded_and_the_reader_sees_only_events(
     has_event.set()
     blocks += [block async for block in reply]
     response = SimpleNamespace(read=AsyncMock(side_effect=[*blocks, b""]), close=lambda: None)
-    peers: Any = SimpleNamespace(list_peers=lambda: {2}, request=AsyncMock(return_value=response))
+    peers: Any = SimpleNamespace(list_members=lambda: {2}, request=AsyncMock(return_value=response))
     assert [text async for text in follow_peer_log(peers, 2, {})] == ["", "event"]

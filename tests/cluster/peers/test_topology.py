@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
-from neuro.peers.topology import NetworkView, PeerRoute, choose_route
+from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
+from neuro.cluster.metadata.member_reports import MemberReport
+from neuro.peers.sharing_group import GROUP_SIZE_MAX, choose_group
+from neuro.peers.topology import NetworkView, PeerRoute, Topology, choose_route
+from neuro.util.tasks import Changes
 
 ORIGIN, BACKUP = "http://origin", "http://backup"
 # Node 2 is in the same data center. Node 3 is nearer than the origin, and node 4 is not.
@@ -51,3 +56,36 @@ def test_a_node_without_the_origin_uses_the_nearest_peer_that_reaches_it() -> No
 def test_keys_keep_their_owners_if_the_origin_is_down_for_all() -> None:
     found = route(origins_down={node: [ORIGIN] for node in (1, 2, 3, 4)})
     assert found == PeerRoute((1, 2), far=frozenset({3, 4}))
+
+
+def test_a_silent_peer_owns_no_keys() -> None:
+    route = choose_route(NetworkView(1, {2: 0, 3: 0}, silent={3}), [], is_cluster_wide=False)
+    assert (route.owners, route.fallbacks) == ((1, 2), (2,))
+
+
+def list_groups(regions: dict[int, str]) -> set[frozenset[int]]:
+    return {frozenset(choose_group(node, regions)) for node in regions}
+
+
+def test_a_small_cluster_is_one_group() -> None:
+    assert len(list_groups({node: f"r{node % 5}" for node in range(GROUP_SIZE_MAX)})) == 1
+
+
+def test_groups_are_bounded_disjoint_regional_and_stable() -> None:
+    regions = {node: f"r{node % 4}" if node < 80 else "large" for node in range(180)}
+    groups = list_groups(regions)
+    assert sorted(node for group in groups for node in group) == [*regions]
+    assert max(map(len, groups)) <= GROUP_SIZE_MAX
+    assert all(frozenset(range(first, 80, 4)) in groups for first in range(4))
+    assert len(groups - list_groups(regions | {60_000: "large"})) == 1
+
+
+def test_a_node_knows_all_members_but_uses_only_its_group() -> None:
+    nodes = [NodeInfo(node, f"host{node}:1", epoch=1, is_alive=True) for node in range(1, 301)]
+    metadata: Any = SimpleNamespace(nodes=lambda: nodes)
+    reports = {node.id: MemberReport(region=str(node.id % 10)) for node in nodes}
+    topology = Topology(1, metadata, Changes(), read_reports=lambda _: reports)
+    topology.refresh_members()
+    assert len(topology.members) == 299
+    assert topology.route((), is_cluster_wide=True).owners == tuple(range(1, 301, 10))
+    assert [*topology.get_peer_reachability()] == [*range(11, 301, 10)]

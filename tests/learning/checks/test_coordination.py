@@ -51,6 +51,9 @@ class Peers:
     def __init__(self, network: Network, node: int) -> None:
         self.network, self.node, self.handlers = network, node, dict[bytes, Any]()
 
+    def list_members(self) -> set[int]:
+        return self.list_peers()
+
     def list_peers(self) -> set[int]:
         return {*NODES} - {self.node}
 

@@ -78,6 +78,15 @@ def test_origin_health_uses_the_last_30_seconds() -> None:
     assert health.classify("o", stats) == "degraded"
 
 
+def test_an_idle_origin_needs_no_samples() -> None:
+    health, stats = OriginHealth(), upstream_stats(status_class=[0, 0, 1, 0, 0, 0])
+    health.sample({"o": stats, "failing": upstream_stats(errors={"upstream_closed": 1})})
+    assert (health.list_unsettled(), health.classify("o", stats)) == ({"failing"}, "ok")
+    for _ in range(WINDOW_SAMPLES):
+        health.sample({}, removed={"failing"})
+    assert (health.list_unsettled(), health.classify("o", stats)) == (set(), "idle")
+
+
 @pytest.mark.parametrize(("code", "down"), [("upstream_closed", {"o"}), ("upstream_busy", set())])
 def test_an_origin_that_never_responds_is_down_until_it_does(code: str, down: set[str]) -> None:
     health, stats = OriginHealth(), upstream_stats(errors={code: FAILURES_MIN})
