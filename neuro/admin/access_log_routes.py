@@ -7,7 +7,6 @@ from fastapi import Query
 
 from neuro.admin.dependencies import Services
 from neuro.api.routing import Access, ApiError, EventStream, Router
-from neuro.config.sections.node import NODE_ID_MAX
 from neuro.peers.node_requests import ACCESS_LOG_PATH
 from neuro.telemetry.access_log_tail import (
     PATTERN_LENGTH_MAX,
@@ -16,6 +15,7 @@ from neuro.telemetry.access_log_tail import (
     parse_filter,
 )
 from neuro.telemetry.schemas.stats import LogLine
+from neuro.util.node_ids import NODE_ID_MAX
 
 router = Router(TapInvalid.code)
 

@@ -7,11 +7,11 @@ from pydantic import Field
 
 from neuro.admin.dependencies import Services
 from neuro.api.routing import Access, Actor, ApiError, Json, RequestModel, Router
-from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import ClusterChangeRejected
 from neuro.peers.round_trips import measure_round_trips
 from neuro.telemetry.schemas.members import Leader, MemberList, NewJoinToken, NodeList, RoundTrips
 from neuro.telemetry.schemas.stats import Readiness
+from neuro.util.node_ids import NODE_ID_MAX
 
 _ERRORS = {
     409: "The cluster rejected the change",

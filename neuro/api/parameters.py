@@ -6,13 +6,13 @@ from fastapi import Query
 from pydantic import Field, Strict
 
 from neuro.api.routing import ApiError, RequestModel
-from neuro.config.sections.node import NODE_ID_MAX
 from neuro.engine.explain_query import (
     HEADERS_MAX,
     ExplainInvalid,
     ExplainQuery,
     parse_explain_query,
 )
+from neuro.util.node_ids import NODE_ID_MAX
 
 Site = Annotated[str, Query(max_length=256, description="Site name; empty for all sites")]
 Node = Annotated[int, Query(ge=0, le=NODE_ID_MAX, description="Node ID; 0 for all nodes")]

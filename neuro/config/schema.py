@@ -38,6 +38,7 @@ from neuro.config.value_types import (
     SERVER_NAME,
     SIZE,
 )
+from neuro.util.node_ids import derive_port
 from neuro.util.units import Address
 
 _MIB = 1 << 20
@@ -71,7 +72,9 @@ class EdgeConfig:
         reason="other hosts cannot connect until you allow it",
         default_text="127.0.0.1:(8079 + id)",
         flag="--edge",
-        derive=lambda values: Address("127.0.0.1", _EDGE_PORT_OF_NODE_1 + values["node.id"] - 1),
+        derive=lambda values: Address(
+            "127.0.0.1", derive_port(_EDGE_PORT_OF_NODE_1 - 1, values["node.id"])
+        ),
         is_public=True,
     )
     extra_binds: tuple[Address, ...] = option(
@@ -362,7 +365,9 @@ class AdminConfig:
         reason="it exposes operational data, so only this host can connect",
         default_text="127.0.0.1:(9000 + id)",
         flag="--admin",
-        derive=lambda values: Address("127.0.0.1", _ADMIN_PORT_BASE + values["node.id"]),
+        derive=lambda values: Address(
+            "127.0.0.1", derive_port(_ADMIN_PORT_BASE, values["node.id"])
+        ),
         is_public=True,
     )
     names: tuple[str, ...] = option(

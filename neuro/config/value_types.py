@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from neuro.errors import UnitError
 from neuro.util import units
+from neuro.util.node_ids import NODE_ID_MAX, derive_port
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -232,15 +233,15 @@ def _parse_peers(text: str) -> tuple[Peer, ...]:
     """Parse a list of members, sorted by ID. The client port defaults to 3000 + ID."""
     peers: dict[int, Peer] = {}
     for item in text.split(","):
-        match = re.fullmatch(r"([1-9][0-9]{0,2})=(.+:[0-9]{1,5})(?:/([0-9]{1,5}))?", item, re.ASCII)
-        if match is None:
+        match = re.fullmatch(r"([1-9][0-9]{0,4})=(.+:[0-9]{1,5})(?:/([0-9]{1,5}))?", item, re.ASCII)
+        if match is None or int(match[1]) > NODE_ID_MAX:
             raise UnitError(
                 f"invalid peer `{item}`: expected `ID=HOST:PORT` or `ID=HOST:PORT/CLIENT_PORT`, "
                 "like `1=10.0.0.1:7001`",
                 text=text,
             )
         node, raft = int(match[1]), units.parse_address(match[2])
-        client = units.Address(raft.host, int(match[3] or CLIENT_PORT_BASE + node))
+        client = units.Address(raft.host, int(match[3] or derive_port(CLIENT_PORT_BASE, node)))
         if not 0 < raft.port <= _PORT_MAX or not 0 < client.port <= _PORT_MAX:
             raise UnitError(f"invalid port in `{item}`: expected 1 to {_PORT_MAX}", text=text)
         if node in peers:

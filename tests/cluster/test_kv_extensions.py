@@ -50,5 +50,5 @@ async def test_requests_that_a_node_cannot_serve_are_rejected_with_the_reason() 
         for op in ADDED:
             with pytest.raises(InvalidRequest, match="use a member that"):
                 await client.call(op)
-        with pytest.raises(InvalidRequest, match="expected 1 to 255"):
-            await client.call("member_change", changes=[{"kind": "add_learner", "node": 256}])
+        with pytest.raises(InvalidRequest, match="expected 1 to 65535"):
+            await client.call("member_change", changes=[{"kind": "add_learner", "node": 65_536}])

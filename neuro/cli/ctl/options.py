@@ -13,10 +13,10 @@ from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.target_node import DEFAULT_ADMIN, find_admin_address
 from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.typer_extensions import Shared
+from neuro.util.node_ids import NODE_ID_MAX, derive_port
 from neuro.util.units import Address
 
 ADMIN_PORT_BASE: Final = 9_000
-NODE_ID_MAX: Final = 999
 DEFAULT_TIMEOUT_MS: Final = duration("5s")
 CONNECTION: Final = "Connection"
 
@@ -99,7 +99,7 @@ def connect_node(
 ) -> AdminClient:
     """Return a client for the admin API of the selected node."""
     if node_id is not None:
-        admin = Address("127.0.0.1", ADMIN_PORT_BASE + node_id)
+        admin = Address("127.0.0.1", derive_port(ADMIN_PORT_BASE, node_id))
     return AdminClient(find_admin_address(admin, config_file), timeout_ms, token_file)
 
 

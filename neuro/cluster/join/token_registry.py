@@ -11,8 +11,8 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
 from neuro.cluster.join.join_token import REISSUE_HINT, JoinError
-from neuro.config.sections.node import NODE_ID_MAX
 from neuro.raft import Change, ChangeKind, Configuration
+from neuro.util.node_ids import NODE_ID_MAX
 
 COUNT_MAX: Final = 64
 """Maximum active tokens, equal to the member limit. They always fit in one table entry."""

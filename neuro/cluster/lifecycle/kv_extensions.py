@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from neuro.config.sections.node import NODE_ID_MAX
 from neuro.kvstore.client_protocol.errors import InvalidRequest
 from neuro.kvstore.server.extensions import Extensions
+from neuro.util.node_ids import NODE_ID_MAX
 
 
 def make_extensions() -> Extensions:

@@ -57,6 +57,7 @@ from neuro.kvstore.transport import Member, TransportProtocol, TransportSettings
 from neuro.raft import NO_NODE, Configuration, Options
 from neuro.util.clock import SystemClock
 from neuro.util.listener import describe_bind_error
+from neuro.util.node_ids import derive_port
 from neuro.util.service import Service, run_tasks
 from neuro.util.units import format_address
 
@@ -296,7 +297,8 @@ class RaftControlPlane(Service):
         seeds = self._former_peers | seeds
         seeds.pop(config.node.id, None)
         settings = DriverSettings(
-            version=get_supported_version(), default_client_port=CLIENT_PORT_BASE + config.node.id
+            version=get_supported_version(),
+            default_client_port=derive_port(CLIENT_PORT_BASE, config.node.id),
         )
         try:
             driver = await Driver.open(

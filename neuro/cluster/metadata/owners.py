@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from neuro.cluster.metadata.limits import NODE_COUNT_MAX
+
 MIB: Final = 1 << 20
 
 
@@ -18,7 +20,7 @@ class Owner:
 
     prefix: str
     count_max: int = 256
-    """Number of entries. The default permits one for each node ID."""
+    """Number of entries."""
     bytes_max: int = MIB
     """Total size of the values."""
     is_backed_up: bool = False
@@ -42,15 +44,16 @@ GENERATION: Final = Owner("generation")
 """One value, which changes whenever the session ticket keys must be replaced."""
 JOIN: Final = Owner("join/")
 """The managed CA and the join tokens."""
-MEMBER_RECORDS: Final = Owner("member/", bytes_max=2 * MIB)
-DNS: Final = Owner("dns/", 512)
+MEMBER_RECORDS: Final = Owner("member/", 2 * NODE_COUNT_MAX, 2 * MIB)
+"""One record for each live or former node."""
+DNS: Final = Owner("dns/", 2 * NODE_COUNT_MAX, 4 * MIB)
 """A health report and a DNS-01 challenge response for each node."""
 MODELS: Final = Owner("models/", bytes_max=8 * MIB)
 """The last few GPT-2 models. One takes 131 kB, and at most 1 MiB."""
 TRAINING: Final = Owner("models/train")
 """The node that trains, and its progress."""
-ERASURES: Final = Owner("models/erased-prefixes/", bytes_max=13 * MIB)
-"""Up to 48 KiB of requests to forget URLs for each node."""
+ERASURES: Final = Owner("models/erased-prefixes/", NODE_COUNT_MAX, 13 * MIB)
+"""Up to 48 KiB of requests to forget URLs for each node that has received any."""
 UNDECLARED: Final = Owner("")
 """All other names, such as those that a newer build writes during a rolling upgrade."""
 

@@ -21,6 +21,7 @@ from neuro.config.value_types import (
     Peer,
     choice,
 )
+from neuro.util.node_ids import derive_port
 from neuro.util.units import Address
 
 _RAFT_PORT_BASE = 7000
@@ -36,7 +37,7 @@ def _default_member_address(values: Values, port_base: int, *, is_raft: bool) ->
         if peer.node == node:
             listener: Address = ADDRESS.parse(str(peer.raft if is_raft else peer.client))
             return listener
-    return Address("127.0.0.1", port_base + node)
+    return Address("127.0.0.1", derive_port(port_base, node))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,11 +11,9 @@ from pathlib import Path
 from neuro.config.cache_sizing import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
 from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, PATH_LIST, SIZE, TEXT
+from neuro.util.node_ids import NODE_ID_MAX
 
 _HOUR_MS = 3_600_000
-NODE_ID_MAX = 255
-"""Highest node ID. The limit keeps the default port ranges of nodes on one host from overlapping.
-"""
 
 
 def default_data_home(environ: Mapping[str, str]) -> Path:
@@ -39,7 +37,7 @@ class NodeConfig:
     id: int = option(
         INTEGER,
         "Node ID, unique within the cluster. It also determines the default ports and data "
-        "directory",
+        "directory. From ID 256, the default ports repeat those of IDs 1 to 255",
         reason="a single node is a cluster of one",
         default=1,
         flag="--id",

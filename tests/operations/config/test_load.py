@@ -121,7 +121,7 @@ def test_all_errors_are_reported_with_their_lines(tmp_path: Path) -> None:
         "\n"
         "[chache]\n"
         "[node]\n"
-        "id = 300\n",
+        "id = 70000\n",
         flags={"--memory": "12mb"},
         environ={"NEUROCACHE_ORIGN": "x"},
     )
@@ -133,7 +133,7 @@ def test_all_errors_are_reported_with_their_lines(tmp_path: Path) -> None:
         ),
         "neurocache.toml:4: edge.connections_max: expected an integer, found a boolean",
         "neurocache.toml:6: unknown section `chache`; did you mean `cache`?",
-        "neurocache.toml:8: node.id: `300` is out of range: expected 1 to 255",
+        "neurocache.toml:8: node.id: `70000` is out of range: expected 1 to 65535",
         "environment: unknown variable `NEUROCACHE_ORIGN`; did you mean `NEUROCACHE_ORIGIN`?",
         (
             "--memory: node.memory: `12mb` is not a size: expected an integer and a unit, "
