@@ -341,6 +341,7 @@ class AdminRejected(AdminError):
     """
 
     code = "admin_refused"
+    remote_code: str = ""
     is_usage_error: bool = False
     hint: str = ""
 

@@ -33,6 +33,9 @@ class DrainRequest(RequestModel):
     """Whether to take this node out of rotation."""
 
     drained: bool = Field(description="True to drain the node, false to put it back into rotation")
+    move_uploads: bool = Field(
+        default=False, description="Whether other nodes take over the uploads of a drained node"
+    )
 
 
 @router.route("POST", "/api/v1/members/transfer", Access.OPERATE, errors=_ERRORS)
@@ -44,7 +47,10 @@ async def transfer(body: MemberRequest, services: Services, by: Actor) -> Json[L
 
 @router.route("POST", "/api/v1/members/remove", Access.OPERATE, errors=_ERRORS)
 async def remove(body: MemberRequest, services: Services, by: Actor) -> Json[MemberList]:
-    """Remove a member permanently, like `neurocache ctl members remove`. IDs are not reused."""
+    """Remove a member permanently, like `neurocache ctl members remove`. IDs are not reused.
+
+    Repeat the request while it fails with 409 `uploads_moving`.
+    """
     with _convert_rejection():
         return Json(await services.cluster.membership.remove(body.node, by=by))
 
@@ -58,14 +64,18 @@ async def forget(body: MemberRequest, services: Services, by: Actor) -> Json[Nod
         return Json(await services.cluster.membership.forget(body.node, by=by))
 
 
-@router.route("POST", "/api/v1/drain", Access.OPERATE)
+@router.route("POST", "/api/v1/drain", Access.OPERATE, errors=_ERRORS)
 async def drain(body: DrainRequest, services: Services, by: Actor) -> Json[Readiness]:
     """Take this node out of rotation or put it back, like `neurocache ctl drain`.
 
     A drained node reports `drained` in `/readyz`, transfers leadership and keeps serving requests.
+    With `move_uploads`, repeat the request while it fails with 409 `uploads_moving`.
     """
     services.handover_changes.report_drain(is_drained=body.drained)
     await services.cluster.membership.drain(is_drained=body.drained, by=by)
+    if body.drained and body.move_uploads:
+        with _convert_rejection():
+            await services.cluster.membership.move_uploads()
     reasons = services.readiness.get_unready_reasons()
     return Json({"ready": not reasons, "reasons": reasons})
 

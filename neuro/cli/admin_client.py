@@ -274,4 +274,10 @@ def _raise_rejection(
         raise AdminError(f"`{address}` rejected the request (status {status})", url=path)
     text = str(document.get("error", f"status {status}"))
     hint = "pass the node's token with `--token-file FILE`" if status in _DENIED else ""
-    raise AdminRejected(text, url=path, is_usage_error=status == HTTPStatus.BAD_REQUEST, hint=hint)
+    raise AdminRejected(
+        text,
+        url=path,
+        is_usage_error=status == HTTPStatus.BAD_REQUEST,
+        hint=hint,
+        remote_code=document.get("code", ""),
+    )

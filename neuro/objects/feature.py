@@ -2,31 +2,58 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import logging
+from typing import TYPE_CHECKING, Annotated, Final
 
+from typing_extensions import TypedDict
+
+from neuro.cluster.coordination.upload_moves import move_uploads
 from neuro.edge.feature import Feature
 from neuro.engine.abi_constants import Control
 from neuro.engine.cache import Outcome
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.synthetic_responses import text_headers
+from neuro.errors import NeuroCacheError
 from neuro.objects.object_api import ObjectApi
 from neuro.objects.object_cluster import ObjectCluster
 from neuro.objects.object_repair import ObjectRepair
 from neuro.objects.object_replica import ObjectReplica
+from neuro.telemetry.alerts import make_alerts
+from neuro.telemetry.stat_declarations import Gauge
 from neuro.util.service import run_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
     from neuro.cluster.lifecycle.membership_admin import Control as ClusterControl
     from neuro.edge.service import EdgeService
     from neuro.engine.client_exchange import ClientExchange
+    from neuro.telemetry.schemas.status import Alert
+    from neuro.telemetry.stat_declarations import Stats
+
+LEAVE_WAIT_S: Final = 15.0
+"""How long a node that leaves at its shutdown waits for its uploads. Kubernetes allows it 40 s."""
+_log = logging.getLogger("neuro.edge")
+
+
+class UploadStats(TypedDict):
+    """The state of the cluster's uploaded objects, as one node sees it."""
+
+    underreplicated: Annotated[
+        int, Gauge("uploads_underreplicated", "Uploads with too few copies on running nodes")
+    ]
+    unreachable: Annotated[
+        int, Gauge("peers_unreachable", "Nodes with a lease whose peer port does not respond")
+    ]
 
 
 class ObjectFeature(Feature):
     """The object API of one node. `control` is None without a cluster."""
 
-    def __init__(self, edge: EdgeService, control: ClusterControl | None) -> None:
+    def __init__(
+        self, edge: EdgeService, control: ClusterControl | None, *, leaves_on_shutdown: bool = False
+    ) -> None:
+        self._control, self._leaves_on_shutdown = control, leaves_on_shutdown
         self._edge = edge
         store, peers, settings = edge.store, edge.peers, edge.settings.object_api
         cluster = None
@@ -35,6 +62,7 @@ class ObjectFeature(Feature):
             replica = ObjectReplica(store, edge.engine, log, is_alone=peers.is_alone, copies=copies)
             cluster = ObjectCluster(store, replica, log, peers, edge.clock, settings)
             self._repair = ObjectRepair(store, cluster, log, peers)
+            log.health_checks.append(self._check_health)
         self._api = ObjectApi(
             store, settings, edge.clock, cluster, lambda: bool(edge.settings.sites)
         )
@@ -47,8 +75,52 @@ class ObjectFeature(Feature):
             return
         replica = cluster.replica
         loops = replica.run_checks, replica.run_moves, replica.run_cancellations, self._repair.run
-        async with replica, cluster, run_tasks(*loops):
+        async with replica, cluster, run_tasks(*loops, cluster.reachability.run):
             yield
+
+    async def leave(self) -> None:
+        control = self._control
+        if control is None or not self._leaves_on_shutdown or control.find_faults():
+            return
+        log, store = control.plane.objects, control.status
+        is_voter = store is not None and store.list_roles().get(log.node) != "learner"
+        if is_voter or not len(log.table) or len(control.plane.nodes()) <= 1:
+            return
+        try:
+            await move_uploads(control.plane, log.node, LEAVE_WAIT_S)
+        except NeuroCacheError as error:
+            _log.warning("leaving before all uploads are moved", extra={"reason": error.message})
+
+    def read_metrics(self) -> Iterator[Stats]:
+        if (cluster := self._api.cluster) is not None:
+            count, nodes = (
+                self._repair.underreplicated_count,
+                cluster.reachability.list_unreachable(),
+            )
+            yield UploadStats, {"underreplicated": count, "unreachable": len(nodes)}
+
+    def find_warnings(self) -> list[str]:
+        return list(self._describe_problems())
+
+    def list_alerts(self, _status: object) -> list[Alert]:
+        texts = self._describe_problems().values()
+        return make_alerts("cluster", (("warning", text, "neurocache doctor") for text in texts))
+
+    def _describe_problems(self) -> dict[str, str]:
+        """Return the text of each problem by its code."""
+        problems: dict[str, str] = {}
+        if (cluster := self._api.cluster) is None:
+            return problems
+        if count := self._repair.underreplicated_count:
+            problems["uploads_underreplicated"] = f"uploads with too few copies: {count}"
+        if nodes := ", ".join(map(str, cluster.reachability.list_unreachable())):
+            problems["peer_unreachable"] = f"nodes whose peer port is unreachable: {nodes}"
+        return problems
+
+    def _check_health(self) -> Iterator[str]:
+        yield from self._describe_problems().values()
+        if not self._repair.is_count_current:
+            yield "the copies of the uploads are being counted"
 
     async def _handle(self, exchange: ClientExchange) -> None:
         request = exchange.request

@@ -4,7 +4,8 @@ The node that receives a write performs these steps:
 
 1. It stages the new version, and has peers download and stage it too.
 2. It commits the write with the list of these holders. The log decides its preconditions.
-3. It waits until every live peer has applied the write, and the holders have confirmed their copy.
+3. It waits until the holders have confirmed their copy, and all other reachable nodes have applied
+   the write. `confirmation_tree` keeps its own work independent of their number.
 
 The old version stays readable until a node applies the write, and at that time the new one exists.
 A node without a copy reads from a holder that has applied at least the same writes. The guarantees
@@ -16,8 +17,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
 from neuro.cluster.metadata import object_table
@@ -27,7 +29,9 @@ from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.engine.http.headers import Headers
 from neuro.errors import NeuroCacheError, SlabError, UpstreamError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
+from neuro.objects.confirmation_tree import collect_confirmations
 from neuro.objects.object_replica import make_staged_key
+from neuro.objects.peer_reachability import PeerReachability
 from neuro.objects.stored_objects import (
     VERSION_HEADER,
     ObjectUnavailable,
@@ -40,7 +44,7 @@ from neuro.peers.settings import Handling
 from neuro.util.service import Service, cancel_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 
     from neuro.cluster.coordination.object_log import ObjectLog
     from neuro.cluster.metadata.object_table import Decision, Preconditions
@@ -60,11 +64,17 @@ DOWNLOAD_PATH: Final = b"/object-version"
 """A peer's request for one version of an object, which may be only staged."""
 STORE_PATH: Final = b"/store-object"
 """A peer's request to download a version from it, and to keep a copy."""
+CONFIRM_PATH: Final = b"/confirm-write"
+"""A peer's request to wait for a write, and to collect the confirmations of further nodes."""
 POSITION_HEADER: Final = b"NeuroCache-Position"
 """In a 404 for a peer: the last write that this node has applied."""
 _TIMES_HEADER: Final = b"NeuroCache-Times"
-_STORED: Final = b"stored"
+_DONE: Final = b"done"
+"""Ends the response to a request that has succeeded."""
 HEARTBEAT_S: Final = 1.0
+RESULT_BYTES_MAX: Final = 64 << 10
+SPARE_CANDIDATES: Final = 8
+"""Nodes of one kind that may fail to store a copy before a write stops trying that kind."""
 BACKGROUND_MAX: Final = 16
 """Objects that are being copied at once because clients have read them."""
 
@@ -101,6 +111,7 @@ class ObjectCluster(Service):
         settings: ObjectApiSettings,
     ) -> None:
         self.replica = replica
+        self.reachability = PeerReachability(peers)
         self._store = store
         self._log = log
         self._peers = peers
@@ -110,6 +121,7 @@ class ObjectCluster(Service):
         self._background: dict[bytes, asyncio.Task[bool]] = {}  # By version.
         peers.handlers[DOWNLOAD_PATH] = self._send_version
         peers.handlers[STORE_PATH] = self._store_for_peer
+        peers.handlers[CONFIRM_PATH] = self._confirm_for_peer
 
     async def _lifespan(self) -> AsyncIterator[None]:
         yield
@@ -138,7 +150,7 @@ class ObjectCluster(Service):
             return None
         # The recovery scan may not have reached this node's own copy yet.
         is_missing = self.replica.is_checked or self._log.node not in record.holders
-        for node in self._peers.rank(key, record.holders):
+        for node in self._rank(key, record.holders):
             response = await self._request(node, key, position, method, headers)
             if response is None or response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 is_missing = False
@@ -178,7 +190,16 @@ class ObjectCluster(Service):
         self, node: int, key: bytes, position: int, method: bytes, headers: Iterable[Header] = ()
     ) -> UpstreamResponse | None:
         target = key.removeprefix(OBJECT_PREFIX)
-        return await self._peers.request(node, "object", target, headers, method, position=position)
+        response = await self._peers.request(
+            node, "object", target, headers, method, position=position
+        )
+        self.reachability.record(node, has_responded=response is not None)
+        return response
+
+    def _rank(self, key: bytes, nodes: Iterable[int]) -> list[int]:
+        """Return the other nodes among `nodes` in the order of trial, unreachable ones last."""
+        unreachable = self.reachability.unreachable
+        return sorted(self._peers.rank(key, nodes), key=lambda node: node in unreachable)
 
     # ------------------------------------------------------------- writing
 
@@ -218,18 +239,24 @@ class ObjectCluster(Service):
         decision = await self._decide(key, version, record, conditions)
         if not decision.key:
             return Written(decision.outcome)
-        versions = await self._confirm(decision)
+        others = self._peers.list_members().keys() - holders
+        versions, confirmed = await asyncio.gather(
+            self._read_versions(decision, holders[1:]), self._confirm(decision.sequence, others)
+        )
         versions[own] = version if self.replica.has_version(key, version) else None
         holders = [node for node, found in versions.items() if found == version]
         await self._replace_lost_holders(key, version, holders, needed)
-        return Written(decision.outcome, sorted({*self._log.cache_nodes} - versions.keys()))
+        return Written(decision.outcome, sorted({*self._log.cache_nodes} - {*versions, *confirmed}))
 
     async def delete(self, key: bytes, conditions: Preconditions) -> Written:
         """Delete an object. Raises `ObjectUnavailable` like `put`."""
         decision = await self._decide(key, make_version(), None, conditions)
         if not decision.key:
             return Written(decision.outcome)
-        confirmed = {self._log.node, *await self._confirm(decision)}
+        confirmed = {
+            self._log.node,
+            *await self._confirm(decision.sequence, self._peers.list_members()),
+        }
         return Written(decision.outcome, sorted({*self._log.cache_nodes} - confirmed))
 
     async def _decide(
@@ -249,7 +276,20 @@ class ObjectCluster(Service):
             raise ObjectUnavailable("Nothing was changed: the write took too long")
         return decision
 
-    async def _confirm(self, decision: Decision) -> dict[int, bytes | None]:
+    async def _confirm(self, position: int, nodes: Iterable[int]) -> list[int]:
+        """Return those of the nodes that have applied the writes up to `position` in time."""
+        reachable = [node for node in nodes if node not in self.reachability.unreachable]
+        # Each writer has its own, stable tree, which spreads the work and reuses connections.
+        reachable.sort(key=lambda node: (node < self._log.node, node))
+        return await collect_confirmations(reachable, partial(self._delegate, position))
+
+    async def _delegate(self, position: int, node: int, others: Sequence[int]) -> list[int] | None:
+        body = await self._call(node, CONFIRM_PATH + b"?" + _format_numbers([position, *others]))
+        return None if body is None else _parse_numbers(body)
+
+    async def _read_versions(
+        self, decision: Decision, nodes: Iterable[int]
+    ) -> dict[int, bytes | None]:
         """Return the peers that have applied a write in time, each with the version of its copy."""
         versions: dict[int, bytes | None] = {}
 
@@ -259,19 +299,19 @@ class ObjectCluster(Service):
                 if response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
                     versions[node] = response.headers.get_single(VERSION_HEADER.lower())
 
-        await asyncio.gather(*map(query, self._peers.list_peers()))
+        await asyncio.gather(*map(query, nodes))
         return versions
 
     async def _replace_lost_holders(
         self, key: bytes, version: bytes, holders: list[int], needed: int
     ) -> None:
-        """Store further copies if a holder has failed between staging and applying the write."""
+        """Store further copies if a holder has failed or begun to leave since the staging."""
 
         def is_current() -> bool:
             record = self.find_record(key)
             return record is not None and record.version == version
 
-        if len(holders) >= needed or not is_current():
+        if len({*holders} - self._log.table.leaving) >= needed or not is_current():
             return
         if len(await self._add_holders(key, version, holders, needed)) < needed and is_current():
             raise ObjectUnavailable(
@@ -281,38 +321,56 @@ class ObjectCluster(Service):
     async def _add_holders(
         self, key: bytes, version: bytes, holders: list[int], needed: int
     ) -> list[int]:
-        """Have peers store a version until `needed` nodes have it, and return those nodes."""
-        candidates = iter(self._peers.rank(key, self._peers.list_peers().keys() - holders))
-        added = []
+        """Have peers store a version until `needed` nodes have it, and return those nodes.
 
-        async def add_one() -> None:
+        Leaving and unreachable nodes are used only if the others are too few.
+        """
+        holders, leaving, tried = list(holders), self._log.table.leaving, set(holders)
+        avoided = leaving | self.reachability.unreachable
+        target = _format_target(STORE_PATH, key, version)
+        postpone = partial(self.replica.postpone_cancellation, version)
+
+        async def add_one(candidates: Iterable[int]) -> None:
             for node in candidates:
-                if await self._request_store(node, key, version):
-                    added.append(node)
+                tried.add(node)
+                if await self._call(node, target, postpone) is not None:
+                    holders.append(node)
                     return
 
-        await asyncio.gather(*(add_one() for _ in range(needed - len(holders))))
-        return holders + added
+        async def add(count: int, nodes: Iterable[int]) -> None:
+            candidates = iter(self._rank(key, {*nodes} - tried)[: count + SPARE_CANDIDATES])
+            await asyncio.gather(*(add_one(candidates) for _ in range(count)))
 
-    async def _request_store(self, node: int, key: bytes, version: bytes) -> bool:
-        target = _format_target(STORE_PATH, key, version)
-        if (response := await self._peers.request(node, "control", target)) is None:
-            return False
+        for list_nodes in self._peers.list_peers, self._peers.list_members:
+            if (count := needed - len({*holders} - leaving)) > 0:
+                await add(count, list_nodes().keys() - avoided)
+        if len(holders) < needed:
+            await add(needed - len(holders), avoided.intersection(self._peers.list_members()))
+        return holders
+
+    async def _call(
+        self, node: int, target: bytes, on_progress: Callable[[], None] = lambda: None
+    ) -> bytes | None:
+        """Return a peer's result from `_send_when_done`, or None if the request has failed."""
+        response = await self._peers.request(node, "control", target)
+        self.reachability.record(node, has_responded=response is not None)
+        if response is None:
+            return None
         body = b""
         with response:
             try:
-                while piece := await response.read():
-                    body = body[-len(_STORED) :] + piece
-                    self.replica.postpone_cancellation(version)
+                while len(body) < RESULT_BYTES_MAX and (piece := await response.read()):
+                    body = (body + piece).lstrip()
+                    on_progress()
             except UpstreamError as error:
                 _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
-        return body.endswith(_STORED)
+        return body.removesuffix(_DONE) if body.endswith(_DONE) else None
 
     # ------------------------------------------------------------- copies
 
     async def copy(self, key: bytes, record: ObjectRecord) -> bool:
         """Store a copy of a current version from one of its holders, and become a holder too."""
-        for node in self._peers.rank(key, record.holders):
+        for node in self._rank(key, record.holders):
             if await self._download(node, key, record.version, is_staged=False):
                 return True
         return False
@@ -393,17 +451,53 @@ class ObjectCluster(Service):
             exchange.send_bytes(503, Headers(), b"", outcome=Outcome.ERROR)
             return
         sender = parse_peer_header(exchange.headers).node
-        exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)
-        download = asyncio.create_task(self._download(sender, key, version, is_staged=True))
+
+        async def download() -> bytes | None:
+            return b"" if await self._download(sender, key, version, is_staged=True) else None
+
+        await _send_when_done(exchange, download)
+
+    async def _confirm_for_peer(self, exchange: ClientExchange) -> None:
+        position, *others = _parse_numbers(exchange.request.target.partition(b"?")[2]) or [0]
+        replica = self.replica
         try:
-            while not (await asyncio.wait([download], timeout=HEARTBEAT_S))[0]:
-                exchange.put(b" ")
-        finally:
-            download.cancel()
-            await asyncio.wait([download])
-        if download.result():
-            exchange.put(_STORED)
-        exchange.finish()
+            await replica.wait(lambda: replica.is_current and replica.position >= position)
+        except ObjectUnavailable:
+            exchange.send_bytes(503, Headers(), b"", outcome=Outcome.ERROR)
+            return
+
+        async def collect() -> bytes:
+            return _format_numbers(await self._confirm(position, others))
+
+        if others:
+            await _send_when_done(exchange, collect)
+        else:
+            exchange.send_bytes(200, Headers(), _DONE, outcome=Outcome.BYPASS)
+
+
+async def _send_when_done(
+    exchange: ClientExchange, work: Callable[[], Coroutine[Any, Any, bytes | None]]
+) -> None:
+    """Send heartbeats to a peer while `work` runs, and then its result. None is a failure."""
+    exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)
+    task = asyncio.create_task(work())
+    try:
+        while not (await asyncio.wait([task], timeout=HEARTBEAT_S))[0]:
+            exchange.put(b" ")
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    if (result := task.result()) is not None:
+        exchange.put(result + _DONE)
+    exchange.finish()
+
+
+def _format_numbers(numbers: Iterable[int]) -> bytes:
+    return b",".join(b"%d" % number for number in numbers)
+
+
+def _parse_numbers(text: bytes) -> list[int]:
+    return [int(part) for part in text.split(b",") if part.isdigit()]
 
 
 def _format_target(path: bytes, key: bytes, version: bytes) -> bytes:

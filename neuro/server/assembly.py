@@ -59,7 +59,9 @@ class NodeParts:
 FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
     OverloadFeature: lambda node: OverloadFeature(node.edge),
     ImageFeature: lambda node: ImageFeature(node.edge),
-    ObjectFeature: lambda node: ObjectFeature(node.edge, node.control),
+    ObjectFeature: lambda node: ObjectFeature(
+        node.edge, node.control, leaves_on_shutdown=node.config.cluster.leave_on_shutdown
+    ),
     PredictionFeature: lambda node: PredictionFeature(
         # Purging starts later, because it reports to this feature.
         node.edge,

@@ -14,6 +14,7 @@ from neuro.cli.admin_client import fetch_document
 from neuro.cli.ctl import join_tokens, rotation_report
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Node, Output
+from neuro.cli.ctl.upload_moves import repeat_until_moved
 from neuro.cli.error_output import print_warnings
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
@@ -34,7 +35,7 @@ SILENT_S: Final = 3.0
 """A running member responds to the leader several times per second."""
 TRANSIENT: Final = frozenset(
     {
-        *("change_pending", "not_leader", "outcome_unknown", "request_timeout"),
+        *("change_pending", "not_leader", "outcome_unknown", "request_timeout", "uploads_moving"),
         *("cluster_unreachable", "raft_busy", "raft_transferring", "replica_timeout"),
     }
 )
@@ -119,8 +120,19 @@ def add(
 
 
 @members.command("remove", examples=["ctl members remove 3"])
-def remove(*, node: NodeId, cluster: Cluster, output: Output) -> None:
+def remove(
+    *,
+    node: NodeId,
+    force: Annotated[
+        bool, typer.Option("--force", help="Do not wait for the uploads, which may lose some.")
+    ] = False,
+    cluster: Cluster,
+    output: Output,
+) -> None:
     """Remove a member and revoke its access. Its ID can never be used again.
+
+    If the member is running, the other nodes first copy its uploads. The command waits up to 10
+    minutes for that.
 
     The cluster rotates its managed CA and its session ticket keys. The command lists the other
     secrets that the member holds.
@@ -128,7 +140,9 @@ def remove(*, node: NodeId, cluster: Cluster, output: Output) -> None:
     _warn_about_delegation(cluster, node)
     client = cluster.connect()
     secrets = rotation_report.describe_secrets(client, node)
-    _change(cluster, output, kind="remove", node=node)
+    changes = [{"kind": "remove", "node": node}]
+    result = repeat_until_moved(lambda: client.call("member_change", changes=changes, force=force))
+    print_rows(output, MEMBER, result["members"])
     rotation_report.finish_removal(client, node, secrets)
 
 

@@ -11,6 +11,7 @@ from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.access_log import check_site
 from neuro.cli.ctl.options import Node, Output
+from neuro.cli.ctl.upload_moves import repeat_until_moved
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
@@ -108,6 +109,9 @@ def print_dashboard_link(
 def drain(
     *,
     undo: Annotated[bool, typer.Option("--undo", help="Put the node back into rotation.")] = False,
+    move_uploads: Annotated[
+        bool, typer.Option("--move-uploads", help="Wait until other nodes have copied its uploads.")
+    ] = False,
     node: Node,
     output: Output,
 ) -> None:
@@ -115,8 +119,11 @@ def drain(
 
     The node still serves requests that reach it, and transfers cluster leadership to another
     member. Draining ends with `--undo` or a restart.
+
+    Use `--move-uploads` before you delete the node's data. It waits up to 10 minutes.
     """
-    readiness = node.post(admin_endpoints.DRAIN, {"drained": not undo})
+    request = {"drained": not undo, "move_uploads": move_uploads}
+    readiness = repeat_until_moved(lambda: node.post(admin_endpoints.DRAIN, request))
     row = {"ready": readiness["ready"], "reasons": ",".join(readiness["reasons"])}
     print_one(output, ("ready", "reasons"), row)
 

@@ -78,11 +78,14 @@ def check_health(
     """Check whether a node is ready for traffic; exit with code 5 if it is not.
 
     With `--endpoints` or `--cluster`, check that each member can serve a linearizable read instead.
+    `--cluster` also fails if uploads have too few copies, or a member cannot reach a peer.
     """
     if all_members and _names_node(ctx):
         fail("`--cluster` cannot be combined with `--admin` or `--node`", "use `--endpoints`")
     if all_members or _selects_members(ctx):
-        _check_members(_connect_each(cluster, all_members=all_members), output)
+        _check_members(
+            _connect_each(cluster, all_members=all_members), output, is_strict=all_members
+        )
         return
     node = _connect_node(cluster, admin, node_id, _find_token_file(ctx, token_file))
     document = node.fetch_json(admin_endpoints.READINESS, _HTTP_OK, _HTTP_UNAVAILABLE)
@@ -161,12 +164,13 @@ def _print_member_status(clients: list["BlockingClient"], output: str) -> None:
         raise typer.Exit(exit_codes.UNREACHABLE)
 
 
-def _check_members(clients: list["BlockingClient"], output: str) -> None:
+def _check_members(clients: list["BlockingClient"], output: str, *, is_strict: bool) -> None:
     rows = []
     for client in clients:
         row = {"endpoint": str(client.endpoints[0]), "healthy": True, "reason": ""}
         try:
-            client.call("health")
+            if (problems := client.call("health")["problems"]) and is_strict:
+                row.update(healthy=False, reason="; ".join(problems))
         except ClientError as error:
             row.update(healthy=False, reason=error.message)
         rows.append(row)

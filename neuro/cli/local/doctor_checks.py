@@ -66,6 +66,10 @@ _FIXES: Final = {
     "remove that setting; `neurocache ctl status` shows the cause",
     "system_table_full": "the log event `system table quota reached` names the entries; for "
     "certificates, remove unused host names",
+    "uploads_underreplicated": "start the nodes that are down, or wait until the others have "
+    "restored the copies; do not remove or rebuild a node before that",
+    "peer_unreachable": "`neurocache ctl status` names the node; check that no firewall blocks "
+    "its peer port (`--content-bind`)",
     "purges_replaying": "wait until the node has applied the purges that it missed while down",
     "purges_lagging": "check this node's disk and its connection to the leader or etcd; until it "
     "receives purges again, it revalidates cached objects",

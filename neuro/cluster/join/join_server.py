@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from neuro.cluster.system.cluster_table import ClusterTable
     from neuro.kvstore.driver.raft_driver import Driver
     from neuro.kvstore.mtls.trust_store import TrustStore
-    from neuro.kvstore.server.extensions import Message
+    from neuro.kvstore.server.extensions import ChangeGuard, Message
     from neuro.raft import Configuration
 
 TOKENS_ENTRY: Final = "join/tokens"
@@ -73,6 +73,7 @@ class JoinServer:
         trust: TrustStore,
         managed_ca: ManagedCa,
         options: Mapping[str, str],
+        guard_change: ChangeGuard,
     ) -> None:
         """`options` are the settings that all members must share."""
         self._ca = managed_ca
@@ -80,6 +81,7 @@ class JoinServer:
         self._table = table
         self._trust = trust
         self._options = options
+        self._guard_change = guard_change
         self._logged_reasons: dict[
             int, str
         ] = {}  # Last logged reason why each node is not a member yet.
@@ -289,7 +291,10 @@ class JoinServer:
                 await _reach(split_member_address(token.address)[1])
             changes = plan_changes(token, self._configuration, int(time.time()))
             if changes and token in self._read().known.values():
-                await self._driver.change_members(changes)
+                async with self._guard_change(changes):
+                    if token not in self._read().known.values():
+                        return  # It was revoked while the uploads were moved.
+                    await self._driver.change_members(changes)
                 done = [f"{change.kind.name.lower()} {change.node}" for change in changes]
                 _log.warning(
                     "cluster membership changed", extra={"by": "join token", "changes": done}

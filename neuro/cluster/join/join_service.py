@@ -70,7 +70,7 @@ class JoinService(Service):
         self._removal_check = RemovalCheck(files, trust, driver)
         options = {"cluster.name": config.name, "cluster.transport": config.transport}
         ca = ManagedCa(driver, table, trust, files.ca.parent)
-        server = JoinServer(driver, table, trust, ca, options)
+        server = JoinServer(driver, table, trust, ca, options, extensions.guard_change)
         self.issuer = Issuer(ca, server)
         extensions.protocols[MARK] = self._serve
         extensions.calls.update(

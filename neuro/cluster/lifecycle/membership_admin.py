@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from neuro.cluster.coordination.upload_moves import UploadsMoving, cancel_move, move_uploads
 from neuro.cluster.metadata.member_reports import MemberRecord
 from neuro.errors import ClusterChangeRejected, NeuroCacheError
 from neuro.kvstore.client_protocol.errors import ClientError
@@ -93,14 +94,34 @@ class MembershipAdmin:
 
     async def drain(self, *, is_drained: bool, by: str) -> None:
         """Drain this node by failing `/readyz` and giving up leadership, or end the drain."""
-        self.is_drained = is_drained
-        if is_drained:
+        was_drained, self.is_drained = self.is_drained, is_drained
+        if is_drained and not was_drained:
             _log.warning("node drained", extra={"by": by})
-        else:
+        elif not is_drained:
             _log.warning("node back in rotation", extra={"by": by})
         control = self._find_member()
         if is_drained and control is not None:
             await control.resign()
+        if not is_drained and self._control is not None:
+            await cancel_move(self._control.plane, self._control.plane.objects.node)
+
+    async def move_uploads(self) -> None:
+        """Have other nodes replace this node's copies of uploads, until the drain ends.
+
+        Raises:
+            ClusterChangeRejected: That has failed, or is still in progress (`uploads_moving`).
+        """
+        if self._control is None or len(self._control.plane.objects.cache_nodes) == 1:
+            text = "cannot move the uploads: this node has no peers"
+            raise ClusterChangeRejected(text, reason="change_invalid")
+        plane = self._control.plane
+        try:
+            await move_uploads(plane, plane.objects.node)
+        except NeuroCacheError as error:
+            is_moving = isinstance(error, UploadsMoving)
+            raise ClusterChangeRejected(
+                error.message, reason=error.code, is_certain=is_moving
+            ) from error
 
     def _find_member(self) -> RaftControlPlane | None:
         """Return the Raft control plane, or None if there is none or the cluster uses etcd."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from neuro.cluster.backends.raft import RaftLog
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
+from neuro.cluster.coordination.upload_moves import guard_removals
 from neuro.cluster.join.join_service import JoinService
 from neuro.cluster.join.revocation import (
     SecretRotation,
@@ -154,6 +155,8 @@ class RaftControlPlane(Service):
         plane = ClusterControlPlane(log, transport, self._content_address, settings=settings)
         self.plane = plane
         table, trust, bind = plane.system, tls.trust if tls else None, config.client_bind
+        extensions.guard_change = partial(guard_removals, plane)
+        extensions.find_problems = plane.objects.list_problems
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
             await enter(api)

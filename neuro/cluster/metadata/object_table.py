@@ -37,6 +37,7 @@ class _Kind(IntEnum):
     ADD_HOLDER = 3
     DROP_HOLDER = 4
     IMPORTED = 5
+    LEAVING = 6
 
 
 class WriteOutcome(IntEnum):
@@ -117,6 +118,11 @@ def pack_imported(node: int) -> bytes:
     return _pack([_Kind.IMPORTED, node])
 
 
+def pack_leaving(node: int, *, is_leaving: bool) -> bytes:
+    """Encode whether a node is about to be removed or rebuilt."""
+    return _pack([_Kind.LEAVING, node, is_leaving])
+
+
 class ObjectTable:
     """Deterministic, bounded table of object records by cache key."""
 
@@ -129,6 +135,8 @@ class ObjectTable:
         self.last_sequence = 0
         self.imported: set[int] = set()
         """The nodes whose copies are valid only if they have a record."""
+        self.leaving: frozenset[int] = frozenset()
+        """The nodes whose copies are still readable, but must be replaced by other nodes."""
         self.loss_count = 0
         """Counts the copies that were lost, for local observers. Not replicated."""
 
@@ -138,7 +146,7 @@ class ObjectTable:
     @property
     def is_used(self) -> bool:
         """Whether any command has changed the table."""
-        return bool(self.imported or self.last_sequence)
+        return bool(self.imported or self.leaving or self.last_sequence)
 
     def get(self, key: bytes) -> ObjectRecord | None:
         """Return the record of a key, which may have expired."""
@@ -182,6 +190,8 @@ class ObjectTable:
                     self._drop_holder(key, version, node, is_evicted=is_evicted)
                 case (_Kind.IMPORTED, int(node)):
                     self.imported.add(node)
+                case (_Kind.LEAVING, int(node), bool(is_leaving)):
+                    self.leaving = self.leaving | {node} if is_leaving else self.leaving - {node}
                 case _:
                     raise ValueError("malformed command: unknown object message")
 
@@ -259,7 +269,9 @@ class ObjectTable:
         """Capture the table, and return chunks for `load`, which another thread may read."""
         if not self.is_used:
             return iter(())
-        head = _pack([_Section.HEAD, [self.last_sequence, sorted(self.imported)]])
+        head = _pack(
+            [_Section.HEAD, [self.last_sequence, sorted(self.imported), *sorted(self.leaving)]]
+        )
         decisions = _pack_chunks(_Section.DECISIONS, list(self._decisions))
         return chain(
             [head], decisions, _pack_chunks(_Section.RECORDS, self._records.copy().items())
@@ -275,6 +287,7 @@ class ObjectTable:
         match _Section(section):
             case _Section.HEAD:
                 self.last_sequence, self.imported = int(items[0]), set(items[1])
+                self.leaving = frozenset(items[2:])
             case _Section.DECISIONS:
                 for decision in items:
                     self._remember(Decision(*decision))

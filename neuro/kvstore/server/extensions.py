@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from neuro.raft import Change
 from neuro.raft.message_validation import NODE_ID_MAX
 
 if TYPE_CHECKING:
@@ -17,9 +19,11 @@ CallHandler = Callable[[Message, int], Awaitable[Message]]
 """Takes a request and its timeout in milliseconds, and returns the fields of the response."""
 StreamHandler = Callable[[Message], AsyncIterator[Message]]
 """Takes a request and yields the events of its response."""
+ChangeGuard = Callable[[Sequence[Change]], AbstractAsyncContextManager[object]]
+"""Surrounds a membership change on the leader, and can reject it."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Extensions:
     """An application's additions to a KV server.
 
@@ -36,3 +40,7 @@ class Extensions:
     """Other protocols on the same port, by the first byte that their clients send."""
     node_id_max: int = NODE_ID_MAX
     """Highest ID of a member that a client may add."""
+    guard_change: ChangeGuard = nullcontext
+    """Applies to each requested change that does not have the flag `force`."""
+    find_problems: Callable[[], list[str]] = list
+    """Returns the application's `problems` for the response to `health`."""

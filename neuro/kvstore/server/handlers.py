@@ -13,7 +13,7 @@ from neuro.errors import UnitError
 from neuro.kvstore.client_protocol.errors import InvalidKey, InvalidRequest, make_client_error
 from neuro.kvstore.client_protocol.json_bytes import parse_bytes
 from neuro.kvstore.replica.interfaces import Replica, ReplicaStatus, split_member_address
-from neuro.kvstore.server.extensions import CallHandler, Message
+from neuro.kvstore.server.extensions import CallHandler, Extensions, Message
 from neuro.kvstore.state_machine import (
     CommandResult,
     KvStateMachine,
@@ -105,9 +105,9 @@ class RequestHandlers:
     """Dispatch tables that map KV API operation names to handlers for one replica."""
 
     def __init__(
-        self, replica: Replica[CommandResult], machine: KvStateMachine, node_id_max: int
+        self, replica: Replica[CommandResult], machine: KvStateMachine, extensions: Extensions
     ) -> None:
-        self._node_id_max = node_id_max
+        self._extensions = extensions
         self._replica = replica
         self._machine = machine
         self.writes: dict[str, Callable[[Message], Proposal]] = {
@@ -192,7 +192,8 @@ class RequestHandlers:
     async def _health(self, _message: Message, timeout_ms: int) -> Message:
         """Report healthy if a linearizable read succeeds; otherwise its error gives the cause."""
         await self._replica.read_barrier(timeout_ms=timeout_ms)
-        return {"healthy": True, "alarms": self._list_alarms()}
+        problems = self._extensions.find_problems()
+        return {"healthy": True, "alarms": self._list_alarms(), "problems": problems}
 
     def _members(self, _message: Message) -> Message:
         status = self._replica.status()
@@ -200,8 +201,11 @@ class RequestHandlers:
 
     async def _member_change(self, message: Message, timeout_ms: int) -> Message:
         items = _parse_list(message, "changes")
-        changes = [_parse_change(item, self._node_id_max) for item in items]
-        after = await self._replica.change_members(changes, timeout_ms=timeout_ms)
+        changes = [_parse_change(item, self._extensions.node_id_max) for item in items]
+        status = self._replica.status()
+        is_guarded = not parse_flag(message, "force") and status.leader.node == status.node
+        async with self._extensions.guard_change(changes if is_guarded else ()):
+            after = await self._replica.change_members(changes, timeout_ms=timeout_ms)
         return {"members": _describe_members(self._replica.status(), after)}
 
     async def _transfer(self, message: Message, timeout_ms: int) -> Message:

@@ -65,7 +65,7 @@ class ClientApi(Service):
         """Host and port. Port 0 is replaced by a free port when the server is entered."""
         self.replica = replica
         self.extensions = extensions or Extensions()
-        self.requests = RequestHandlers(replica, machine, self.extensions.node_id_max)
+        self.requests = RequestHandlers(replica, machine, self.extensions)
         self.streams = Streams(replica, machine)
         self.backpressure = Backpressure()
         self.user_lookup_lock = asyncio.Lock()

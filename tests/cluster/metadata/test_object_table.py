@@ -98,3 +98,12 @@ def test_history_keeps_ten_minutes_of_batched_purges() -> None:
         assert apply(state, *[message] * 100, op=Op.PURGE)
     assert state.metadata.purges.last_sequence == 60_000
     assert state.metadata.purges.after(0, 2) == ([(1, message), (2, message)], True)
+
+
+def test_leaving_nodes_survive_a_snapshot() -> None:
+    marks = [(2, True), (3, True), (2, False)]
+    messages = (object_table.pack_leaving(node, is_leaving=is_on) for node, is_on in marks)
+    state, restored = ReplicatedState(), ReplicatedState()
+    assert apply(state, *messages)
+    restored.restore(state.snapshot())
+    assert restored.metadata.objects.leaving == {3}

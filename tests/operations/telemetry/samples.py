@@ -23,6 +23,7 @@ from neuro.learning.status.checks import SiteChecks
 from neuro.learning.status.page_views import NodePageViews, SitePageViews
 from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import Hints, PatternStats, Prediction
+from neuro.objects.feature import UploadStats
 from neuro.overload.status import OverloadStats
 from neuro.parsing.parser import Parser
 from neuro.purge.status import PurgeStats
@@ -234,6 +235,7 @@ def make_metrics(
             ImageStats,
             dict.fromkeys(ImageStats.__annotations__, 0) | {"image_results": {"converted": 0}},
         ),
+        (UploadStats, dict.fromkeys(UploadStats.__annotations__, 0)),
         (PatternStats, pattern_stats()),
         (Prediction, prediction_stats()),
         (SamplingStats, {"shares": {"top_lists": 1}, "events": {"top_lists": 0}}),

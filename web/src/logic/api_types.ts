@@ -320,6 +320,8 @@ export interface Dns {
 export interface DrainRequest {
   /** True to drain the node, false to put it back into rotation */
   drained: boolean;
+  /** Whether other nodes take over the uploads of a drained node */
+  move_uploads?: boolean;
 }
 
 /** Client connections and requests since the node started. */
