@@ -13,6 +13,7 @@ from neuro.admin import (
     access_log_routes,
     cache_inspection_routes,
     dashboard_event_stream,
+    kv_routes,
     membership_routes,
     node_status_routes,
     reachability_routes,
@@ -34,6 +35,7 @@ _MODULES = (
     cache_inspection_routes,
     reachability_routes,
     membership_routes,
+    kv_routes,
     session_routes,
 )
 

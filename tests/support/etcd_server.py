@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
@@ -135,3 +136,20 @@ class EtcdServer:
         """Return the index of the last entry in etcd's own Raft log."""
         status = json.loads(self.control("endpoint", "status", "--write-out", "json"))
         return int(status[0]["Status"]["raftIndex"])
+
+
+def enter_etcd(
+    stack: contextlib.ExitStack | contextlib.AsyncExitStack,
+    directory: Path,
+    control_plane: str,
+    *args: str,
+    host: str = "127.0.0.1",
+) -> EtcdServer | None:
+    """Run etcd in a subdirectory until `stack` ends, unless `control_plane` is `raft`."""
+    assert control_plane in ("raft", "etcd")
+    if control_plane == "raft":
+        return None
+    etcd = EtcdServer(directory / "etcd", *args, host=host)
+    stack.callback(etcd.kill)
+    etcd.start()
+    return etcd

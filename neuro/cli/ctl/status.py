@@ -143,7 +143,14 @@ def _connect_each(cluster: ClusterOptions, *, all_members: bool) -> list["Blocki
     client = cluster.connect()
     if not all_members:
         return [client.at(endpoint) for endpoint in client.endpoints]
-    addresses = (member["client_address"] for member in client.call("members")["members"])
+    try:
+        members = client.call("members")["members"]
+    except ClientError as error:
+        if error.remote_code != "no_store":
+            raise
+        # A node on etcd does not know the other KV ports, and reports for the whole cluster.
+        return _connect_each(cluster, all_members=False)
+    addresses = (member["client_address"] for member in members)
     return [client.at(parse_address(address)) for address in addresses if address]
 
 

@@ -1,4 +1,4 @@
-"""Runs a node's control plane on an external etcd, without a local Raft member or KV store.
+"""Runs a node's control plane on an external etcd, without a local Raft member.
 
 It has the same interface as `raft_control_plane`. If etcd is unreachable, even at startup, the node
 keeps serving as it would without a quorum.
@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.backends.etcd.client import EtcdAccess, EtcdClient
+from neuro.cluster.backends.etcd.kv_proxy import EtcdKvProxy
 from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.etcd.snapshots import EtcdMaintenance
 from neuro.cluster.coordination.control_plane import ClusterControlPlane
@@ -28,7 +29,6 @@ from neuro.cluster.pki.peer_tls_contexts import (
 from neuro.config.secret import read_secret
 from neuro.errors import StartError
 from neuro.kvstore.mtls.certificates import CertificateError, make_server_context
-from neuro.kvstore.server.server import reject_clients
 from neuro.kvstore.transport import (
     Member,
     MemberTransport,
@@ -79,6 +79,7 @@ class EtcdControlPlane(Service):
         """The replicated metadata, once this service has been entered."""
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.client_address = ""
+        self.kv_api: EtcdKvProxy
 
     def describe_listener(self) -> None:
         """Return None, because a node that uses etcd has no Raft listener."""
@@ -94,8 +95,9 @@ class EtcdControlPlane(Service):
         settings = ControlPlaneSettings(purge_lag_max_ms=cluster.purge_lag_max_ms)
         history_s = self._config.etcd.history_ms / _MS_PER_S
         async with contextlib.AsyncExitStack() as stack:
-            await self._reject_kv_clients(stack)
-            client = self._client = EtcdClient(await self._make_access(stack))
+            context = await self._load_certificates(stack)
+            access = await self._make_access(stack)
+            client = self._client = EtcdClient(access)
             log = self._log = EtcdLog(
                 client, cluster.name, node, lease_ttl_ms=settings.lease_ttl_ms
             )
@@ -104,6 +106,7 @@ class EtcdControlPlane(Service):
             self.plane = ClusterControlPlane(
                 log, transport, self._content_address, settings=settings
             )
+            await self._serve_kv_clients(stack, access, context)
             async with log, self._maintenance, self.plane:
                 yield
 
@@ -130,9 +133,9 @@ class EtcdControlPlane(Service):
         if self._transport is not None:
             self._transport.channel_factory.reload()
 
-    async def _reject_kv_clients(self, stack: contextlib.AsyncExitStack) -> None:
-        """Load the node's certificates, and reject KV clients with an explanatory error."""
-        config, files, context = self._config, find_tls_files(self._config), None
+    async def _load_certificates(self, stack: contextlib.AsyncExitStack) -> ssl.SSLContext | None:
+        """Load the node's certificates, and return the TLS context of the KV port."""
+        files, context = find_tls_files(self._config), None
         if files is not None:
             try:
                 context = make_server_context(files)
@@ -146,18 +149,29 @@ class EtcdControlPlane(Service):
                 files, (context, tls.client), [tls.trust.reload, self._reload_transport]
             )
             self._certificates.append(await stack.enter_async_context(watch))
-        bind = config.cluster.client_bind
-        reason = (
-            f"node {config.node.id} has no key-value store because its cluster uses etcd "
-            f"({', '.join(map(str, config.cluster.control_plane))}); use `etcdctl` for keys and "
-            "`neurocache ctl status` for nodes"
+        return context
+
+    async def _serve_kv_clients(
+        self, stack: contextlib.AsyncExitStack, access: EtcdAccess, context: ssl.SSLContext | None
+    ) -> None:
+        # With its own client, a failed KV request does not mark the log's connection as unhealthy.
+        client = stack.enter_context(contextlib.closing(EtcdClient(access)))
+        config, bind = self._config, self._config.cluster.client_bind
+        trust = self.content_tls.trust if self.content_tls else None
+        api = self.kv_api = EtcdKvProxy(
+            client, config.cluster.name, config.node.id, bind=bind, tls=context, trust=trust
         )
+        api.extensions.find_problems = self._list_problems
         try:
-            server = await reject_clients(bind.host, bind.port, reason, tls=context)
+            await stack.enter_async_context(api)
         except OSError as error:
             raise describe_bind_error(error, bind, "--client-bind") from error
-        stack.callback(server.close)
-        self.client_address = format_address(*server.sockets[0].getsockname()[:2])
+        self.client_address = format_address(*api.address)
+
+    def _list_problems(self) -> list[str]:
+        absent = sorted({*self.plane.cache_nodes}.difference(self.list_members()))
+        down = [f"node {node} is down" for node in absent]
+        return [*self.find_faults(), *down, *self.plane.objects.list_problems()]
 
     async def _make_access(self, stack: contextlib.AsyncExitStack) -> EtcdAccess:
         config, context = self._config.etcd, None

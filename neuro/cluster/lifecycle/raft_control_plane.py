@@ -110,6 +110,7 @@ class RaftControlPlane(Service):
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.raft_address = config.cluster.raft_bind
         self.client_address = str(config.cluster.client_bind)
+        self.kv_api: ClientApi
         self.company = asyncio.Event()
         """Set once the cluster has or expects other nodes."""
 
@@ -159,7 +160,7 @@ class RaftControlPlane(Service):
         extensions.find_problems = plane.objects.list_problems
         api = ClientApi(driver, state.keys, extensions, bind=bind, tls=context, trust=trust)
         try:
-            await enter(api)
+            self.kv_api = await enter(api)
         except OSError as error:
             raise describe_bind_error(error, bind, "--client-bind") from error
         self.client_address = format_address(*api.address)

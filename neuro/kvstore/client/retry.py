@@ -42,6 +42,7 @@ RETRYABLE_CODES: Final = frozenset(
         "state_corrupt",
         "cluster_unreachable",
         "connection_lost",
+        "log_unavailable",
         "member_removed",
         "member_silent",
         "outcome_unknown",
@@ -193,7 +194,7 @@ def check_serves(endpoint: Address, status: MemberStatus) -> None:
     if status.get("removed"):
         text = f"`{endpoint}` was removed from its cluster"
         raise ClusterUnreachable(text, remote_code="member_removed", endpoints=str(endpoint))
-    if not status.get("leader"):
+    if not status.get("leader") and status.get("role") != "proxy":  # A proxy is no Raft member.
         text = f"`{endpoint}` has no leader"
         raise NotLeader(text, remote_code="not_leader", details={"leader": {"node": 0}})
 

@@ -8,7 +8,6 @@ forms are accepted in both encodings.
 from __future__ import annotations
 
 import base64
-import binascii
 from typing import TYPE_CHECKING, Any
 
 from neuro.kvstore.client_protocol.errors import InvalidRequest
@@ -34,7 +33,7 @@ def parse_bytes(message: Mapping[str, Any], name: str) -> bytes | None:
     try:
         if value is None and isinstance(encoded, str):
             return base64.b64decode(encoded, validate=True)
-    except binascii.Error:
+    except ValueError:  # Includes text that is not ASCII.
         pass
     raise InvalidRequest(f"invalid `{name}`: expected a string or bytes, or base64 in `{name}_b64`")
 

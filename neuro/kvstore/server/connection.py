@@ -25,7 +25,7 @@ from neuro.kvstore.client_protocol.request_limits import REQUEST_BYTES_MAX
 from neuro.kvstore.server.backpressure import UNSENT_BYTES_MAX
 from neuro.kvstore.server.extensions import Message
 from neuro.kvstore.server.handlers import (
-    RequestHandlers,
+    Proposal,
     is_local,
     make_write_response,
     parse_number,
@@ -38,8 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.kvstore.replica.interfaces import Applied, Replica
-    from neuro.kvstore.server.extensions import Extensions, StreamHandler
-    from neuro.kvstore.server.streams import Streams
+    from neuro.kvstore.server.extensions import StreamHandler
     from neuro.kvstore.state_machine import CommandResult
 
 REQUEST_COUNT_MAX: Final = 256
@@ -55,12 +54,17 @@ ArgumentT = TypeVar("ArgumentT")
 class Host(ResponseHost, Protocol):
     """The server interface that a connection uses."""
 
-    extensions: Extensions
-    requests: RequestHandlers
+    writes: dict[str, Callable[[Message], Proposal]]
+    reads: dict[str, Callable[[Message], Message]]
     replica: Replica[CommandResult]
-    streams: Streams
     user_lookup_lock: asyncio.Lock
     """Keeps rejected clients from occupying all threads."""
+
+    def find_stream(self, op: str) -> StreamHandler | None:
+        """Return the handler of an operation that responds with events, if `op` is one."""
+
+    async def call(self, op: str, message: Message, timeout_ms: int) -> Message:
+        """Run an operation with one response."""
 
     def admit(self, connection: ApiConnection) -> bool:
         """Register a new connection. Return False if the connection limit is reached."""
@@ -204,12 +208,12 @@ class ApiConnection(ResponseWriter):
         try:
             if not self._is_admin:
                 check_allowed(self._role, op)
-            if (write := host.requests.writes.get(op)) is not None:
+            if (write := host.writes.get(op)) is not None:
                 timeout_ms = _timeout_ms(message)
                 payload, frees = write(message)
                 waiter = WriteWaiter(self, number, encoding)
                 host.replica.submit(payload, waiter, frees_space=frees, timeout_ms=timeout_ms)
-            elif (read := host.requests.reads.get(op)) is not None:
+            elif (read := host.reads.get(op)) is not None:
                 timeout_ms = _timeout_ms(message)
                 reader = ReadWaiter(self, number, encoding, read, message)
                 if is_local(message):
@@ -241,13 +245,11 @@ class ApiConnection(ResponseWriter):
                 await self._check_local_user(op)
             if op == "cancel":
                 response = self._cancel(parse_number(message, "stream"))
-            elif stream := host.streams.handlers.get(op) or host.extensions.streams.get(op):
+            elif stream := host.find_stream(op):
                 await self._stream(stream, number, message, encoding)
                 return
-            elif call := host.requests.calls.get(op) or host.extensions.calls.get(op):
-                response = await call(message, _timeout_ms(message))
             else:
-                raise InvalidRequest(f"unknown operation `{op}`")
+                response = await host.call(op, message, _timeout_ms(message))
         except NeuroCacheError as error:
             self._write(self._make_failure(number, error), encoding)
             return

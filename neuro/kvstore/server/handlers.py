@@ -79,6 +79,25 @@ def parse_value(message: Message, name: str = "value") -> bytes:
     return value
 
 
+def parse_limit(message: Message) -> int:
+    """Return the page size of a `scan` request."""
+    limit = parse_number(message, "limit", PAGE_COUNT_MAX)
+    if not 1 <= limit <= PAGE_COUNT_MAX:
+        raise InvalidRequest(f"invalid `limit`: expected 1 to {PAGE_COUNT_MAX}, got {limit}")
+    return limit
+
+
+def parse_expected(message: Message) -> tuple[int | None, bytes | None]:
+    """Return the revision and the value that a `cas` request expects. At least one is set."""
+    revision = None
+    if "expected_revision" in message:
+        revision = parse_number(message, "expected_revision")
+    expected = parse_bytes(message, "expected")
+    if revision is None and expected is None:
+        raise InvalidRequest("`cas` requires `expected_revision` or `expected`")
+    return revision, expected
+
+
 def describe_record(key: str, record: Record, *, with_value: bool = True) -> Message:
     """Format a key and its record for an API response."""
     shown: Message = {"key": key}
@@ -93,7 +112,8 @@ def describe_record(key: str, record: Record, *, with_value: bool = True) -> Mes
     return shown
 
 
-def _make_outcome_error(outcome: CommandResult) -> Exception:
+def make_outcome_error(outcome: CommandResult) -> Exception:
+    """Return the client's error for a rejected command."""
     text = outcome.message
     error = {**outcome.details, "code": outcome.code, "message": text, "certain": True}
     if "reason" in error:
@@ -145,21 +165,19 @@ class RequestHandlers:
         key = parse_key(message)
         record = self._machine.get(key)
         if record is None:
-            raise _make_outcome_error(CommandResult("not_found", 0, {}))
+            raise make_outcome_error(CommandResult("not_found", 0, {}))
         return {"revision": self._machine.revision, **describe_record(key, record)}
 
     def _scan(self, message: Message) -> Message:
         prefix = parse_key(message, "prefix", may_be_empty=True)
         after = parse_key(message, "after", may_be_empty=True)
-        limit = parse_number(message, "limit", PAGE_COUNT_MAX)
-        if not 1 <= limit <= PAGE_COUNT_MAX:
-            raise InvalidRequest(f"invalid `limit`: expected 1 to {PAGE_COUNT_MAX}, got {limit}")
+        limit = parse_limit(message)
         keys_only = parse_flag(message, "keys_only")
         revision = parse_number(message, "revision")
         page = self._machine.scan(prefix, after=after, count_max=limit, revision=revision)
         if page is None:
             compacted = self._machine.compacted_revision
-            raise _make_outcome_error(CommandResult("compacted", 0, {"compacted": compacted}))
+            raise make_outcome_error(CommandResult("compacted", 0, {"compacted": compacted}))
         items = [
             describe_record(key, record, with_value=not keys_only) for key, record in page.items
         ]
@@ -172,7 +190,7 @@ class RequestHandlers:
         lease = parse_number(message, "lease")
         shown = self._machine.describe_lease(lease)
         if shown is None:
-            raise _make_outcome_error(CommandResult("lease_not_found", 0, {"lease": lease}))
+            raise make_outcome_error(CommandResult("lease_not_found", 0, {"lease": lease}))
         return {"revision": self._machine.revision, **shown}
 
     async def _status(self, _message: Message, _timeout_ms: int) -> Message:
@@ -234,7 +252,7 @@ def make_write_response(outcome: CommandResult) -> Message:
         ClientError: The state machine rejected the command.
     """
     if not outcome.is_ok:
-        raise _make_outcome_error(outcome)
+        raise make_outcome_error(outcome)
     response = {"revision": outcome.revision}
     response.update(outcome.details)
     return response
@@ -273,12 +291,7 @@ def _delete(message: Message) -> Proposal:
 
 
 def _cas(message: Message) -> Proposal:
-    revision = None
-    if "expected_revision" in message:
-        revision = parse_number(message, "expected_revision")
-    expected = parse_bytes(message, "expected")
-    if revision is None and expected is None:
-        raise InvalidRequest("`cas` requires `expected_revision` or `expected`")
+    revision, expected = parse_expected(message)
     key, value = parse_key(message), parse_value(message)
     arguments = (key, revision, expected, value, parse_number(message, "lease"))
     return _propose(message, Op.CAS, *arguments)

@@ -13,18 +13,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from neuro.errors import FrameError, NeuroCacheError
-from neuro.framing import FrameDecoder, FrameEncoder
-from neuro.kvstore.client_protocol.errors import ClientError
-from neuro.kvstore.client_protocol.request_limits import REQUEST_BYTES_MAX
+from neuro.errors import NeuroCacheError
+from neuro.kvstore.client_protocol.errors import ClientError, InvalidRequest
 from neuro.kvstore.driver.membership_changes import NotCaughtUp
 from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError, split_member_address
 from neuro.kvstore.server.backpressure import Backpressure
 from neuro.kvstore.server.connection import ApiConnection
-from neuro.kvstore.server.extensions import Extensions, Message
-from neuro.kvstore.server.handlers import RequestHandlers
+from neuro.kvstore.server.extensions import Extensions, Message, StreamHandler
+from neuro.kvstore.server.handlers import Proposal, RequestHandlers, make_write_response
 from neuro.kvstore.server.streams import Streams
 from neuro.raft import NotLeader
 from neuro.util.fd_limits import cap_connections
@@ -33,7 +31,7 @@ from neuro.util.service import Service
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Callable
 
     from neuro.kvstore.mtls.trust_store import TrustStore
     from neuro.kvstore.replica.interfaces import Replica
@@ -43,17 +41,16 @@ CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024
 """TCP listen backlog, sized for many clients reconnecting after a restart."""
 _log = logging.getLogger("neuro.kvstore")
-IDLE_S: Final = 60.0
-"""Seconds after which a node without a KV store closes a client connection."""
 
 
-class ClientApi(Service):
-    """Server that exposes one replica of the KV store to clients."""
+class ApiServer(Service):
+    """Server of the KV API's protocol and access rules. A subclass adds the operations."""
+
+    replica: Replica[CommandResult]
+    """Runs the operations in `writes` and `reads`. A server without those has none."""
 
     def __init__(
         self,
-        replica: Replica[CommandResult],
-        machine: KvStateMachine,
         extensions: Extensions | None = None,
         *,
         bind: tuple[str, int] = ("127.0.0.1", 0),
@@ -63,15 +60,24 @@ class ClientApi(Service):
         """`trust` has additional checks for client certificates that passed TLS verification."""
         self.address = bind
         """Host and port. Port 0 is replaced by a free port when the server is entered."""
-        self.replica = replica
         self.extensions = extensions or Extensions()
-        self.requests = RequestHandlers(replica, machine, self.extensions)
-        self.streams = Streams(replica, machine)
+        self.writes: dict[str, Callable[[Message], Proposal]] = {}
+        self.reads: dict[str, Callable[[Message], Message]] = {}
         self.backpressure = Backpressure()
         self.user_lookup_lock = asyncio.Lock()
         self._connections: set[ApiConnection] = set()
         self._tls = tls
         self._trust = trust
+
+    def find_stream(self, op: str) -> StreamHandler | None:
+        """Return the handler of an operation that responds with events, if `op` is one."""
+        return self.extensions.streams.get(op)
+
+    async def call(self, op: str, message: Message, timeout_ms: int) -> Message:
+        """Run an operation with one response. The caller has checked the client's permission."""
+        if (call := self.extensions.calls.get(op)) is None:
+            raise InvalidRequest(f"unknown operation `{op}`")
+        return await call(message, timeout_ms)
 
     @property
     def connection_count(self) -> int:
@@ -96,7 +102,6 @@ class ClientApi(Service):
         yield
         listener.close()
         await asyncio.gather(*(connection.close() for connection in list(self._connections)))
-        self.streams.close()
 
     def is_trusted(self, transport: asyncio.Transport) -> bool:
         """Whether the peer certificate of a TLS connection is trusted."""
@@ -156,48 +161,41 @@ class ClientApi(Service):
         return described
 
 
-# -- On a node without a KV store, respond with an explanatory error.
+class ClientApi(ApiServer):
+    """Server that exposes one replica of the KV store to clients."""
 
+    def __init__(
+        self,
+        replica: Replica[CommandResult],
+        machine: KvStateMachine,
+        extensions: Extensions | None = None,
+        *,
+        bind: tuple[str, int] = ("127.0.0.1", 0),
+        tls: ssl.SSLContext | None = None,
+        trust: TrustStore | None = None,
+    ) -> None:
+        super().__init__(extensions, bind=bind, tls=tls, trust=trust)
+        self.replica = replica
+        self.requests = RequestHandlers(replica, machine, self.extensions)
+        self.writes, self.reads = self.requests.writes, self.requests.reads
+        self.streams = Streams(replica, machine)
 
-class _RejectingProtocol(asyncio.Protocol):
-    """Connection that responds to every request with a `no_store` error."""
+    async def _lifespan(self) -> AsyncIterator[None]:
+        async for _ in super()._lifespan():
+            yield
+        self.streams.close()
 
-    def __init__(self, reason: str) -> None:
-        self._reason = reason
-        self._decoder = FrameDecoder(frame_bytes_max=REQUEST_BYTES_MAX)
-        self._encoder = FrameEncoder()
-        self._transport: asyncio.Transport | None = None
-        self._end: asyncio.TimerHandle | None = None
+    def find_stream(self, op: str) -> StreamHandler | None:
+        return self.streams.handlers.get(op) or super().find_stream(op)
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
-        self._end = asyncio.get_running_loop().call_later(IDLE_S, self._transport.close)
-
-    def connection_lost(self, _error: Exception | None) -> None:
-        if self._end is not None:
-            self._end.cancel()
-
-    def data_received(self, data: bytes) -> None:
-        assert self._transport is not None
-        error = {"code": "no_store", "message": self._reason, "certain": True}
-        try:
-            self._decoder.feed(data)
-            for message, encoding in self._decoder:
-                response = {"id": message.get("id", 0), "ok": False, "error": error}
-                self._transport.write(self._encoder.encode(response, encoding))
-        except FrameError:
-            self._transport.close()
-
-
-async def reject_clients(
-    host: str, port: int, reason: str, *, tls: ssl.SSLContext | None = None
-) -> asyncio.Server:
-    """Start a server that rejects every KV request with `reason`. The caller closes it.
-
-    Raises:
-        OSError: The address cannot be bound.
-    """
-    loop = asyncio.get_running_loop()
-    return await loop.create_server(
-        lambda: _RejectingProtocol(reason), sock=bind_listener(host, port), ssl=tls
-    )
+    async def call(self, op: str, message: Message, timeout_ms: int) -> Message:
+        if (write := self.writes.get(op)) is not None:
+            payload, frees = write(message)
+            applied = await self.replica.propose(payload, frees_space=frees, timeout_ms=timeout_ms)
+            return make_write_response(applied.result)
+        if (read := self.reads.get(op)) is not None:
+            await self.replica.read_barrier(timeout_ms=timeout_ms)
+            return read(message)
+        if (call := self.requests.calls.get(op)) is not None:
+            return await call(message, timeout_ms)
+        return await super().call(op, message, timeout_ms)

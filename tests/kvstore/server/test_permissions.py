@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 from pathlib import Path
 
 import pytest
 
 from neuro.cluster.pki import ca
-from neuro.kvstore.client.blocking import BlockingClient
 from neuro.kvstore.client.client import Client
 from neuro.kvstore.client_protocol.errors import ClientError
 from neuro.kvstore.client_protocol.permissions import ClientRole, Forbidden, check_allowed
@@ -21,8 +19,7 @@ from neuro.kvstore.mtls.certificates import (
     read_role,
     reload,
 )
-from neuro.kvstore.server.server import ClientApi, reject_clients
-from neuro.util.units import Address
+from neuro.kvstore.server.server import ClientApi
 from tests.kvstore.driver.memory_replica import MemoryCluster
 from tests.kvstore.server.api_harness import make_client
 
@@ -91,27 +88,3 @@ async def test_a_reader_reads_and_is_rejected_the_rest(tmp_path: Path) -> None:
     reload(server, renewed)
     with pytest.raises(CertificateError):
         reload(server, TlsFiles(renewed.ca, renewed.certificate, tmp_path / "ca.key"))
-
-
-# -- A node without a KV store reports that to both clients, in both encodings.
-
-
-async def test_node_without_kv_store_rejects_every_request_with_a_reason() -> None:
-    server = await reject_clients("127.0.0.1", 0, "there is none here")
-    address = Address("127.0.0.1", server.sockets[0].getsockname()[1])
-    try:
-        async with make_client([address]) as client:
-            for call in (client.put("k", b"v"), client.get("k")):
-                with pytest.raises(ClientError, match="there is none here") as caught:
-                    await call
-                assert caught.value.remote_code == "no_store"
-                assert caught.value.is_certain
-        blocking = BlockingClient([address], timeout_ms=120_000)
-        with pytest.raises(ClientError, match="there is none here"):
-            await asyncio.to_thread(blocking.call, "put", key="k", value="v")
-        reader, writer = await asyncio.open_connection(*address)
-        writer.write(b"\xff\xff\xff\xff nonsense")
-        assert await reader.read() == b"", "what is no frame ends the connection"
-        writer.close()
-    finally:
-        server.close()

@@ -612,6 +612,11 @@ export interface Https {
   public_url_error: string | null;
 }
 
+/** A key of the KV store. */
+export interface KeyRequest {
+  key: string;
+}
+
 /** A cluster member. */
 export interface KnownMember {
   node: number;
@@ -634,6 +639,28 @@ export interface KnownModel {
   size_bytes: number;
   /** Share of held-out clicks on the 4 likeliest pages of this `model`, of the `previous` one and of the hand `rule` */
   recall: Record<string, number>;
+}
+
+/** A key of the KV store and its value. */
+export interface KvRecord {
+  key: string;
+  /** The value, if it is valid UTF-8 */
+  value?: string;
+  /** Any other value, in base64 */
+  value_b64?: string;
+  /** The current revision of the store */
+  revision: number;
+  create_revision: number;
+  mod_revision: number;
+  /** Number of writes since the key was created */
+  version: number;
+  /** ID of the key's lease, or 0 */
+  lease: number;
+}
+
+/** The revision of the KV store after a write. */
+export interface KvRevision {
+  revision: number;
 }
 
 /** Response time percentiles, within 6.25% of the exact values; null without requests. */
@@ -734,8 +761,6 @@ export interface LiveEvent {
 export interface LiveNode {
   node: number;
   content_address: string;
-  /** In thousandths */
-  load: number;
 }
 
 /** The GPT-2 model that this node runs. */
@@ -804,7 +829,7 @@ export interface MemberHealth {
   role: "leader" | "voter" | "learner" | "node";
   /** `down`: its lease has ended. `draining`: drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it reaches no origin, or not one that another member reaches. `unknown`: the responding node has no current information */
   state: "up" | "down" | "draining" | "lagging" | "no_origin" | "unknown";
-  /** Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind` */
+  /** Why it is draining or lagging: codes of `/readyz`, `purges_behind`, `log_behind` or `cluster_port_unreachable` */
   reasons: string[];
   /** The origins that cause `no_origin`, at most 32 */
   unreachable_origins: string[];
@@ -815,7 +840,7 @@ export interface MemberHealth {
   version: string | null;
   /** Its state in the DNS zone; null if it is not in a zone */
   dns: string | null;
-  /** Time since its last lease renewal or Raft message; null if none was observed */
+  /** Time since it last held a lease, or since its last message to this Raft leader; null if unknown */
   last_seen_s: number | null;
 }
 
@@ -1262,6 +1287,14 @@ export interface Pushed {
   replay: string[];
   /** What a site edit may publish by mistake */
   warnings?: string[];
+}
+
+/** A key and its new value of at most 1 MiB, as text or in base64. */
+export interface PutRequest {
+  key: string;
+  value?: string;
+  /** A binary value, instead of `value` */
+  value_b64?: string;
 }
 
 /** Traffic of one URL or host. */

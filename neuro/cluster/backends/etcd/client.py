@@ -247,6 +247,10 @@ class EtcdClient:
                 "/v3/kv/deleterange", {"key": encode_base64(key), "range_end": encode_base64(last)}
             )
 
+    async def call_kv(self, method: str, request: dict[str, Any]) -> dict[str, Any]:
+        """Call a method of etcd's KV service, and return its response. Raises like `txn`."""
+        return await self._call(f"/v3/kv/{method}", request, is_read=method == "range")
+
     async def grant_lease(self, ttl_s: int) -> int:
         """Create a lease with a TTL of `ttl_s` seconds and return its ID."""
         response = await self._call("/v3/lease/grant", {"TTL": ttl_s})

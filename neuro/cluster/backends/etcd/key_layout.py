@@ -5,6 +5,7 @@
     /neurocache/CLUSTER/nodes/ID                 empty; attached to the node's lease
     /neurocache/CLUSTER/state/GENERATION.ID/N    one chunk of a snapshot
     /neurocache/CLUSTER/tail                     the key of the newest command
+    /neurocache/CLUSTER/user/KEY                 a key of the KV store
 
 Commands are ordered by etcd revision, not by name. Everything before `state/` is watched as one
 range, so all nodes see commands and lease expiries in the same order.
@@ -80,6 +81,7 @@ class KeyLayout:
 
     def __init__(self, cluster: str) -> None:
         self.prefix = f"/neurocache/{cluster}/".encode()
+        self.user = self.prefix + b"user/"
         self.head = self.prefix + b"head"
         self.watched_end = self.prefix + b"o"  # Sorts after head, log and nodes; before state.
         self.log = self.prefix + b"log/"
