@@ -31,6 +31,13 @@ kv) # compare the KV store with etcd, 3 processes each (15 minutes)
 purge-traffic) # measure URL purges on 3 nodes with 1 million objects each: CPU time, sharing, a burst, catching up (3 minutes)
     $python -m bench.purge_traffic ${BENCH_ARGS:-}
     ;;
+cluster-nodes) # count the log entries of 3, 9 and 21 real nodes on Raft and on etcd (8 minutes)
+    make --no-print-directory program
+    $python -m bench.cluster_size.nodes --program dist/neurocache ${BENCH_ARGS:-}
+    ;;
+cluster-members) # purge with the control planes of 21 to 300 members on etcd, and kill a third (4 minutes)
+    $python -m bench.cluster_size.members ${BENCH_ARGS:-}
+    ;;
 live) # replay an access log against 1 node, 3 nodes and nginx (20 minutes); BENCH_ARGS="--log FILE"
     make --no-print-directory program
     $python -m bench.live.run --program dist/neurocache ${BENCH_ARGS:-}

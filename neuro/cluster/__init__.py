@@ -3,14 +3,15 @@
 Nodes never replicate cached content. They append commands to one totally ordered log, and each node
 applies that log to its own copy of the metadata: live nodes, the object directory, uploaded
 objects, purges, access patterns and the system table. Lookups therefore read local memory. The log
-is either that of the built-in KV store (`neuro.kvstore`) or a range of keys in etcd.
+is either that of the built-in KV store (`neuro.kvstore`) or a range of keys in etcd. Health
+reports and confirmations need no consensus, and travel directly between the nodes.
 
 A package imports only from packages below it; pyproject.toml has the exact layers.
 
     lifecycle             Starts and stops all of this on one node; status, backups and draining
-    coordination          What the cache calls: node leases, announcements, purges and uploads
+    coordination          What the cache calls: leases, health, announcements, purges and uploads
     join                  Join tokens, the managed CA, certificate renewal and member removal
-    system                The system table: revisions, certificates, models and health reports
+    system                The system table: revisions, certificates, models and member records
     backends              The `ReplicatedLog` interface, on Raft and on etcd
     metadata              The commands and the deterministic state machine that applies them
     pki                   The cluster's CA, its certificates and its list of accepted keys

@@ -28,7 +28,6 @@ from neuro.engine.cache.purge_rule import Purge, PurgeInvalid
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.service import Service, cancel_tasks, run_tasks
-from neuro.util.tasks import sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -42,7 +41,7 @@ _log = logging.getLogger("neuro.cluster")
 REPLAY_MAX: Final = 512
 """Purges per call of `replay`. Applying them occupies the event loop for about 20 ms."""
 BATCH_INTERVAL_S: Final = 0.25
-"""Interval of the log entries that `append_batched` causes in the entire cluster."""
+"""Least time between the log entries that `append_batched` causes in the entire cluster."""
 _PROCEDURE: Final = "purge-batched"
 
 
@@ -62,6 +61,7 @@ class ClusterPurgeLog(Service):
         self._batcher = CommandBatcher(log, Op.PURGE, settings)
         self._calls = calls
         self._next_batch: asyncio.Task[None] | None = None
+        self._batch_due_s = 0.0
         self.confirmations = PurgeConfirmations(log, calls, lambda: self.position)
         self.position = 0
         self.is_current = False
@@ -124,9 +124,14 @@ class ClusterPurgeLog(Service):
     async def _append_to_batch(self, message: bytes) -> int:
         purge = Purge.from_bytes(message)
         if self._next_batch is None or self._next_batch.done():
-            self._next_batch = asyncio.create_task(sleep_until_tick(BATCH_INTERVAL_S))
+            self._next_batch = asyncio.create_task(self._wait_for_batch())
         await asyncio.shield(self._next_batch)
         return await self.append(purge)
+
+    async def _wait_for_batch(self) -> None:
+        now_s = asyncio.get_running_loop().time
+        await asyncio.sleep(self._batch_due_s - now_s())
+        self._batch_due_s = now_s() + BATCH_INTERVAL_S
 
     def replay(self, after: int) -> Replay:
         """Return the next `REPLAY_MAX` purges with a sequence number above `after`, in order.

@@ -60,7 +60,10 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         cluster.spawn(1).wait_until_listening()
         wait_until(lambda: not read_shared(cluster, 2)["purge_catchup"], "the purges are known")
         wait_until(lambda: not read_shared(cluster, 2)["purge_revalidating"], "the lag has ended")
-        assert cluster.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
+        status, readiness = cluster.nodes[2].get_json("/readyz")
+        # Node 1 may still be starting, and the lease of node 3 may have ended.
+        assert set(readiness.pop("warnings", ())) <= {"member_lagging", "member_down"}
+        assert (status, readiness) == (200, {"ready": True, "reasons": []})
         assert get_body(cluster, 2, "/b") == "/b 2"
         assert get_body(cluster, 2, "/c") == "/c 1", "unpurged objects are restored"
 

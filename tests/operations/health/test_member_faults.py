@@ -350,7 +350,7 @@ def read_reasons_after_startup_wait(node: ServedNode) -> list[str]:
 
 def read_values(etcd: EtcdServer) -> bytes:
     found = json.loads(etcd.control("get", "--prefix", "/neurocache", "--write-out", "json"))
-    return b"".join(base64.b64decode(item["value"]) for item in found["kvs"])
+    return b"".join(base64.b64decode(item.get("value", "")) for item in found["kvs"])
 
 
 def test_a_voter_that_cannot_vote_stays_unready_after_the_startup_wait(

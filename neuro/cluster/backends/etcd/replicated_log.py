@@ -15,6 +15,7 @@ import contextlib
 import logging
 import secrets
 from contextlib import aclosing
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.backends.callback_list import Signal
@@ -37,6 +38,7 @@ from neuro.kvstore.replica.feature_versions import (
 )
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.service import Service, run_tasks
+from neuro.util.tasks import run_in_slices
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
@@ -389,10 +391,9 @@ class EtcdLog(Service):
             if record.node not in live:
                 _end_lease(machine, record.node, revision)
         self.log_bytes = 0
-        for item in sorted(log.items, key=lambda item: item.mod_revision):
-            if item.mod_revision > head.revision:
-                self._apply_command(machine, item)
-                await asyncio.sleep(0)
+        items = sorted(log.items, key=lambda item: item.mod_revision)
+        newer = (item for item in items if item.mod_revision > head.revision)
+        await run_in_slices(map(partial(self._apply_command, machine), newer))
         # A node that crashed, returned and left has a JOIN under a lease that has not expired yet.
         for node in machine.registry.leases.keys() - live:
             _end_lease(machine, node, revision)
