@@ -176,6 +176,7 @@ class EtcdLog(Service):
                     await self._check_writable()
         except TimeoutError as error:
             self._client.is_healthy = False
+            self._restart_watch_in(0)  # This also makes the client use another member of etcd.
             raise LogUnavailable("the request to etcd timed out") from error
 
     def is_member(self, node: int) -> bool:  # noqa: ARG002  (part of the interface)
@@ -215,15 +216,11 @@ class EtcdLog(Service):
             raise LeaseLost(f"another node uses the same node ID ({self.node})")
         page, lease_count = found
         self.server_revision, newest = page.revision, (_get_value(page), lease_count)
-        try:
-            while not self._is_following or (
-                self.revision <= page.revision and (self._tail, len(self._leased_keys)) != newest
-            ):
-                self._has_events.clear()
-                await self._has_events.wait()
-        except asyncio.CancelledError:
-            self._restart_watch_in(0)
-            raise
+        while not self._is_following or (
+            self.revision <= page.revision and (self._tail, len(self._leased_keys)) != newest
+        ):
+            self._has_events.clear()
+            await self._has_events.wait()
         self._restart_watch_in(self._lease_ttl_s)
 
     async def _check_writable(self) -> None:
