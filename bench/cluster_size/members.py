@@ -2,7 +2,7 @@
 
 A member is a node's `EtcdControlPlane` and `MemberMonitor`, with its own sockets. It has no cache,
 so it applies a purge by decoding it. Three processes share the members. The exit code is 1 if a
-purge lacks a confirmation, or a cost per member is more than twice that of the first cluster.
+survivor misses a purge or loses its lease, or a cost per member is twice that of the first cluster.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ IDLE_S, PURGE_S, LOSS_S, SETTLE_S = 10, 20, 15, 120
 COST_RATIO_MAX: Final = 2
 HEADER: Final = """\
 | Members | Idle: entries | CPU per member (ms/s) | Per member and purge: messages | CPU (µs) \
-| etcd's CPU (µs) | Confirmed by all | Median (ms) | After the loss: confirmed by all survivors \
-| Leases lost by survivors |
-|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|"""
+| etcd's CPU (µs) | Confirmed in time | Median (ms) | After the loss: confirmed in time \
+| Applied by all survivors | Leases that they lost |
+|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|"""
 _NO_ORIGINS: Final[Any] = SimpleNamespace(
     down=(), confirmed_up=(), are_all_down=False, watch=lambda *_, **__: None
 )
@@ -60,6 +60,7 @@ class Members:
         self._stack = contextlib.AsyncExitStack()
         self._controls: list[EtcdControlPlane] = []
         self._epochs: list[int] = []
+        self._applied: list[set[bytes]] = []
 
     async def start(self, url: str, nodes: range) -> None:
         gc.set_threshold(*GC_THRESHOLDS)
@@ -75,9 +76,11 @@ class Members:
         )
         self._controls.append(control)
         purges = control.plane.purges
+        self._applied.append(applied := set())
 
         def apply() -> None:
             for purge in purges.replay(purges.position).purges:
+                applied.add(purge.selectors[0].text)
                 purges.mark_applied(purge.sequence)
 
         purges.watch_purges(apply)
@@ -103,6 +106,10 @@ class Members:
 
     async def count_lost_leases(self) -> int:
         return len(self._epochs) - len(self._controls)
+
+    async def count_applied(self) -> int:
+        """Count the distinct purges that all members of this process have applied."""
+        return min(map(len, self._applied))
 
     async def purge(self, rate: float, seconds: int) -> list[tuple[int, float]]:
         """Purge at a fixed rate. Return the confirmations and the seconds of each purge."""
@@ -180,17 +187,18 @@ def run(count: int, rate: float) -> tuple[bool, float, float]:
         later = workers[-1].call("purge", rate, LOSS_S)
         is_settled = all(worker.call("settle", survivor_count) for worker in workers)
         lost_count = sum(worker.call("count_lost_leases") for worker in workers)
+        applied_count = min(worker.call("count_applied") for worker in workers)
+    sent_count = len(purges) + len(later)
     confirmed = sum(applied == count for applied, _ in purges)
     confirmed_later = sum(applied == survivor_count for applied, _ in later)
     print(
         f"| {count} | {idle_entries} | {(idle[1] - start[1]) / count / IDLE_S / 1_000:.2f} "
         f"| {messages:.1f} | {cpu_us:.0f} | {etcd_us:.0f} | {confirmed} of {len(purges)} "
         f"| {1_000 * statistics.median(seconds for _, seconds in purges):.0f} "
-        f"| {confirmed_later} of {len(later)} | {lost_count} |",
+        f"| {confirmed_later} of {len(later)} | {applied_count} of {sent_count} | {lost_count} |",
         flush=True,
     )
-    is_complete = confirmed + confirmed_later == len(purges) + len(later)
-    return is_complete and is_settled and not lost_count, messages, cpu_us
+    return applied_count == sent_count and is_settled and not lost_count, messages, cpu_us
 
 
 def main() -> int:

@@ -29,10 +29,12 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.node_registry import NodeRegistry
 
 SOURCE_COUNT: Final = 4
-POLL_S: Final = 10.0
+POLL_S: Final = 30.0
 RETRY_S: Final = 1.0
 PAUSE_S_PER_NODE: Final = 0.002
 """Pause between two updates. It grows with the cluster, so that more changes share a message."""
+CHOICE_S_PER_NODE: Final = 0.02
+"""Least time between two choices of the sources."""
 REPLY_COUNT_MAX: Final = 64
 _PROCEDURE: Final = "health"
 
@@ -80,7 +82,7 @@ class HealthGossip(Service):
 
     def read(self) -> dict[int, MemberReport]:
         """Return the reports that were made under a current lease, by node ID."""
-        return {node: each.report for node, each in self._entries.items() if self._has_lease(node)}
+        return {node: each.report for node, each in self._select_current().items()}
 
     def list_unresponsive(self) -> tuple[int, ...]:
         """Return the sources that keep their lease, but do not respond to this node."""
@@ -98,8 +100,11 @@ class HealthGossip(Service):
         self._has_new_members.set()
         self._membership.notify()
 
-    def _has_lease(self, node: int) -> bool:
-        return self._log.machine.registry.find(node, self._entries[node].report.epoch) is not None
+    def _select_current(self) -> dict[int, _Entry]:
+        leases, entries = self._log.machine.registry.leases, self._entries.items()
+        return {
+            n: each for n, each in entries if n in leases and leases[n].epoch == each.report.epoch
+        }
 
     def _store(self, node: int, version: int, report: MemberReport, data: bytes) -> None:
         self._position += 1
@@ -121,15 +126,16 @@ class HealthGossip(Service):
         try:
             while True:
                 self._has_new_members.clear()
-                self._entries = {n: each for n, each in self._entries.items() if self._has_lease(n)}
+                self._entries = self._select_current()
                 registry = self._log.machine.registry
                 nodes = choose_sources(self._log.node, registry.leases)
                 sources = {(node, registry.leases[node].epoch, registry) for node in nodes}
                 await cancel_tasks(*[tasks.pop(source) for source in tasks.keys() - sources])
                 for source in sources - tasks.keys():
                     tasks[source] = asyncio.create_task(self._follow(source[0]))
+                # A new source is expensive, so a burst of joins must not cause one for each.
+                await asyncio.sleep(CHOICE_S_PER_NODE * len(registry.leases))
                 await self._has_new_members.wait()
-                await self._pause()
         finally:
             await cancel_tasks(*tasks.values())
 

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 REPLY_WAIT_S: Final = 1.0
 """How long a member that is behind holds a call."""
-RETRY_S: Final = 0.1
+RETRY_S_MIN: Final = 0.1
+RETRY_S_MAX: Final = 1.0
 _PROCEDURE: Final = "purge-applied"
 
 
@@ -70,7 +71,8 @@ class PurgeConfirmations(Service):
         """Stop waiting for the nodes whose lease has ended, and wait for new ones."""
         for wait in self._waits:
             self._update_pending(wait)
-            wait.finished.notify()
+            if not wait.pending:
+                wait.finished.notify()
 
     def _update_pending(self, wait: _Wait) -> None:
         own = self._log.node
@@ -88,14 +90,17 @@ class PurgeConfirmations(Service):
                     wait.finished.notify()
 
     async def _call(self, node: int) -> None:
+        retry_s = RETRY_S_MIN
         try:
             while waits := [wait for wait in self._waits if node in wait.pending]:
                 sequence = max(wait.sequence for wait in waits)
                 purge = sequence, self._log.machine.purges.digest(sequence)
-                if await self._calls.call(node, _PROCEDURE, *purge, wait_s=REPLY_WAIT_S) is True:
+                reply = await self._calls.call(node, _PROCEDURE, *purge, wait_s=REPLY_WAIT_S)
+                retry_s = min(2 * retry_s, RETRY_S_MAX) if reply is None else RETRY_S_MIN
+                if reply is True:
                     self._record(node, sequence, waits)
                 else:
-                    await asyncio.sleep(RETRY_S)
+                    await asyncio.sleep(retry_s)
         finally:
             del self._callers[node]
 

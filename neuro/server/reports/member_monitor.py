@@ -256,7 +256,8 @@ class MemberMonitor(Service):
                 if plane.read_records().get(self._node) != self._record:
                     await plane.write_record(self._node, self._record)
                 self._has_reported = True
-                while self._unrecorded and plane.oldest_node == self._node:
+                # One per poll, so that the loss of a region does not delay purges.
+                if self._unrecorded and plane.oldest_node == self._node:
                     node = min(self._unrecorded)
                     await plane.record_down(node, self._down_since_ms[node] // _MS_PER_S)
                     self._unrecorded.discard(node)

@@ -18,7 +18,7 @@ from base64 import b64decode, b64encode
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import h11
+import httptools
 
 from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.kvstore.replica.interfaces import OutcomeUnknown, ReplicaError
@@ -445,7 +445,9 @@ class HttpConnection:
         self._address = address
         self._reader = reader
         self._writer = writer
-        self._http = h11.Connection(h11.CLIENT)
+        self._parser = httptools.HttpResponseParser(self)
+        self._pieces: list[bytes] = []
+        self._is_complete = self._keeps_alive = True
 
     @classmethod
     async def open(cls, address: Address, tls: ssl.SSLContext | None) -> HttpConnection:
@@ -466,7 +468,7 @@ class HttpConnection:
     @property
     def is_reusable(self) -> bool:
         """Whether the last request has finished and the connection is still open."""
-        is_over = self._http.our_state is h11.IDLE and self._http.their_state is h11.IDLE
+        is_over = self._is_complete and self._keeps_alive
         return is_over and not self._reader.at_eof() and not self._writer.is_closing()
 
     def close(self) -> None:
@@ -484,18 +486,16 @@ class HttpConnection:
         """
         pieces: list[bytes] = []
         size_bytes = 0
-        status = await self._begin(method, path, body, headers)
-        async for piece in self._read_body():
-            pieces.append(piece)
+        self._begin(method, path, body, headers)
+        while not self._is_complete:
+            pieces.append(piece := await self._read_body())
             size_bytes += len(piece)
             if size_bytes > RESPONSE_BYTES_MAX:
                 raise OutcomeUnknown(
                     f"the response from etcd at {self._address} exceeds {RESPONSE_BYTES_MAX >> 20} "
                     "MiB"
                 )
-        if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
-            self._http.start_next_cycle()
-        return status, b"".join(pieces)
+        return self._parser.get_status_code(), b"".join(pieces)
 
     async def listen(self, path: str, body: bytes, headers: dict[str, str]) -> AsyncIterator[bytes]:
         """Send a POST request and yield the lines of its streaming response.
@@ -503,53 +503,44 @@ class HttpConnection:
         Raises:
             OutcomeUnknown: The connection broke.
         """
-        await self._begin("POST", path, body, headers)
+        self._begin("POST", path, body, headers)
         pending: list[bytes] = []
-        async for piece in self._read_body():
-            first, *others = piece.split(b"\n")
+        while not self._is_complete:
+            first, *others = (await self._read_body()).split(b"\n")
             pending.append(first)
             for other in others:
                 yield b"".join(pending)
                 pending = [other]
         yield b"".join(pending)
 
-    async def _begin(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> int:
-        head = h11.Request(
-            method=method,
-            target=path,
-            headers=[
-                ("Host", str(self._address)),
-                ("Content-Type", "application/json"),
-                ("Content-Length", str(len(body))),
-                *headers.items(),
-            ],
-        )
-        try:
-            self._writer.write(self._http.send(head) or b"")
-            if body:
-                self._writer.write(self._http.send(h11.Data(data=body)) or b"")
-            self._http.send(h11.EndOfMessage())
-            await self._writer.drain()
-        except OSError as error:
-            raise self._broken(error) from error
-        while True:
-            event = await self._next_event()
-            if isinstance(event, h11.Response):
-                return event.status_code
+    def on_body(self, data: bytes) -> None:
+        """Receive a piece of the body from the parser."""
+        self._pieces.append(data)
 
-    async def _read_body(self) -> AsyncIterator[bytes]:
-        while isinstance(event := await self._next_event(), h11.Data):
-            yield bytes(event.data)
+    def on_message_complete(self) -> None:
+        """Receive the end of a response from the parser."""
+        self._is_complete = self._parser.get_status_code() >= _HTTP_OK
+        self._keeps_alive = self._parser.should_keep_alive()
 
-    async def _next_event(self) -> Any:
-        try:
-            while (event := self._http.next_event()) is h11.NEED_DATA:
-                self._http.receive_data(await self._reader.read(READ_BYTES))
-        except (OSError, h11.RemoteProtocolError) as error:
-            raise self._broken(error) from error
-        if isinstance(event, h11.ConnectionClosed):
+    def _begin(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> None:
+        fields = {"Host": self._address, "Content-Type": "application/json", **headers}
+        lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+        head = f"{method} {path} HTTP/1.1\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
+        if self._writer.is_closing():
             raise self._broken(None)
-        return event
+        self._is_complete = False
+        self._writer.write(head.encode() + body)
+
+    async def _read_body(self) -> bytes:
+        """Wait for more of the response, and return the part that belongs to its body."""
+        try:
+            if not (data := await self._reader.read(READ_BYTES)):
+                raise self._broken(None)
+            self._parser.feed_data(data)
+        except (OSError, httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            raise self._broken(error) from error
+        pieces, self._pieces = self._pieces, []
+        return b"".join(pieces)
 
     def _broken(self, error: Exception | None) -> OutcomeUnknown:
         reason = str(error or "") or "closed"
