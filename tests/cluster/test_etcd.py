@@ -139,7 +139,11 @@ def test_status_and_metrics_report_etcd_and_no_store(
     _, _, metrics = request(node.admin, "GET", "/metrics")
     assert b"\nneurocache_etcd_following 1.0\n" in metrics
     assert json.dumps(document)
-    wait_until(lambda: len(node.get_json("/api/v1/status")[1]["shared"]["nodes"]) > 1, "others")
+
+    def list_reported_states() -> list[str]:
+        return [each["state"] for each in group.read_status(1)["members"] if each["version"]]
+
+    wait_until(lambda: list_reported_states() == ["up", "up"], "the report of node 2")
     assert main(["ctl", "status", "--admin", str(node.admin), "-o", "table", "--timeout=60s"]) == 0
     assert capsys.readouterr().out.splitlines()[0].endswith(": 2 of 2 members up")
 

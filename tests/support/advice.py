@@ -55,7 +55,8 @@ def roll_back(node: ServedNode) -> None:
 def _wait_for_revision(node: ServedNode, number: int) -> None:
     def is_active() -> bool:
         history = node.get_private_json("/api/v1/config/history")
-        return {history["stable"], *(each["revision"] for each in history["nodes"])} == {number}
+        running = {history["stable"], *(each["revision"] for each in history["nodes"])}
+        return running == {number} and not history["unmanaged_nodes"]
 
     wait_until(is_active, f"revision {number}")
 

@@ -68,7 +68,11 @@ def wait_for_states(cluster: Cluster, states: str, *, on: tuple[int, ...]) -> No
     """Wait until each node in `on` reports these states of all members, in the order of IDs."""
 
     def read(node: int) -> str:
-        return " ".join(member["state"] for member in read_members(cluster, node).values())
+        # A member is also `up` until its first report arrives, which may say that it is starting.
+        return " ".join(
+            "unreported" if member["state"] == "up" and not member["version"] else member["state"]
+            for member in read_members(cluster, node).values()
+        )
 
     try:
         wait_until(lambda: all(read(node) == states for node in on), states, poll_s=SLOW_POLL_S)
@@ -140,7 +144,7 @@ def test_followers_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
     for node in members:
         cluster.spawn(node, "--config", "../sites.toml", members=members)
     cluster.wait_until_ready()
-    wait_for_states(cluster, "up up up up up", on=(1, 2, 3, 4))
+    wait_for_states(cluster, "up up up up up", on=members)
     with observe(*cluster.nodes.values()) as healthy:
         assert cluster.nodes[2].get_json("/readyz")[1] == {"ready": True, "reasons": []}
     check_leader_changes(cluster, healthy)
@@ -266,6 +270,7 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
         cluster.wait_until_ready()
         wait_for_states(cluster, "up up", on=(1, 2))
         wait_until(lambda: read_members(cluster, 1)[2]["last_seen_s"] is not None, "a lease")
+        wait_until(lambda: b'"region":"r2"' in read_values(etcd), "the record of node 2")
         assert "is running" in run(cluster, 1, "ctl", "members", "forget", "2", code=1)
         cluster.nodes[2].process.terminate()
         wait_for_states(cluster, "up down", on=(1,))
