@@ -25,7 +25,7 @@ const Link = @import("../net/transport_interface.zig").Link;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
-const StallMeter = @import("stall_meter.zig").StallMeter;
+const StallMeter = @import("../shared/stall_meter.zig").StallMeter;
 
 /// Size of the output buffer. It fits the largest response head plus a small body.
 const out_bytes = 131072;

@@ -277,6 +277,14 @@ fn sendsRange(
         (slicing.range != null and !input.request.message.headers.has("accept-encoding"));
 }
 
+/// State in a peer request the age of this node's revalidation round, if it has one.
+fn describeRound(self: *State, input: *const Input, header: *peer_protocol.Request) void {
+    self.round_began_us = input.loop().slab.revalidation.began_us.load(.seq_cst);
+    if (self.round_began_us == 0) return;
+    const age_us = input.loop().now_us -| self.round_began_us;
+    header.round_age_ms = std.math.lossyCast(u32, age_us / std.time.us_per_ms);
+}
+
 /// Return the request head for `source`. `trace_line` replaces the client's traceparent, if set.
 pub fn serialize(
     self: *State,
@@ -309,11 +317,7 @@ pub fn serialize(
             try input.clientAddress(scratch),
     };
     writes.describe(&self.writes, input, &header);
-    self.round_began_us = loop.slab.revalidation.began_us.load(.seq_cst);
-    if (self.round_began_us != 0) {
-        const age_us = loop.now_us -| self.round_began_us;
-        header.round_age_ms = std.math.lossyCast(u32, age_us / std.time.us_per_ms);
-    }
+    describeRound(self, input, &header);
     peer_protocol.write(header, &value) catch unreachable;
 
     var headers = if (is_anonymous)
