@@ -10,4 +10,6 @@ Other entry points:
 - `stress` has the workloads for the cache: faulty traffic, the disk, ranges, sharing and bursts.
 - `objects`, `join` and `zone` test the object API, node joins and DNS in network namespaces.
 - `scaling` removes, adds and rebuilds nodes while clients upload objects.
+
+The KV soak, `objects`, `scaling`, `sites` and `stress sharing` accept `--control-plane etcd`.
 """

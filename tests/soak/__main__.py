@@ -31,6 +31,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=60.0, help="how long (default: 60)")
     parser.add_argument("--members", type=int, default=3, choices=(3, 5))
     parser.add_argument("--transport", default="tcp", choices=("tcp", "quic"))
+    parser.add_argument("--control-plane", choices=("raft", "etcd"), default="raft")
     parser.add_argument("--seed", type=int, default=0, help="of the choice of faults (0: any)")
     parser.add_argument(
         "--network", default="auto", choices=("auto", "namespaces", "relays"),
@@ -57,6 +58,7 @@ async def soak(options: argparse.Namespace, directory: Path) -> int:
     nodes = tuple(range(1, options.members + 1))
     is_udp = options.transport == "quic"
     network, why_not = await create_network(nodes, is_udp=is_udp, kind=options.network)
+    is_raft = options.control_plane == "raft"
     why_no_disks = can_mount(directory)
     say(f"{options.members} members over {options.transport}, seed {options.seed}, {network.name}")
     for what, why in (("namespaces", why_not), ("full disks", why_no_disks)):
@@ -67,11 +69,12 @@ async def soak(options: argparse.Namespace, directory: Path) -> int:
         network,
         count=options.members,
         transport=options.transport,
-        small_disks=not why_no_disks,
-        slow_disks=True,
+        control_plane=options.control_plane,
+        small_disks=is_raft and not why_no_disks,
+        slow_disks=is_raft,
         program=(str(options.program.resolve()),) if options.program else SOURCES,
     ) as cluster:
-        if not has_slow_disks(cluster):
+        if is_raft and not has_slow_disks(cluster):
             say("without slow and failing disks: no C compiler")
         return await _run_rounds(options, cluster)
 
@@ -117,6 +120,7 @@ def _explain(error: BaseException, cluster: Cluster, options: argparse.Namespace
         say(f"-- the end of node {node}'s log")
         say("\n".join(cluster.nodes[node].log_file.read_text().splitlines()[-15:]))
     words = f"--seed {options.seed} --members {options.members} --transport {options.transport}"
+    words += f" --control-plane {options.control_plane}"
     say(f"FAILED: {str(error) or type(error).__name__}")
     say(f"the same faults again: python -m tests.soak {words} --minutes {options.minutes:g}")
 

@@ -22,9 +22,11 @@ from tests.soak.members import (
     has_small_disks,
     heal,
     set_sync_faults,
+    wait_until_served,
     wipe,
 )
 from tests.support.cluster import Cluster
+from tests.support.networks import NamespaceNetwork
 from tests.support.raft_members import (
     find_leader,
     wait_for_leader,
@@ -69,7 +71,7 @@ async def kill_all(cluster: Cluster, chance: random.Random) -> None:
     for node in chance.sample(cluster.ids, len(cluster.ids)):
         await _last(chance, 0.0, 0.5)
         cluster.spawn(node)
-    await wait_for_leader(cluster)
+    await (wait_until_served if cluster.etcd else wait_for_leader)(cluster)
 
 
 async def pause_one(cluster: Cluster, chance: random.Random) -> None:
@@ -189,6 +191,36 @@ async def transfer(cluster: Cluster, chance: random.Random) -> None:
             await client.call("transfer", target=chance.choice(cluster.ids))
 
 
+async def kill_etcd(cluster: Cluster, chance: random.Random) -> None:
+    assert cluster.etcd is not None
+    cluster.etcd.kill()
+    await _last(chance, 0.0, 4.0)
+    await asyncio.to_thread(cluster.etcd.start)
+
+
+async def pause_etcd(cluster: Cluster, chance: random.Random) -> None:
+    assert cluster.etcd is not None
+    cluster.etcd.pause()
+    await _last(chance, 0.2, 6.0)
+    cluster.etcd.resume()
+
+
+async def cut_off_etcd(cluster: Cluster, chance: random.Random) -> None:
+    """Drop etcd's responses to one node, whose writes then have an unknown outcome."""
+    assert isinstance(cluster.network, NamespaceNetwork)
+    cluster.network.block_servers(chance.choice(cluster.ids))
+    await _last(chance, 0.5, 8.0)
+    cluster.network.heal()
+
+
+def _has_raft(cluster: Cluster) -> bool:
+    return cluster.etcd is None
+
+
+def _has_etcd(cluster: Cluster) -> bool:
+    return cluster.etcd is not None
+
+
 def _is_exact(cluster: Cluster) -> bool:
     return cluster.network.is_exact
 
@@ -206,9 +238,12 @@ FAULTS = (
     Fault("full disk", fill_disks, has_small_disks),
     Fault("slow disk", slow_disk, has_slow_disks),
     Fault("failed sync", fail_sync, has_slow_disks),
-    Fault("wiped disk", wipe_one),
-    Fault("snapshot", take_snapshot),
-    Fault("transfer", transfer),
+    Fault("wiped disk", wipe_one, _has_raft),
+    Fault("snapshot", take_snapshot, _has_raft),
+    Fault("transfer", transfer, _has_raft),
+    Fault("kill -9 etcd", kill_etcd, _has_etcd),
+    Fault("SIGSTOP etcd", pause_etcd, _has_etcd),
+    Fault("cut from etcd", cut_off_etcd, lambda cluster: _has_etcd(cluster) and _is_exact(cluster)),
 )
 
 

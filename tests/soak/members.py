@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import signal
@@ -10,9 +11,12 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from neuro.kvstore.client_protocol.errors import ClientError
 from tests.soak import slow_sync
 from tests.support.cluster import Cluster
-from tests.support.networks import Network
+from tests.support.etcd_server import enter_etcd
+from tests.support.networks import NamespaceNetwork, Network
+from tests.support.node_process import DEADLINE_S
 from tests.support.program import SOURCES
 from tests.support.raft_members import wait_for_leader
 
@@ -30,6 +34,7 @@ async def run_members(
     *,
     count: int = 3,
     transport: str = "tcp",
+    control_plane: str = "raft",
     small_disks: bool = False,
     slow_disks: bool = False,
     program: Sequence[str] = SOURCES,
@@ -42,8 +47,18 @@ async def run_members(
             variables = slow_sync.make_environment(library, _SYNC_CONTROL)
             launcher = ("env", *map("=".join, variables.items()))
         options: dict[str, Any] = {"memory": "8MiB", "launcher": launcher, "program": program}
+        host = network.clients_address if isinstance(network, NamespaceNetwork) else "127.0.0.1"
+        syncs = "--unsafe-no-fsync=false"  # One of the faults kills etcd.
+        options["etcd"] = enter_etcd(stack, directory, control_plane, syncs, host=host)
+        args = ("--insecure",) if options["etcd"] else ()  # This etcd has no certificate.
         cluster = Cluster(
-            directory, count=count, network=network, transport=transport, has_tls=True, **options
+            directory,
+            *args,
+            count=count,
+            network=network,
+            transport=transport,
+            has_tls=True,
+            **options,
         )
         stack.enter_context(cluster)
         for node in cluster.ids:
@@ -53,8 +68,22 @@ async def run_members(
                 stack.callback(subprocess.call, ["umount", "-l", str(data)])
             set_sync_faults(cluster, node, 0)
             cluster.spawn(node)
-        await wait_for_leader(cluster)
+        await (wait_until_served if cluster.etcd else wait_for_leader)(cluster)
         yield cluster
+
+
+async def wait_until_served(cluster: Cluster) -> None:
+    """Wait for a linearizable write and read through each member."""
+    async with asyncio.timeout(DEADLINE_S):
+        for node in cluster.ids:
+            while True:
+                async with cluster.client(node, timeout_ms=2_000) as client:
+                    try:
+                        await client.call("put", key=f"served/{node}", value=b"1")
+                        await client.call("get", key=f"served/{node}")
+                        break
+                    except ClientError:
+                        await asyncio.sleep(0.1)
 
 
 def _mount_small_disk(directory: Path) -> None:

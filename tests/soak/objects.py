@@ -31,7 +31,7 @@ from pathlib import Path
 from neuro.objects.stored_objects import format_etag
 from neuro.util.units import Address
 from tests.support.cluster import Cluster
-from tests.support.etcd_server import EtcdServer
+from tests.support.etcd_server import enter_etcd
 from tests.support.linearizability import UNKNOWN_END, Operation, find_violation
 from tests.support.networks import NamespaceNetwork
 from tests.support.node_process import SLOW_POLL_S, wait_until
@@ -273,11 +273,7 @@ def soak(
     asyncio.run(network.start(NODES, is_udp=False))
     with contextlib.ExitStack() as stack:
         stack.callback(lambda: asyncio.run(network.close()))
-        etcd = None
-        if control_plane == "etcd":
-            etcd = EtcdServer(directory / "etcd", host=network.clients_address)
-            stack.callback(etcd.kill)
-            etcd.start()
+        etcd = enter_etcd(stack, directory, control_plane, host=network.clients_address)
         (token := directory / "token").touch(mode=0o600)
         token.write_text(TOKEN)
         args = ("--insecure", "--token-file", str(token))

@@ -12,14 +12,13 @@ import random
 import time
 from dataclasses import dataclass, field
 
-from neuro.kvstore.client_protocol.errors import ClientError
 from tests.soak.faults import Fault, choose_fault
 from tests.soak.members import (
     heal,
+    wait_until_served,
 )
 from tests.support.cluster import Cluster
 from tests.support.kv_history import History
-from tests.support.node_process import DEADLINE_S
 from tests.support.raft_members import (
     wait_until_equal,
 )
@@ -62,7 +61,7 @@ class Filler:
                 ]
                 done = await asyncio.gather(*writes, return_exceptions=True)
                 self.count += sum(not isinstance(each, BaseException) for each in done)
-                await asyncio.sleep(0.02)
+                await asyncio.sleep(0.5 if self._cluster.etcd else 0.02)  # etcd has a quota.
 
 
 async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_s: float) -> Report:
@@ -72,7 +71,9 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
         AssertionError: The cluster violated a guarantee or did not recover.
     """
     report = Report(number)
-    history = History(number, prefix=f"round-{number}/", pause_s_max=PAUSE_S_MAX)
+    history = History(
+        number, prefix=f"round-{number}/", pause_s_max=PAUSE_S_MAX, has_sessions=not cluster.etcd
+    )
     clients = [cluster.client(timeout_ms=4_000) for _ in range(CLIENT_COUNT)]
     filler = asyncio.create_task(Filler(cluster).run())
     try:
@@ -80,11 +81,11 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
             await _break_things(cluster, report, chance, fault_s)
             heal(cluster)
             healed_s = time.monotonic()
-            await _wait_until_served(cluster)
+            await wait_until_served(cluster)
     finally:
         filler.cancel()
         await asyncio.gather(filler, return_exceptions=True)
-    statuses = await wait_until_equal(cluster)
+    statuses = [] if cluster.etcd else await wait_until_equal(cluster)
     report.settle_ms = int(1_000 * (time.monotonic() - healed_s))
     assert not any(a for s in statuses for a in s["alarms"] if a["kind"] == "corrupt"), statuses
     report.final = await read_all(cluster, history.prefix)
@@ -106,20 +107,6 @@ async def _break_things(
         fault: Fault = choose_fault(cluster, chance)
         report.faults.append(fault.name)
         await fault.run(cluster, chance)
-
-
-async def _wait_until_served(cluster: Cluster) -> None:
-    """A linearizable write and read through each member, all of them healed."""
-    async with asyncio.timeout(DEADLINE_S):
-        for node in cluster.ids:
-            while True:
-                async with cluster.client(node, timeout_ms=2_000) as client:
-                    try:
-                        await client.call("put", key=f"served/{node}", value=b"1")
-                        await client.call("get", key=f"served/{node}")
-                        break
-                    except ClientError:
-                        await asyncio.sleep(0.1)
 
 
 async def read_all(cluster: Cluster, prefix: str) -> dict[str, str]:

@@ -65,7 +65,7 @@ sharing) # test cache sharing among 5 failing nodes in network namespaces for SO
 objects) # check histories of PUT, DELETE and GET on 3 nodes under kills, pauses, partitions and lost disks for SOAK_MINUTES (10); needs root
     $python -m tests.soak.objects --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
     ;;
-scaling) # under traffic, scale 5 nodes to 3 and back and rebuild each, without losing an upload (2 minutes); SOAK_ARGS="--control-plane etcd" uses etcd
+scaling) # under traffic, scale 5 nodes to 3 and back and rebuild each, without losing an upload (3 minutes); SOAK_ARGS="--control-plane etcd" uses etcd
     $python -m tests.soak.scaling ${SOAK_ARGS:-}
     ;;
 join) # run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root

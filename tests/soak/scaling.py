@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.support.cluster import Cluster
-from tests.support.etcd_server import EtcdServer
+from tests.support.etcd_server import enter_etcd
 from tests.support.node_process import request, wait_until
 from tests.support.program import PROGRAM
 
@@ -135,10 +135,7 @@ def main() -> None:
     directory = Path(tempfile.mkdtemp(prefix="neurocache-scaling-"))
     print(f"running in {directory}, which is kept after a failure", flush=True)
     with contextlib.ExitStack() as stack:
-        etcd = EtcdServer(directory / "etcd") if args.control_plane == "etcd" else None
-        if etcd is not None:
-            stack.callback(etcd.kill)
-            etcd.start()
+        etcd = enter_etcd(stack, directory, args.control_plane)
         flags = "--set", f"objects.copies={args.copies}", "--set", "sharing.warm_up=0s"
         cluster = Cluster(directory, *flags, count=5, etcd=etcd, memory="64MiB", program=PROGRAM)
         stack.enter_context(cluster).start()

@@ -36,6 +36,7 @@ from typing import Any
 from tests.soak import site_model as model
 from tests.soak.site_model import LINK, STEADY, Response, Site, Sites
 from tests.support.cluster import Cluster
+from tests.support.etcd_server import enter_etcd
 from tests.support.node_process import SLOW_POLL_S, ServedNode, request, served, wait_until
 from tests.support.program import PROGRAM
 
@@ -439,12 +440,19 @@ def _get_title(name: str) -> str:
 
 
 def run(
-    directory: Path, *, nodes: int, steps: int, seed: int, keeps_going: bool = False
+    directory: Path,
+    *,
+    nodes: int,
+    steps: int,
+    seed: int,
+    keeps_going: bool = False,
+    control_plane: str = "raft",
 ) -> Lifecycle:
     """Run the test, and print each difference with the steps that led to it."""
     with contextlib.ExitStack() as stack:
         deployment = model.Deployment(directory, stack)
-        cluster = stack.enter_context(Cluster(directory, count=nodes, program=PROGRAM))
+        etcd = enter_etcd(stack, directory, control_plane)
+        cluster = stack.enter_context(Cluster(directory, count=nodes, etcd=etcd, program=PROGRAM))
         test, reported = Lifecycle(cluster, deployment, seed), 0
         try:
             test.start()
@@ -469,6 +477,7 @@ def main() -> int:
     """Run the test from the command line. Return 1 if there is a difference."""
     parser = argparse.ArgumentParser(prog="python -m tests.soak.sites", description=__doc__)
     parser.add_argument("--nodes", type=int, default=1, choices=(1, 3))
+    parser.add_argument("--control-plane", choices=("raft", "etcd"), default="raft")
     parser.add_argument("--steps", type=int, default=2_000)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 30))
     parser.add_argument("--keep-going", action="store_true", help="continue after a difference")
@@ -482,6 +491,7 @@ def main() -> int:
             steps=options.steps,
             seed=options.seed,
             keeps_going=options.keep_going,
+            control_plane=options.control_plane,
         )
     print(", ".join(f"{name}: {count}" for name, count in sorted(test.counts.items())))
     elapsed_s = time.monotonic() - started_s

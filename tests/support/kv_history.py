@@ -21,8 +21,11 @@ OPERATIONS_PER_KEY_MAX = 400
 class History:
     """The KV operations of all test clients, timed with this process's monotonic clock in ns."""
 
-    def __init__(self, seed: int, *, prefix: str = "", pause_s_max: float = 0.02) -> None:
+    def __init__(
+        self, seed: int, *, prefix: str = "", pause_s_max: float = 0.02, has_sessions: bool = True
+    ) -> None:
         self.prefix = prefix
+        self._has_sessions = has_sessions
         self._pause_s_max = pause_s_max
         self.operations: list[Operation] = []
         self.unknown_count = 0
@@ -75,13 +78,14 @@ class History:
 
     async def _perform(self, client: Client, operation: Operation) -> None:
         value, expected = operation.value.encode(), operation.expected.encode()
+        write = client.write if self._has_sessions else client.call
         try:
             if operation.kind == "read":
                 operation.result = (await client.get(operation.key))["value"].decode()
             elif operation.kind == "put":
-                await client.put(operation.key, value)
+                await write("put", key=operation.key, value=value)
             else:
-                await client.cas(operation.key, value, expected=expected)
+                await write("cas", key=operation.key, value=value, expected=expected)
                 operation.result = "ok"
         except KeyNotFound:
             operation.result = ""

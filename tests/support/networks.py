@@ -92,7 +92,7 @@ class NamespaceNetwork(Network):
         self._nodes: tuple[int, ...] = ()
         self._blocked: set[tuple[int, int]] = set()
         self._lossy: dict[int, int] = {}
-        self._without_servers: set[int] = set()
+        self._without_servers: dict[int, int] = {}
 
     async def start(self, nodes: tuple[int, ...], *, is_udp: bool) -> None:
         if os.geteuid() != 0:
@@ -152,9 +152,9 @@ class NamespaceNetwork(Network):
         self._lossy[hearer] = percent
         self._filter(hearer)
 
-    def block_servers(self, node: int) -> None:
-        """Drop the replies to a member's own connections, such as those to etcd."""
-        self._without_servers.add(node)
+    def block_servers(self, node: int, port: int = 0) -> None:
+        """Drop the replies to a member's own connections, or only those from a port like etcd's."""
+        self._without_servers[node] = port
         self._filter(node)
 
     @property
@@ -164,7 +164,7 @@ class NamespaceNetwork(Network):
 
     def heal(self) -> None:
         touched = {hearer for hearer, _ in self._blocked} | set(self._lossy)
-        touched |= self._without_servers
+        touched |= self._without_servers.keys()
         self._without_servers.clear()
         self._blocked.clear()
         self._lossy.clear()
@@ -174,7 +174,9 @@ class NamespaceNetwork(Network):
     def _filter(self, node: int) -> None:
         """The whole filter of a member, put in place in one step."""
         rules = [f"ip saddr {self._ip(s)} drop" for h, s in sorted(self._blocked) if h == node]
-        if node in self._without_servers:
+        if port := self._without_servers.get(node):
+            rules.append(f"ip saddr {self.clients_address} tcp sport {port} drop")
+        elif node in self._without_servers:
             rules.append("tcp dport >= 32768 drop")  # The ephemeral ports.
         if percent := self._lossy.get(node, 0):
             rules.append(

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster import Cluster
-from tests.support.etcd_server import EtcdServer
+from tests.support.etcd_server import enter_etcd
 from tests.support.node_process import ServedNode, request, wait_until
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordingOrigin, start_tagging_origin
@@ -34,10 +34,7 @@ def run_sharing_cluster(
 ) -> Iterator[Cluster]:
     """Run three nodes that know each other, on the control plane `raft` or `etcd`."""
     with contextlib.ExitStack() as stack:
-        etcd = EtcdServer(directory / "etcd") if control_plane == "etcd" else None
-        if etcd is not None:
-            stack.callback(etcd.kill)
-            etcd.start()
+        etcd = enter_etcd(stack, directory, control_plane)
         cluster = stack.enter_context(make_sharing_cluster(directory, origin, etcd=etcd, **options))
         cluster.start()
         cluster.wait_until_joined()

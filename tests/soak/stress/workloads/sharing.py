@@ -20,6 +20,7 @@ from tests.soak.stress.site import HOST, make_text
 from tests.soak.stress.state import Run
 from tests.support.cluster import Cluster
 from tests.support.edge import Client, Reply
+from tests.support.etcd_server import enter_etcd
 from tests.support.networks import NamespaceNetwork
 from tests.support.node_process import DEADLINE_S, request
 from tests.support.purge_client import TOKEN
@@ -150,7 +151,7 @@ class Traffic:
         """Return the leader's ID, or 1 if no node claims leadership."""
         for node in NODES:
             status, found = await self._call(node, "status")
-            if status == 200 and found["store"]["role"] == "leader":
+            if status == 200 and found["store"] and found["store"]["role"] == "leader":
                 return node
         return 1
 
@@ -196,6 +197,10 @@ async def partition(traffic: Traffic) -> AsyncIterator[None]:
     for hearer, speaker in itertools.permutations(NODES, 2):
         if (hearer in minority) != (speaker in minority):
             traffic.cluster.network.block(hearer, speaker)
+    network, etcd = traffic.cluster.network, traffic.cluster.etcd
+    if etcd is not None and isinstance(network, NamespaceNetwork):
+        for node in minority:
+            network.block_servers(node, etcd.port)
     yield
 
 
@@ -259,11 +264,12 @@ class Sharing(Workload):
     rounds: int = 15
     faults: str = ",".join(_FAULTS)
     fault_s: float = 12.0
+    control_plane: str = "raft"
 
     async def drive(self, run: Run, setup: Setup) -> None:
         names = self.faults.split(",")
         assert _FAULTS.keys() >= set(names), f"the faults are {', '.join(_FAULTS)}"
-        traffic = await _start(run, setup)
+        traffic = await _start(run, setup, self.control_plane)
         async with asyncio.TaskGroup() as tasks:
             for _ in range(_CLIENT_COUNT):
                 tasks.create_task(traffic.browse())
@@ -294,7 +300,7 @@ class Sharing(Workload):
                 await traffic.fetch(node, path)
 
 
-async def _start(run: Run, setup: Setup) -> Traffic:
+async def _start(run: Run, setup: Setup, control_plane: str) -> Traffic:
     network, versions = NamespaceNetwork(), Versions()
     await network.start(NODES, is_udp=False)
     setup.stack.push_async_callback(network.close)
@@ -311,6 +317,7 @@ async def _start(run: Run, setup: Setup) -> Traffic:
         node_args=list_addresses,
         threads=1,
         network=network,
+        etcd=enter_etcd(setup.stack, setup.directory, control_plane, host=network.clients_address),
         has_tls=True,
         memory="32MiB",
     )
