@@ -10,6 +10,7 @@ directory.
 from __future__ import annotations
 
 import functools
+import itertools
 import shutil
 import tomllib
 import zlib
@@ -118,15 +119,37 @@ class Revision:
         """Serialize the revision with MessagePack and zlib. Similar sites compress well."""
         return zlib.compress(msgpack.packb([self.text, dict(sorted(self.files.items()))]))
 
+    def to_patch(self, base: Revision) -> bytes:
+        """Return the bytes that turn the output of `base.to_bytes` into this revision if appended.
+
+        Both must have the same files. The patch lists ranges of the base's text, and new text.
+        """
+        old = split_sites(base.text)
+        starts = dict(zip(old, itertools.accumulate(map(len, old), initial=0), strict=False))
+        steps: list[str | list[int]] = []
+        for piece in split_sites(self.text):
+            if (start := starts.get(piece)) is None:
+                steps.append(piece)
+            elif steps and isinstance(last := steps[-1], list) and last[1] == start:
+                last[1] += len(piece)
+            else:
+                steps.append([start, start + len(piece)])
+        return zlib.compress(msgpack.packb(steps))
+
     @classmethod
     def from_bytes(cls, data: bytes) -> Revision:
-        """Deserialize a revision from the output of `to_bytes`.
+        """Deserialize a revision from the output of `to_bytes`, which a patch may follow.
 
         Raises:
             ConfigError: The data is corrupt.
         """
         try:
-            text, files, *_ = msgpack.unpackb(zlib.decompress(data))
+            stream = zlib.decompressobj()
+            content = stream.decompress(data)
+            text, files, *_ = msgpack.unpackb(content if stream.eof else b"")
+            if stream.unused_data:
+                steps = msgpack.unpackb(zlib.decompress(stream.unused_data))
+                text = "".join(s if isinstance(s, str) else text[slice(*s)] for s in steps)
             return cls(str(text), dict(files))
         except (ValueError, TypeError, zlib.error) as error:
             raise make_config_error(

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from neuro.config.key_lines import blank_strings, has_multiline_strings, split_statements
 from neuro.config.option_declaration import subtables_of
-from neuro.config.revision import make_config_error
+from neuro.config.revision import Revision, find_file_uses, make_config_error
 from neuro.config.rule_sources import SITE_HEADER
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.config.sites.site_loader import DEFAULT_TITLE, SITES_KEY
@@ -42,6 +42,15 @@ def read_site(text: str, name: str) -> Table | None:
     pieces = _split(text)
     index = _find(pieces, name)
     return None if index is None else _parse(pieces[index])
+
+
+def is_site_changed(old: Revision, new: Revision, name: str) -> bool:
+    """Whether two revisions differ in the table of the site `name`, or in a file that it uses."""
+    table = read_site(old.text, name)
+    if _canonical(table) != _canonical(read_site(new.text, name)):
+        return True
+    files = find_file_uses(_render(table)) if table and old.files != new.files else ()
+    return any(old.files_under(file) != new.files_under(file) for file in files)
 
 
 def add_site(text: str, table: Table) -> str:

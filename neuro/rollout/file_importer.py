@@ -187,6 +187,9 @@ class FileImporter:
             record = record._replace(digest=loaded, number=state.stable, pushed=on_disk)
         # The result for the loaded file must outlast its entry in the history.
         later = {key: value for key, value in record.later if key == loaded != record.digest}
+        for file in state.former_files:
+            if file.settings_digest == loaded and file.number > record.number:
+                later.setdefault(loaded, True)
         for entry in state.entries:
             is_final = entry.was_active or not entry.is_import  # A reload may repeat an import.
             if entry.settings_digest and entry.number > record.number and is_final:

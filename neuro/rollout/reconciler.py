@@ -138,6 +138,11 @@ class Reconciler:
         """Why this node could not apply the cluster's active configuration; empty if it did."""
         return self._report.apply_error
 
+    def has_processed(self, number: int) -> bool:
+        """Whether this node has finished applying revision `number`, or has failed to."""
+        is_applied = self._report.revision == number and self._canary_run is None
+        return not number or is_applied or bool(self.apply_error)
+
     def describe(self) -> RevisionStatus:
         """Return this node's revision, canary flag and error, for the status document."""
         revision = self._shared.number if self._shared else 0

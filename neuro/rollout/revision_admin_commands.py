@@ -11,9 +11,11 @@ import contextlib
 import logging
 from collections import Counter
 from dataclasses import replace
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.system.table import is_cluster_traffic_private
+from neuro.config import site_edits
 from neuro.config.diff import diff_revisions
 from neuro.config.file_import import FileState
 from neuro.config.revision import (
@@ -31,9 +33,10 @@ from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
 from neuro.rollout.revision_store import pack_revision
 from neuro.rollout.state_machine import Entry, State
 from neuro.util.service import run_tasks
+from neuro.util.tasks import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 
     from neuro.rollout.status import (
         Difference,
@@ -49,6 +52,8 @@ START_WAIT_S: Final = 3.0
 does not serve an outdated configuration.
 """
 CURRENT_WAIT_S: Final = 5.0
+EDIT_WAIT_S: Final = 300.0
+"""How long a site edit waits for other rollouts. The timeouts of clients must be longer."""
 RETRY_INTERVAL_S: Final = 1.0
 _log = logging.getLogger("neuro.server")
 
@@ -104,6 +109,7 @@ class RevisionCommands:
         self.reconciler = Reconciler(parts)
         self._revision_store = self.reconciler.revision_store
         self._node = parts.reloader.loaded.config.node.id
+        self._edit_lock = asyncio.Lock()
 
     async def restore_saved_revision(self) -> None:
         """Submit the revision that is saved on this node if the cluster has lost its log."""
@@ -206,14 +212,15 @@ class RevisionCommands:
             await self.reconciler.importer.settle()  # The sites of the file come first.
             version, state = self._revision_store.read()
         base = state.stable if base is None else base
-        if state.next or base != state.stable:
+        is_edit = not isinstance(text, str)
+        if (state.next and not (is_edit and is_dry_run)) or base != state.stable:
             raise await self._explain_conflict(state, base)
         stable = await self._read_active(state)
         if not isinstance(text, str):
             text = await asyncio.to_thread(text, stable.text)
         is_alone = self._parts.reloader.loaded.is_single_node and not self._parts.has_peers()
         revision = await asyncio.to_thread(self._complete, text, files, stable, is_alone=is_alone)
-        entry, packed = await self._pack(revision)
+        entry, packed = await self._pack(revision, state if is_edit else None)
         canary_s = state_machine.CANARY_S if canary_s is None else canary_s
         result = await self.reconciler.check(revision, name, probes_origins=canary_s > 0)
         lines = await asyncio.to_thread(diff_revisions, stable, revision)
@@ -228,6 +235,38 @@ class RevisionCommands:
         number = await self._begin(version, state, entry, packed)
         _log.warning("revision pushed", extra={"by": by, "revision": number})
         return response | {"number": number}
+
+    async def edit_site(
+        self,
+        site: str | None,
+        base: int | None,
+        push: Callable[[int], Awaitable[Pushed]],
+        *,
+        is_dry_run: bool,
+    ) -> Pushed:
+        """Submit an edit after the rollouts in progress, unless one changes the same site.
+
+        Args:
+            site: The site that must be as in revision `base`. Without either, nothing conflicts.
+            push: Applies the edit with `push` to the revision with the given number.
+        """
+        store, loop = self._revision_store, asyncio.get_running_loop()
+        deadline_s = loop.time() + EDIT_WAIT_S
+        check = await self._make_conflict_check((await self._read_current())[1], site, base)
+        await check(store.read()[1])
+        async with contextlib.nullcontext() if is_dry_run else self._edit_lock:
+            while True:
+                if not is_dry_run:
+                    await wait_until(self._is_rollout_over, deadline_s - loop.time())
+                version, state = await self._read_current()
+                await check(state)
+                try:
+                    return await push(state.stable)
+                except RevisionRejected as error:
+                    has_lost_race = bool(state.next) or store.read()[0] != version
+                    is_conflict = error.status == HTTPStatus.CONFLICT
+                    if not (is_conflict and has_lost_race and loop.time() < deadline_s):
+                        raise
 
     async def abort(self, number: int, *, by: str) -> Pushed:
         """Abort the rollout of revision `number`, which must still be in progress."""
@@ -271,6 +310,27 @@ class RevisionCommands:
 
     # ------------------------------------------------------------- helpers
 
+    def _is_rollout_over(self) -> bool:
+        state = self._revision_store.read()[1]
+        return not state.next and self.reconciler.has_processed(state.stable)
+
+    async def _make_conflict_check(
+        self, first: State, site: str | None, base: int | None
+    ) -> Callable[[State], Awaitable[None]]:
+        """Return a function that raises if the active or the next revision has changed `site`."""
+        # The base is loaded now, because it may leave the history while the edit waits.
+        old = await self._read(first, base) if site and base and first.find(base) else Revision("")
+
+        async def check(state: State) -> None:
+            if site is None or base is None:
+                return
+            for number in {state.stable, state.next} - {0, base}:
+                new = await self._read(state, number)
+                if await asyncio.to_thread(site_edits.is_site_changed, old, new, site):
+                    raise await self._explain_conflict(state, base)
+
+        return check
+
     def _complete(
         self, text: str, files: Mapping[str, bytes], stable: Revision, *, is_alone: bool
     ) -> Revision:
@@ -295,7 +355,8 @@ class RevisionCommands:
             raise make_config_error("cannot read the saved revision")
         return Revision.from_bytes(saved[1])
 
-    async def _pack(self, revision: Revision) -> tuple[Entry, bytes]:
+    async def _pack(self, revision: Revision, edited: State | None = None) -> tuple[Entry, bytes]:
+        """Serialize a revision, which may be an edit of the active revision of `edited`."""
         referenced = await asyncio.to_thread(find_referenced_files, revision.text)
         secret = [
             name
@@ -307,7 +368,11 @@ class RevisionCommands:
                 f"`{secret[0]}` contains a secret, but cluster traffic is not encrypted: issue "
                 "certificates for the nodes with `neurocache ctl ca`"
             )
-        return await pack_revision(revision, self._node)
+        if edited is None:
+            return await pack_revision(revision, self._node)
+        return await self._revision_store.pack_edit(
+            revision, self._node, edited.find(edited.stable)
+        )
 
     async def _begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
         try:

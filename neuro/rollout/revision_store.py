@@ -3,19 +3,23 @@
 They are kept in the cluster's system table, which KV clients cannot read and which works on both
 etcd and the built-in Raft. A revision is added to the state before its data is written, so data
 that the state does not refer to is garbage.
+
+An edit of a large configuration stores only a patch against the last complete revision. Its number
+of log entries therefore does not depend on the number of sites.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from dataclasses import asdict, fields
+from dataclasses import asdict, fields, replace
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
 from neuro.cluster.backends.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata import owners
+from neuro.cluster.metadata.limits import SYSTEM_VALUE_BYTES_MAX
 from neuro.cluster.system.table import join_parts, split_parts
 from neuro.config.revision import Revision, hash_bytes, make_config_error
 from neuro.config.shared_sections import digest_settings
@@ -39,6 +43,8 @@ _STATE: Final = "config/state"
 _PARTS: Final = "config/part/"
 _PARTS_IN_FLIGHT_MAX: Final = 8
 """Concurrent writes. The largest revision then takes 32 round trips, 512 KiB at a time."""
+_DELETIONS_MAX: Final = 2
+"""The parts of unlisted revisions that a small write deletes, unless space is short."""
 _INTERRUPTIONS: Final = (OutcomeUnknown, LogUnavailable)
 """Errors that a change of leader causes. The write is repeated once, because a revision without its
 data blocks all other revisions until its rollout times out.
@@ -88,7 +94,22 @@ class RevisionStore:
 
     def read_packed(self, entry: Entry) -> bytes | None:
         """Return a revision's packed data, or None until all of it has been replicated here."""
-        return _join_parts(self._table.items(f"{_PARTS}{entry.number}/"), entry)
+        return _join_parts(self._table.items(_PARTS), entry)
+
+    async def pack_edit(
+        self, revision: Revision, node: int, previous: Entry | None
+    ) -> tuple[Entry, bytes]:
+        """Like `pack_revision`, but return only a patch if that is possible and saves entries."""
+        if previous is not None and previous.size_bytes > SYSTEM_VALUE_BYTES_MAX // 2:
+            number = previous.patched or previous.number
+            complete = _read_parts(self._table.items(_PARTS), number)
+            base = await asyncio.to_thread(Revision.from_bytes, complete)
+            patch = await asyncio.to_thread(revision.to_patch, base)
+            if base.files == revision.files and len(patch) <= SYSTEM_VALUE_BYTES_MAX:
+                entry = await _make_entry(revision, node, complete + patch)
+                return replace(entry, is_edit=True, patched=number), patch
+        entry, packed = await pack_revision(revision, node)
+        return replace(entry, is_edit=True), packed
 
     async def decode(self, entry: Entry, packed: bytes) -> Revision:
         """Deserialize the result of `read_packed`, unless it is the one that was last decoded.
@@ -104,10 +125,15 @@ class RevisionStore:
 
     async def write_packed(self, number: int, packed: bytes) -> None:
         """Write the data of a revision listed in the state, after deleting unlisted revisions."""
-        kept = tuple(f"{_PARTS}{entry.number}/" for entry in self.read()[1].entries)
-        old = [name for name in self._table.items(_PARTS) if not name.startswith(kept)]
+        entries, stored = self.read()[1].entries, self._table.items(_PARTS)
+        kept = tuple(f"{_PARTS}{n}/" for entry in entries for n in (entry.number, entry.patched))
+        old = [name for name in stored if not name.startswith(kept)]
+        parts = split_parts(f"{_PARTS}{number}/", packed)
+        total_bytes = len(packed) + sum(map(len, stored.values()))
+        if len(parts) == 1 and total_bytes <= state_machine.KEPT_BYTES_MAX:
+            del old[_DELETIONS_MAX:]
         await self._put_all([(name, None) for name in old])
-        await self._put_all(split_parts(f"{_PARTS}{number}/", packed))
+        await self._put_all(parts)
 
     async def _put_all(self, values: Sequence[tuple[str, bytes | None]]) -> None:
         for at in range(0, len(values), _PARTS_IN_FLIGHT_MAX):
@@ -145,20 +171,23 @@ async def pack_revision(revision: Revision, node: int) -> tuple[Entry, bytes]:
         ConfigError: The revision is too large.
     """
     packed = await asyncio.to_thread(revision.to_bytes)
+    return await _make_entry(revision, node, packed), packed
+
+
+async def _make_entry(revision: Revision, node: int, packed: bytes) -> Entry:
     if len(packed) > state_machine.PACKED_BYTES_MAX:
         raise make_config_error(
             f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
             f"files; the limit is {state_machine.PACKED_BYTES_MAX >> 10} KiB: reference fewer or "
             "smaller files"
         )
-    entry = Entry(
+    return Entry(
         digest=hash_bytes(packed),
         size_bytes=len(packed),
         at_s=int(time.time()),
         node=node,
         settings_digest=await asyncio.to_thread(digest_settings, revision.text),
     )
-    return entry, packed
 
 
 def read_stable_revision(table: Mapping[str, bytes]) -> Revision | None:
@@ -191,12 +220,18 @@ def _parse_state(data: bytes) -> State:
         return State()
     known = read_fields(State, msgpack.unpackb(data))
     entries = tuple(Entry(**read_fields(Entry, each)) for each in known.pop("entries"))
-    return State(entries=entries, **known)
+    files = tuple(state_machine.FormerFile(*each) for each in known.pop("former_files", ()))
+    return State(entries=entries, former_files=files, **known)
 
 
 def _join_parts(table: Mapping[str, bytes], entry: Entry) -> bytes | None:
-    data = join_parts(table, f"{_PARTS}{entry.number}/", entry.size_bytes)
-    return data if data is not None and hash_bytes(data) == entry.digest else None
+    base = _read_parts(table, entry.patched)
+    own = join_parts(table, f"{_PARTS}{entry.number}/", entry.size_bytes - len(base))
+    return data if own is not None and hash_bytes(data := base + own) == entry.digest else None
+
+
+def _read_parts(table: Mapping[str, bytes], number: int) -> bytes:
+    return join_parts(table, f"{_PARTS}{number}/", 0) or b""
 
 
 def pack_record(record: State | Report) -> bytes:

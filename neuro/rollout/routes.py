@@ -111,7 +111,7 @@ class PushRequest(_RevisionRequest):
 class SiteEditRequest(_RevisionRequest):
     """A revision that adds, replaces or removes one site."""
 
-    base: int = Field(description="Reject the edit unless this revision is still active")
+    base: int = Field(description="Reject the edit if the site has changed since this revision")
     name: str | None = Field(None, description="The site to replace or remove; omit it to add one")
     site: dict[str, Any] | None = Field(None, description="The complete new `[[site]]` table")
     remove: bool = Field(False, description="Remove the site `name`")
@@ -120,7 +120,9 @@ class SiteEditRequest(_RevisionRequest):
 class BlockRequest(_RevisionRequest):
     """A revision that denies the clients that match both lists. At least one is required."""
 
-    base: int | None = Field(None, description="Reject it unless this revision is still active")
+    base: int | None = Field(
+        None, description="Reject it if the site has changed since this revision"
+    )
     name: str | None = Field(None, description="The site; omit it for all sites")
     networks: list[str] = Field([], description="IP addresses and networks")
     user_agents: list[str] = Field([], description="Parts of the `User-Agent` header")
@@ -290,16 +292,22 @@ async def _push(
         text = "invalid field `files`: expected the content of each file in Base64"
         raise ApiError(400, text) from None
     with _use_revisions(services) as revisions:
-        return await revisions.push(
-            content,
-            files,
-            name=name,
-            base=body.base,
-            note=body.note,
-            canary_s=body.canary_s,
-            is_dry_run=body.dry_run,
-            by=by,
-        )
+
+        async def push(base: int | None) -> Pushed:
+            return await revisions.push(
+                content,
+                files,
+                name=name,
+                base=base,
+                note=body.note,
+                canary_s=body.canary_s,
+                is_dry_run=body.dry_run,
+                by=by,
+            )
+
+        if isinstance(body, PushRequest):
+            return await push(body.base)
+        return await revisions.edit_site(body.name, body.base, push, is_dry_run=body.dry_run)
 
 
 @router.route("POST", "/api/v1/config/rollback", Access.OPERATE, errors=_ERRORS)

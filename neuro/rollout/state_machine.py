@@ -31,6 +31,8 @@ FINAL_P_VALUE_MAX: Final = 0.02
 ALL_CHANGED: Final = ""
 """Title of the sample that sums all changed sites."""
 KEPT_COUNT_MAX: Final = 20
+FORMER_FILES_MAX: Final = 32
+"""Limit for imports, and separately for pushes, so that those cannot displace the nodes' file."""
 KEPT_BYTES_MAX: Final = 48 << 20
 PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
 """Size limit of one packed revision, so that the active, previous and next ones always fit."""
@@ -108,6 +110,18 @@ class Entry:
     was_active: bool = False
     decision: str = ""
     """Why the revision was aborted, or the result of its canary phase."""
+    is_edit: bool = False
+    """Whether the text was derived from the previous revision, and so is not from a file."""
+    patched: int = 0
+    """The revision whose stored data precedes this one's, which is then only a patch; or 0."""
+
+
+class FormerFile(NamedTuple):
+    """An imported or pushed file that has been active, and whose entry has left the history."""
+
+    number: int
+    settings_digest: str
+    is_import: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,6 +135,8 @@ class State:
     next: int = 0
     step: Literal["", "check", "canary"] = ""
     canary_node: int = 0
+    former_files: tuple[FormerFile, ...] = ()
+    """Lets a node with an empty data directory recognize its file as outdated, not as changed."""
 
     def find(self, number: int) -> Entry | None:
         """Return the history entry of revision `number`, or None if it is unknown or was pruned."""
@@ -166,7 +182,18 @@ def begin(state: State, entry: Entry) -> State:
     for old in [each for each in kept if each.number not in needed]:
         if len(kept) > KEPT_COUNT_MAX or sum(each.size_bytes for each in kept) > KEPT_BYTES_MAX:
             kept.remove(old)
+            state = _remember_file(state, old)
     return replace(state, entries=tuple(kept), next=entry.number, step=CHECK)
+
+
+def _remember_file(state: State, entry: Entry) -> State:
+    if entry.is_edit or not (entry.was_active and entry.settings_digest):
+        return state
+    files = [*state.former_files, FormerFile(entry.number, entry.settings_digest, entry.is_import)]
+    alike = [each for each in files if each.is_import == entry.is_import]
+    if len(alike) > FORMER_FILES_MAX:
+        files.remove(alike[0])
+    return replace(state, former_files=tuple(files))
 
 
 def end(state: State, decision: str, *, is_accepted: bool = False) -> State:
@@ -182,7 +209,8 @@ def end(state: State, decision: str, *, is_accepted: bool = False) -> State:
         else each
         for each in state.entries
     )
-    return State(entries=entries, stable=state.next if is_accepted else state.stable)
+    stable = state.next if is_accepted else state.stable
+    return State(entries=entries, stable=stable, former_files=state.former_files)
 
 
 def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:

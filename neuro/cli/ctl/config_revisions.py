@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from neuro.rollout.status import Pushed, RevisionRow, Revisions, RevisionText
 
 POLL_S: Final = 0.1
-SUBMIT_TIMEOUT_MS: Final = 60_000
-"""The node validates a revision before it responds, and thousands of new sites take seconds."""
+SUBMIT_TIMEOUT_MS: Final = 360_000
+"""A site edit waits up to 5 minutes for other rollouts, and then the node validates it."""
 STALL_S: Final = 90.0
 """Longer than any timeout of a rollout. After that, the cluster has probably lost quorum."""
 REMOVALS_SHOWN_MAX: Final = 10

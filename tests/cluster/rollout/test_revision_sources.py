@@ -8,6 +8,7 @@ import json
 import shutil
 import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
+from neuro.rollout.state_machine import KEPT_COUNT_MAX
 from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
 from tests.support.node_process import request, wait_until
@@ -26,6 +28,7 @@ from tests.support.revisions import (
     revision_cluster,
     run_ctl_config,
     site_table,
+    start_with_revision,
     wait_for_revision,
 )
 
@@ -380,3 +383,35 @@ def test_restored_site_is_down_until_it_has_its_secret_files(
     post(cluster, "reload")
     cluster.wait_until_ready()
     assert get_page(cluster, 1, "/v")[0] == 401
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["raft"], indirect=True)
+def test_concurrent_edits_succeed_and_a_rebuilt_node_accepts_its_old_file(cluster: Cluster) -> None:
+    hosts = [f"s{number}.test" for number in range(KEPT_COUNT_MAX + 2)]
+    start_with_revision(cluster, "".join(site_table(cluster.origin, host=each) for each in hosts))
+
+    def edit(number: int, **fields: Any) -> int:
+        site = {"hosts": [hosts[number]], "respond": [{"body": "edited"}]}
+        fields = {"base": 1, "canary_s": 0, "name": hosts[number], "site": site} | fields
+        return post(cluster, "site", 1 + number % 3, **fields)[0]
+
+    assert get_page(cluster, 1, "/", hosts[0])[0] == 200
+    assert edit(0, canary_s=3_600) == 200
+    wait_until(lambda: read_history(cluster, 1)["step"] == "canary", "the canary phase")
+    with ThreadPoolExecutor(4) as pool:
+        statuses = pool.map(edit, range(1, 5))
+        assert (edit(0), edit(5, dry_run=True)) == (409, 200)
+        assert post(cluster, "rollback", stop=2)[0] == 200
+        assert set(statuses) == {200}
+    for number in range(5, len(hosts)):
+        assert edit(number, base=5) == 200
+    wait_for_revision(cluster, 1 + len(hosts))
+    assert [host for host in hosts if get_page(cluster, 2, "/", host)[1] != "edited"] == hosts[:1]
+
+    cluster.stop(1)
+    shutil.rmtree(cluster.make_directory(1) / "data/config")
+    cluster.spawn(1, "--config", str(cluster.make_directory(1) / "neurocache.toml"))
+    cluster.wait_until_ready()
+    wait_for_revision(cluster, 1 + len(hosts))
+    assert not cluster.nodes[1].find("configuration file not applied")

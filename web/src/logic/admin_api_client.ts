@@ -30,8 +30,11 @@ function makeHeaders(): Record<string, string> {
   return { "X-NeuroCache-Action": localStorage.getItem(proofStorageKey()) ?? "1" };
 }
 
+/** An edit waits up to 5 minutes for other rollouts. */
+const chooseTimeoutMs = (path: string) => (["config/site", "config/block"].includes(path) ? 360_000 : 30_000);
+
 /** Send a GET request, or a POST if `body` is given. Throws `ApiError` for a non-2xx response. */
-export async function callApi<T>(path: string, body?: unknown, timeoutMs = 30_000): Promise<T> {
+export async function callApi<T>(path: string, body?: unknown, timeoutMs = chooseTimeoutMs(path)): Promise<T> {
   const isPost = body !== undefined;
   const response = await fetch(`api/v1/${path}`, {
     method: isPost ? "POST" : "GET",

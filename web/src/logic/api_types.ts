@@ -129,7 +129,7 @@ export interface BlockRequest {
   /** Duration of the canary phase, 0 to 3,600; default 30 */
   canary_s?: number;
   dry_run?: boolean;
-  /** Reject it unless this revision is still active */
+  /** Reject it if the site has changed since this revision */
   base?: number;
   /** The site; omit it for all sites */
   name?: string;
@@ -1716,7 +1716,7 @@ export interface SiteEditRequest {
   /** Duration of the canary phase, 0 to 3,600; default 30 */
   canary_s?: number;
   dry_run?: boolean;
-  /** Reject the edit unless this revision is still active */
+  /** Reject the edit if the site has changed since this revision */
   base: number;
   /** The site to replace or remove; omit it to add one */
   name?: string;
