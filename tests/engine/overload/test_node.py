@@ -119,6 +119,32 @@ async def test_time_in_which_the_node_does_not_run_is_not_origin_latency(
         assert measured_s < responded_s[-1] - began_s + 0.3
 
 
+@pytest.mark.slow
+async def test_a_stall_before_the_response_arrives_is_not_origin_latency(
+    origin: ScriptedOrigin, node: ServedNode
+) -> None:
+    stall_s, worker = 1.0, Path(f"/proc/{node.process.worker_pid}/task")
+
+    def is_stopped() -> bool:
+        return all("\nState:\tT" in file.read_text() for file in worker.glob("*/status"))
+
+    @origin.on(b"/stalled")
+    async def respond_after_a_stall(request: OriginRequest) -> None:
+        node.process.send_signal(signal.SIGSTOP)
+        await poll_until(is_stopped)
+        await asyncio.sleep(stall_s)
+        node.process.send_signal(signal.SIGCONT)
+        await request.respond(b"page")
+
+    began_s = time.monotonic()
+    for path in ("/slow", "/stalled"):
+        assert (await asyncio.to_thread(node.get, path))[0] == 200
+    running_s = time.monotonic() - began_s - stall_s
+    metrics = node.get("/metrics", admin=True)[2].splitlines()
+    (line,) = (each for each in metrics if b"origin_first_byte_seconds_sum" in each)
+    assert float(line.split()[-1]) <= 2 * running_s  # The first sample replaces the second.
+
+
 @pytest.mark.needs("chromium")
 async def test_dashboard_shows_a_surge(node: ServedNode) -> None:
     async with open_browser() as browser:
