@@ -1,6 +1,6 @@
-"""Measures the CPU time of a start, a reload and a push with many sites, each with a certificate.
+"""Measures the CPU time of a start, a reload, a push and an edit with many sites.
 
-Every certificate has its own ECDSA key, and a file with the key, the leaf and an intermediate.
+Every site has a certificate with its own ECDSA key, in a file with the key and an intermediate.
 """
 
 from __future__ import annotations
@@ -64,8 +64,8 @@ def read_cpu_s(node: ServedNode) -> float:
 
 
 def run_ctl(program: Sequence[str], node: ServedNode, *args: str) -> None:
-    """Run `neurocache ctl config`, and exit if it fails."""
-    command = [*program, "ctl", "config", *args, "--admin", str(node.admin), "--timeout", "600s"]
+    """Run `neurocache ctl`, and exit if it fails."""
+    command = [*program, "ctl", *args, "--admin", str(node.admin), "--timeout", "600s"]
     subprocess.run(command, env=clean_environment(), stdout=subprocess.DEVNULL, check=True)
 
 
@@ -83,7 +83,7 @@ def measure_node(directory: Path, program: Sequence[str], count: int, idle_s: fl
             if change == "certificate":
                 write_certificate(directory, 0)
             before_s = read_cpu_s(node)
-            run_ctl(program, node, "reload")
+            run_ctl(program, node, "config", "reload")
             print(f"reload of one {change}: {read_cpu_s(node) - before_s:.2f} s", flush=True)
         before_s = read_cpu_s(node)
         time.sleep(idle_s)
@@ -109,12 +109,15 @@ def measure_cluster(directory: Path, program: Sequence[str], count: int) -> int:
 
         wait_until(read_term, "a leader is elected")
         first_term = read_term()
-        for change in ("all sites", "one site", "one certificate"):
+        for change in ("all sites", "one site", "one certificate", "a site edit"):
             file = write_sites(directory, count, is_changed=change != "all sites")
             if change == "one certificate":
                 write_certificate(directory, 0)
             term, before_s = read_term(), [read_cpu_s(node) for node in nodes]
-            run_ctl(program, nodes[0], "push", str(file), "--canary", "0s", "--yes")
+            command = ["config", "push", str(file)]
+            if change == "a site edit":
+                command = ["site", "add", "new.example", "http://127.0.0.1:9"]
+            run_ctl(program, nodes[0], *command, "--canary", "0s", "--yes")
             spent = ", ".join(
                 f"{read_cpu_s(node) - start_s:.2f} s"
                 for node, start_s in zip(nodes, before_s, strict=True)

@@ -6,7 +6,6 @@ import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.config.option_declaration import find_files
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
 from neuro.config.schema import OPTIONS
 from neuro.config.sites.schema import SITE_FILE_KEYS
@@ -31,6 +30,7 @@ def collect_directories(config: Config) -> Directories:
     paths = {
         (entry.url, entry.fallback): path
         for site in config.sites
+        if site.has_local_origins
         for each in (site, *site.route)
         for entry in each.origins
         if (path := directory_of(entry.url))
@@ -79,6 +79,5 @@ def _list_private_files(config: Config) -> Iterator[Path]:
             value = getattr(getattr(config, option.section), option.attribute)
             values = value if isinstance(value, tuple) else (value,)
             yield from (each for each in values if isinstance(each, Path))
-    for key, use in SITE_FILE_KEYS.items():
-        for site in config.sites if use.is_secret else ():
-            yield from (file for _, file in find_files(site, key))
+    for site in config.sites:
+        yield from (file for key, _, file in site.files if SITE_FILE_KEYS[key].is_secret)

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.directories import collect_directories, restrict_socket
 from neuro.config.file_snapshot import config_files
-from neuro.config.option_declaration import find_files
 from neuro.config.revision import is_placeholder
 from neuro.config.secret import SECRET_BYTES_MIN, read_secret
 from neuro.config.sections.https import ACME, find_wildcard_errors
@@ -68,10 +67,9 @@ class SiteDependencies:
     def __init__(self, config: Config, text: str) -> None:
         self._config = config
         self.files = [
-            (site.title, setting, file, check)
-            for key, check in _CHECKS.items()
+            (site.title, setting, file, _CHECKS[key])
             for site in config.sites
-            for setting, file in find_files(site, key)
+            for key, setting, file in site.files
         ]
         self.geo_conditions = [
             (site.title, key)
@@ -79,8 +77,11 @@ class SiteDependencies:
             for key in sorted(find_geo_conditions(site))
         ]
         directories = collect_directories(config)
-        origins = ((site, _list_origins(config, site, directories)) for site in config.sites)
-        self._origins = [(site.title, each) for site, each in origins if any(each)]
+        self._origins = [
+            (site.title, _list_origins(config, site, directories))
+            for site in config.sites
+            if site.has_local_origins
+        ]
         self._name_faults = list(_find_name_faults(config))
 
     def find_faults(self) -> list[SiteFault]:

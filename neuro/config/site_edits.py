@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import functools
 import itertools
 import json
 import re
 import tomllib
+from collections.abc import Sequence
 from typing import Any, Final
 
 from neuro.config.key_lines import blank_strings, has_multiline_strings, split_statements
@@ -72,7 +74,7 @@ def replace_site(text: str, name: str, table: Table | None) -> str:
     Raises:
         ConfigError: As for `add_site`, or there is no such site.
     """
-    pieces = _split(text)
+    pieces = list(_split(text))
     if (index := _find(pieces, name)) is None:
         raise make_config_error(f"site `{name}` not found")
     if table is not None:
@@ -89,7 +91,7 @@ def prepend_rule(text: str, name: str | None, kind: str, rule: Table) -> str:
     Raises:
         ConfigError: As for `replace_site`, or there are too many sites to edit all of them.
     """
-    pieces = _split(text)
+    pieces = list(_split(text))
     if len(pieces) == 1:
         raise make_config_error("the configuration has no site that can be edited")
     if name is None and len(pieces) - 1 > _SITES_EDITED_MAX:
@@ -110,7 +112,8 @@ def _replace(piece: str, table: Table | None) -> str:
     return ("" if table is None else _edit(own, table)) + others
 
 
-def _split(text: str) -> list[str]:
+@functools.lru_cache(maxsize=2)  # The active revision, and the base of an edit.
+def _split(text: str) -> Sequence[str]:
     """Split a text before each `[[site]]` and the comment lines directly above it."""
     visible = blank_strings(text) if has_multiline_strings(text) else text
     starts = [0]
@@ -132,10 +135,11 @@ def _split(text: str) -> list[str]:
     return [text[: rule.start()], f'[[site]]\nname = "{DEFAULT_TITLE}"\n\n{text[rule.start() :]}']
 
 
-def _find(pieces: list[str], name: str) -> int | None:
+def _find(pieces: Sequence[str], name: str) -> int | None:
     # A name almost always appears literally, which saves parsing the other sites.
     hints = (name, '"*"') if name == DEFAULT_TITLE else (name,)
-    order = sorted(range(1, len(pieces)), key=lambda at: not any(h in pieces[at] for h in hints))
+    indexes = range(1, len(pieces))
+    order = itertools.chain((at for h in hints for at in indexes if h in pieces[at]), indexes)
     return next((at for at in order if _get_title(_parse(pieces[at])) == name), None)
 
 

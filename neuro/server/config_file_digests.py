@@ -8,7 +8,6 @@ import ssl
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.config.option_declaration import find_files
 from neuro.config.site_dependencies import CA_FILE_BYTES_MAX, check_ca_file
 from neuro.config.sites.schema import SITE_FILE_KEYS
 from neuro.errors import ConfigError
@@ -74,9 +73,9 @@ def _list_files(loaded: LoadedConfig) -> Iterator[tuple[str, Path]]:
         if isinstance(item.value, Path) and not item.option.path.startswith(_NOT_COMPARED):
             yield item.option.path, item.value
     for site in loaded.config.sites:
-        prefix = f"site.{site.title}."
-        for key in _SITE_KEYS:
-            yield from find_files(site, key, prefix)
+        for key, setting, file in site.files:
+            if key in _SITE_KEYS:
+                yield f"site.{site.title}.{setting}", file
 
 
 def _digest_file(file: Path) -> bytes:

@@ -14,7 +14,6 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.file_snapshot import config_files
-from neuro.config.option_declaration import find_files
 from neuro.config.sites.schema import SITE_FILE_KEYS, SiteConfig
 from neuro.engine.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, target_of_key
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
@@ -296,7 +295,7 @@ def _list_files(site: SiteSettings) -> list[str]:
     """Return the files whose content is compiled into a site's rules."""
     if site.rules is None:
         return []
-    return [str(file) for key in _COMPILED_FILE_KEYS for _, file in find_files(site.rules, key)]
+    return [str(file) for key, _, file in site.rules.files if key in _COMPILED_FILE_KEYS]
 
 
 def _fingerprint_file(file: str) -> object:

@@ -333,10 +333,9 @@ def _name(text: str, role: ClientRole | None = None) -> x509.Name:
 
 def make_host(host: str) -> x509.GeneralName:
     """Convert a host name or IP address to a subject alternative name."""
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        pass
+    if ":" in host or host[-1:].isdigit():  # Failed parsing is slow with thousands of names.
+        with contextlib.suppress(ValueError):
+            return x509.IPAddress(ipaddress.ip_address(host))
     try:
         return x509.DNSName(host)
     except ValueError as error:

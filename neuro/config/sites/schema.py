@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, fields
 from fnmatch import fnmatchcase
+from functools import cached_property
 from glob import escape
+from pathlib import Path
 from urllib.parse import unquote
 
 from neuro.config.option_declaration import (
     CacheEffect,
     collect_file_keys,
+    find_files,
     option,
     subtables_of,
     table,
@@ -70,6 +73,7 @@ from neuro.config.value_types import (
     SIZE,
     choice,
     directory_of,
+    socket_of,
 )
 
 DEFAULT_HOST = "*"
@@ -314,8 +318,12 @@ class SiteCacheConfig:
             )
 
 
+class _CachesProperties:
+    """Base class that gives a dataclass with slots the dictionary for `cached_property`."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SiteConfig(OriginsConfig):
+class SiteConfig(OriginsConfig, _CachesProperties):
     """A site (virtual host): host names, origins and rules.
 
     A request's host is matched exactly first, then against the longest wildcard, then against `*`.
@@ -480,6 +488,17 @@ class SiteConfig(OriginsConfig):
         """The effective value of `speculation_rules`."""
         rules = self.speculation_rules
         return self.prediction and (self.predictive_delivery if rules is None else rules)
+
+    @cached_property
+    def files(self) -> tuple[tuple[str, str, Path], ...]:
+        """The key in `SITE_FILE_KEYS`, the setting and the path of each of the site's files."""
+        return tuple((key, *found) for key in SITE_FILE_KEYS for found in find_files(self, key))
+
+    @cached_property
+    def has_local_origins(self) -> bool:
+        """Whether an origin or a shield is a directory or a Unix socket."""
+        entries = (*self.shield, *(entry for each in (self, *self.route) for entry in each.origins))
+        return any(directory_of(entry.url) or socket_of(entry.url) for entry in entries)
 
     @property
     def origin_sets(self) -> tuple[OriginsConfig, ...]:

@@ -175,6 +175,12 @@ class StalenessState:
         self.tables = ChangeTables()
         self.histories = RecordTable(_Rate, HISTORIES_MAX)
         self._latency_s, self._latency_count = 0.0, 0
+        self.last_tag_purge = (0, 0.0)
+        """Its number and time. It may affect any site, so each budget reads it when it is used."""
+
+    def record_tag_purge(self, now_s: float) -> None:
+        """Record a purge that counts as an edit of every site."""
+        self.last_tag_purge = (self.last_tag_purge[0] + 1, now_s)
 
     def weigh_latency(self, latency_s: float) -> float:
         """Record an origin latency, and return its ratio to the node's mean, from 1/4 to 4."""
@@ -203,6 +209,7 @@ class StalenessBudget:
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
         self._suspicions = [_Suspicion() for _ in KINDS]
         self._purges, self._writes = _EditLimit(), _EditLimit()
+        self._last_tag_purge = node.last_tag_purge
         self._level = self._recent_income = self._paid_s = 0.0
         self.one_in = PROJECTED_ONE_IN
         self.is_active = False
@@ -355,6 +362,7 @@ class StalenessBudget:
             url_hash: Hash of the affected URL, or None if there is no single one.
             is_purge: Purges have their own limit, because any client can send write requests.
         """
+        self._apply_tag_purge()
         if url_hash is not None and (own := self._node.histories.get(url_hash)) is not None:
             own.changes += 1
             self._node.histories[url_hash] = own
@@ -368,6 +376,11 @@ class StalenessBudget:
     @property
     def _capacity(self) -> float:
         return max(CAPACITY_MIN, self._recent_income + self._peer_income)
+
+    def _apply_tag_purge(self) -> None:
+        if self._last_tag_purge != self._node.last_tag_purge:
+            self._last_tag_purge = self._node.last_tag_purge
+            self.record_edit(None, self._last_tag_purge[1], is_purge=True)
 
     def _refill(self, tokens: float) -> None:
         room = self._capacity - self._peer_level - self._level
@@ -398,6 +411,7 @@ class StalenessBudget:
 
     def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:
         """Return the cost of an outdated response in waits; infinite if no policy may risk one."""
+        self._apply_tag_purge()
         # Only pages have form tokens. The TTL of other objects does not count toward the limit.
         age_s = now_s - (cached.born_s if cached.kind == PAGE else cached.expires_s)
         if level < 1 or age_s > PAGE_AGE_S_MAX:

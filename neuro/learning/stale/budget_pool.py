@@ -33,6 +33,8 @@ PATH: Final = b"/staleness-budget"
 POLL_S: Final = 1.0
 POLLS_PER_S_MAX: Final = 4
 """Requests for balances that a node sends. A large cluster polls each peer less often."""
+BALANCES_PER_S_MAX: Final = 500
+"""Balances that a node reads from its peers. With thousands of budgets, it polls less often."""
 IDLE_ROUNDS_MAX: Final = 30
 """Rounds that are skipped while no node's tokens change."""
 _CHANGED: Final = "\0"
@@ -108,7 +110,8 @@ class BudgetPool(Service):
                 if is_changed or self._idle_rounds_left < 0:
                     await self._poll_all(nodes, _CHANGED if is_changed else "")
             had_peers = bool(nodes)
-            await sleep_until_tick(max(POLL_S, len(nodes) / POLLS_PER_S_MAX))
+            per_peer_s = max(1 / POLLS_PER_S_MAX, len(self.budgets) / BALANCES_PER_S_MAX)
+            await sleep_until_tick(max(POLL_S, len(nodes) * per_peer_s))
 
     async def _poll_all(self, nodes: Collection[int], body: str) -> None:
         self._idle_rounds_left = IDLE_ROUNDS_MAX

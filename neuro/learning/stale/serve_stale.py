@@ -231,9 +231,8 @@ class StaleRegistry:
             site = self.find_site(selector.text)
             if site and not (site.has_checks and purge.actor == INVALIDATION_ACTOR):
                 site.record_edit(selector.urls(), is_purge=True)
-        for budgets in self._budgets.values() if is_anywhere else ():
-            for budget in budgets.values():
-                budget.record_edit(None, self.now_s, is_purge=True)
+        if is_anywhere:
+            self.staleness.record_tag_purge(self.now_s)
 
     def describe(self) -> Stale:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
