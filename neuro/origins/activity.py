@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 from weakref import WeakKeyDictionary
 
 from neuro.engine.abi_constants import Control
@@ -11,22 +11,32 @@ from neuro.engine.abi_constants import Control
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from neuro.engine.settings import OriginSettings
     from neuro.native import Engine
-    from neuro.origins.pool import OriginPool
+    from neuro.telemetry.schemas.counters import PoolStats
+
+
+class CountedPool(Protocol):
+    """The part of a connection pool that has its counters."""
+
+    settings: OriginSettings
+    is_peer: bool
+
+    def read_stats(self) -> PoolStats: ...
 
 
 class OriginActivity:
     """The connection pools whose counters have changed recently, and the totals of all pools."""
 
-    def __init__(self, engine: Engine, pools: Mapping[int, OriginPool]) -> None:
+    def __init__(self, engine: Engine, pools: Mapping[int, CountedPool]) -> None:
         self._engine, self._pools = engine, pools
-        self._current: set[OriginPool] = set()
+        self._current: set[CountedPool] = set()
         # The engine reports a pool before it counts, so each is read in two periods.
-        self._previous: set[OriginPool] = set()
-        self._counted: WeakKeyDictionary[OriginPool, dict[str, int]] = WeakKeyDictionary()
+        self._previous: set[CountedPool] = set()
+        self._counted: WeakKeyDictionary[CountedPool, dict[str, int]] = WeakKeyDictionary()
         self._totals = Counter[str]()
 
-    def add(self, pool: OriginPool) -> None:
+    def add(self, pool: CountedPool) -> None:
         """Record a change of a pool's counters or health that the engine does not report."""
         self._current.add(pool)
 
@@ -49,7 +59,7 @@ class OriginActivity:
         return totals, urls
 
 
-def _read_counts(pool: OriginPool) -> dict[str, int]:
+def _read_counts(pool: CountedPool) -> dict[str, int]:
     stats = pool.read_stats()
     if pool.is_peer:
         return {"client_responses": stats["client_responses"]}

@@ -43,7 +43,8 @@ async def test_an_edit_writes_few_entries_and_old_parts_are_removed() -> None:
         assert table.write_count - before <= 5 or not is_edit  # A canary phase adds one.
         assert read_stable_revision(table.items("")) == revision
     assert not table.items("config/part/1/")
+    state = store.read()[1]
     assert [file.number for file in state.former_files] == [1, 2]
 
-    entry, _ = await store.pack_edit(Revision(revision.text), 1, state.entries[-1])
+    entry, _ = await store.pack_edit(Revision("".join(sites)), 1, state.entries[-1])
     assert not entry.patched, "a removed file must not stay in the stored data"
