@@ -67,7 +67,10 @@ class AssembledEdge(EdgeService):
             temporary = requests.enter_context(tempfile.TemporaryDirectory(dir=_IN_MEMORY))
             directory = self.data_dir or Path(temporary)
             parts = SimpleNamespace(
-                config=SimpleNamespace(node=SimpleNamespace(data_dir=directory)),
+                config=SimpleNamespace(
+                    node=SimpleNamespace(data_dir=directory),
+                    cluster=SimpleNamespace(leave_on_shutdown=False),
+                ),
                 edge=self,
                 control=None,
                 members=MemberQueries(1, self.peers, list),
