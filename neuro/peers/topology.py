@@ -180,6 +180,7 @@ class Topology:
         self._origins_s: dict[str, float] = {}
         self._view = NetworkView(own, origins_s=self._origins_s)
         self._regions: dict[int, str] = {}
+        self._epochs: dict[str, int] = {}  # By HOST:PORT.
         self._group = {own}
         self.members: dict[int, str] = {}
         """The address of each other live node that has a peer port."""
@@ -211,6 +212,11 @@ class Topology:
             for node in self._metadata.nodes()
             if node.is_alive and node.content_address and node.id != own
         }
+        epochs = {node.content_address: node.epoch for node in self._metadata.nodes()}
+        for address, target in self._targets.items():
+            if epochs.get(address) != self._epochs.get(address):  # The peer has restarted.
+                target.failure_count = 0
+        self._epochs = epochs
         reports = self._read_reports((own, *self.members))
         regions = {n: reports[n].region if n in reports else "" for n in (own, *self.members)}
         if regions != self._regions:
