@@ -19,10 +19,10 @@ from bench.cpu_time import cpu_time_us
 from tests.support import revisions
 from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
-from tests.support.node_process import request
+from tests.support.node_process import request, wait_until
 from tests.support.program import SOURCES
+from tests.support.purge_client import TOKEN
 from tests.support.sharing import purge_everywhere
-from tests.support.waiting import wait_until
 
 VOTERS_MAX: Final = 7
 SETTLE_S, IDLE_S, POST_S = 6, 15, 5
@@ -108,11 +108,11 @@ def run(back_end: str, count: int, program: Sequence[str]) -> bool:
         if etcd := EtcdServer(directory / "etcd") if back_end == "etcd" else None:
             stack.callback(etcd.kill)
             etcd.start()
-        cluster = stack.enter_context(
-            revisions.revision_cluster(
-                directory, min(count, VOTERS_MAX), etcd=etcd, program=program
-            )
-        )
+        (token := directory / "purge.token").write_text(TOKEN)
+        origin = stack.enter_context(revisions.running_origin())
+        args, voters = ("--set", f"admin.purge_token_file={token}"), min(count, VOTERS_MAX)
+        cluster = Cluster(directory, *args, count=voters, etcd=etcd, origin=origin, program=program)
+        stack.enter_context(cluster)
         start(cluster, count)
         idle = measure(cluster, lambda _: time.sleep(IDLE_S))
         purges, posts, edits = (measure(cluster, f) for f in (send_purges, send_posts, edit_site))
