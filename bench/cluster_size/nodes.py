@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.cpu_time import cpu_time_us
+from neuro.kvstore.driver.settings import DriverSettings
 from tests.support import revisions
 from tests.support.cluster import Cluster
 from tests.support.etcd_server import EtcdServer
@@ -98,7 +99,8 @@ def start(cluster: Cluster, count: int) -> None:
         cluster.nodes[node - 1].wait_until_ready()
     cluster.wait_until_joined()
     wait_for_revision(cluster, 1)
-    time.sleep(SETTLE_S)
+    # Raft members compare their state hashes once after the last write.
+    time.sleep(SETTLE_S + (0 if cluster.etcd else DriverSettings().compare_ms / 1_000))
 
 
 def run(back_end: str, count: int, program: Sequence[str]) -> bool:

@@ -100,7 +100,9 @@ class ObjectFeature(Feature):
             yield UploadStats, {"underreplicated": count, "unreachable": len(nodes)}
 
     def find_warnings(self) -> list[str]:
-        return list(self._describe_problems())
+        log = None if self._control is None else self._control.plane.objects
+        is_leaving = log is not None and log.node in log.table.leaving
+        return [*self._describe_problems(), *(["uploads_moved"] if is_leaving else [])]
 
     def list_alerts(self, _status: object) -> list[Alert]:
         texts = self._describe_problems().values()

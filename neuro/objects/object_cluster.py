@@ -323,7 +323,8 @@ class ObjectCluster(Service):
     ) -> list[int]:
         """Have peers store a version until `needed` nodes have it, and return those nodes.
 
-        Leaving and unreachable nodes are used only if the others are too few.
+        Leaving and unreachable nodes are used only if the others are too few. Copies that are
+        all on leaving nodes count as none.
         """
         holders, leaving, tried = list(holders), self._log.table.leaving, set(holders)
         avoided = leaving | self.reachability.unreachable
@@ -346,7 +347,7 @@ class ObjectCluster(Service):
                 await add(count, list_nodes().keys() - avoided)
         if len(holders) < needed:
             await add(needed - len(holders), avoided.intersection(self._peers.list_members()))
-        return holders
+        return [] if leaving.issuperset(holders) else holders
 
     async def _call(
         self, node: int, target: bytes, on_progress: Callable[[], None] = lambda: None

@@ -30,6 +30,7 @@ FINAL_P_VALUE_MAX: Final = 0.02
 """Significance level of the single final test, for a quiet site where most requests failed."""
 ALL_CHANGED: Final = ""
 """Title of the sample that sums all changed sites."""
+NAMED_NODES_MAX: Final = 10
 KEPT_COUNT_MAX: Final = 20
 FORMER_FILES_MAX: Final = 32
 """Limit for imports, and separately for pushes, so that those cannot displace the nodes' file."""
@@ -246,6 +247,10 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     busiest = max(reports, key=lambda node: reports[node].before.requests)  # Busiest node.
     if not entry.canary_s or not state.stable:
         return end(state, "", is_accepted=True)
+    if 2 * len(reports) <= len(live):
+        silent = ", ".join(map(str, sorted(live.keys() - reports.keys())[:NAMED_NODES_MAX]))
+        fix = "check that the nodes reach each other's cluster port, or push with `--canary 0s`"
+        return end(state, f"too few nodes validated the revision (no report from {silent}): {fix}")
     if len(reports) == 1 or not reports[busiest].before.requests:
         lacking = "other node" if len(reports) == 1 else "request in the last minute"
         return end(state, f"canary phase skipped: there was no {lacking}", is_accepted=True)

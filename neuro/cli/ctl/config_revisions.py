@@ -31,6 +31,8 @@ SUBMIT_TIMEOUT_MS: Final = 360_000
 """A site edit waits up to 5 minutes for other rollouts, and then the node validates it."""
 STALL_S: Final = 90.0
 """Longer than any timeout of a rollout. After that, the cluster has probably lost quorum."""
+REPORT_WAIT_S: Final = 10.0
+"""How long to wait for a live node that has sent no report."""
 REMOVALS_SHOWN_MAX: Final = 10
 _JSON: Final = ("json", "jsonl")
 _MS_PER_S: Final = 1_000
@@ -272,7 +274,7 @@ def _follow_rollout(
 ) -> None:
     """Print the progress of a rollout until all nodes run the same revision."""
     is_reported = is_stopped or output in _JSON
-    last, deadline_s = None, 0.0
+    last, deadline_s, reports_due_s = None, 0.0, time.monotonic() + REPORT_WAIT_S
     while True:
         history = node.get(admin_endpoints.CONFIG_HISTORY)
         row = next(each for each in history["revisions"] if each["number"] == number)
@@ -285,7 +287,10 @@ def _follow_rollout(
                 canary = history["canary_node"]
                 print(f"node {canary} runs it as a canary for {row['canary_s']}s", flush=True)
         done = (each["revision"] == history["stable"] or each["error"] for each in history["nodes"])
-        if is_over and (history["next"] or all(done)):
+        if not is_over or not history["unmanaged_nodes"]:
+            reports_due_s = time.monotonic() + REPORT_WAIT_S
+        has_reports = not history["unmanaged_nodes"] or time.monotonic() > reports_due_s
+        if is_over and (history["next"] or (all(done) and has_reports)):
             _report_result(output, history, row, is_stopped=is_stopped)
             return
         if history != last:

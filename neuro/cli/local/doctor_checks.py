@@ -66,6 +66,7 @@ _FIXES: Final = {
     "remove that setting; `neurocache ctl status` shows the cause",
     "system_table_full": "the log event `system table quota reached` names the entries; for "
     "certificates, remove unused host names",
+    "uploads_moved": "remove or rebuild this node, or run `neurocache ctl drain --undo`",
     "uploads_underreplicated": "start the nodes that are down, or wait until the others have "
     "restored the copies; do not remove or rebuild a node before that",
     "peer_unreachable": "`neurocache ctl status` names the node; check that no firewall blocks "

@@ -70,7 +70,7 @@ class HealthGossip(Service):
         # A source that has failed loses its lease before this time, and is then reported as down.
         self._silence_max_s = 1.5 * settings.lease_ttl_ms / 1_000
         self._entries: dict[int, _Entry] = {}  # In the order of their positions.
-        self._position = 0
+        self._position = self._source_count = 0
         self._stored, self._membership = Changes(), Changes()
         self._has_new_members = asyncio.Event()
         self._unresponsive: set[int] = set()
@@ -85,8 +85,9 @@ class HealthGossip(Service):
         return {node: each.report for node, each in self._select_current().items()}
 
     def list_unresponsive(self) -> tuple[int, ...]:
-        """Return the sources that keep their lease, but do not respond to this node."""
-        return tuple(sorted(self._unresponsive))
+        """Return the sources that keep a lease but do not respond, or this node if none does."""
+        is_own_fault = len(self._unresponsive) >= max(2, self._source_count)
+        return (self._log.node,) if is_own_fault else tuple(sorted(self._unresponsive))
 
     def publish(self, report: MemberReport, epoch: int) -> None:
         """Replace this node's report, unless it is unchanged."""
@@ -129,6 +130,7 @@ class HealthGossip(Service):
                 self._entries = self._select_current()
                 registry = self._log.machine.registry
                 nodes = choose_sources(self._log.node, registry.leases)
+                self._source_count = len(nodes)
                 sources = {(node, registry.leases[node].epoch, registry) for node in nodes}
                 await cancel_tasks(*[tasks.pop(source) for source in tasks.keys() - sources])
                 for source in sources - tasks.keys():

@@ -92,22 +92,23 @@ class PurgeConfirmations(Service):
     async def _call(self, node: int) -> None:
         retry_s = RETRY_S_MIN
         try:
-            while waits := [wait for wait in self._waits if node in wait.pending]:
-                sequence = max(wait.sequence for wait in waits)
-                purge = sequence, self._log.machine.purges.digest(sequence)
-                reply = await self._calls.call(node, _PROCEDURE, *purge, wait_s=REPLY_WAIT_S)
+            while sequences := [wait.sequence for wait in self._waits if node in wait.pending]:
+                first, last = min(sequences), max(sequences)
+                reply = await self._calls.call(node, _PROCEDURE, first, last, wait_s=REPLY_WAIT_S)
                 retry_s = min(2 * retry_s, RETRY_S_MAX) if reply is None else RETRY_S_MIN
-                if reply is True:
-                    self._record(node, sequence, waits)
-                else:
-                    await asyncio.sleep(retry_s)
+                match reply:
+                    case [int(position), _] if position >= first and reply == self._name(position):
+                        self._record(node, position, self._waits)
+                    case _:
+                        await asyncio.sleep(retry_s)
         finally:
             del self._callers[node]
 
-    async def _confirm(self, sequence: int, digest: bytes | None) -> bool:
-        """Whether this node has applied a purge. A restored log reuses sequence numbers."""
-        if not await self._advanced.wait_until(
-            lambda: self._get_position() >= sequence, REPLY_WAIT_S
-        ):
-            return False
-        return self._log.machine.purges.digest(sequence) == digest
+    async def _confirm(self, first: int, last: int) -> object:
+        """Wait for the purge `first`, and name the newest applied one up to `last`."""
+        await self._advanced.wait_until(lambda: self._get_position() >= first, REPLY_WAIT_S)
+        return self._name(min(self._get_position(), last))
+
+    def _name(self, sequence: int) -> list[object]:
+        """Identify a purge by more than its number, which a restored log reuses."""
+        return [sequence, self._log.machine.purges.digest(sequence)]

@@ -24,7 +24,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeUncertain,
     Replay,
 )
-from neuro.engine.cache.purge_rule import Purge, PurgeInvalid
+from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, SelectorKind
 from neuro.errors import NeuroCacheError
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
 from neuro.util.service import Service, cancel_tasks, run_tasks
@@ -110,7 +110,7 @@ class ClusterPurgeLog(Service):
         return int(result["sequence"]) - later_count
 
     async def append_batched(self, purge: Purge) -> None:
-        """Commit a purge through the node with the oldest lease, or directly if that fails."""
+        """Commit a purge of URLs through the node with the oldest lease, or else directly."""
         node, message = self._log.machine.registry.oldest, purge.to_bytes()
         if node == self._log.node:
             await self._append_to_batch(message)
@@ -123,6 +123,8 @@ class ClusterPurgeLog(Service):
 
     async def _append_to_batch(self, message: bytes) -> int:
         purge = Purge.from_bytes(message)
+        if any(selector.kind is not SelectorKind.URL for selector in purge.selectors):
+            raise PurgeInvalid("a batched purge can name only URLs")
         if self._next_batch is None or self._next_batch.done():
             self._next_batch = asyncio.create_task(self._wait_for_batch())
         await asyncio.shield(self._next_batch)

@@ -175,7 +175,7 @@ class Housekeeper(Service):
             raise InvalidTransfer(f"the state of node {target} is corrupt", target=target)
 
     def _request_hash_check(self) -> None:
-        """Start a hash check if entries were applied or the idle interval has passed."""
+        """Start a hash check if entries were applied. The hash changes only with them."""
         driver, control, settings = (
             self._driver,
             self._driver.applier.control,
@@ -183,11 +183,9 @@ class Housekeeper(Service):
         )
         # The leader's hash from the last check is itself an entry.
         is_changed = driver.applier.applied_index > self._compared_index + 1
-        pause_ms = settings.compare_idle_ms
-        if control.is_undecided:
-            pause_ms = self._pause_ms
-        elif control.has_corrupt or is_changed:
-            pause_ms = settings.compare_ms
+        if not (control.is_undecided or control.has_corrupt or is_changed):
+            return
+        pause_ms = self._pause_ms if control.is_undecided else settings.compare_ms
         if driver.node.role is Role.LEADER and driver.now_ms - self._compared_ms >= pause_ms:
             driver.propose_control(encode_hash_request())
 

@@ -35,8 +35,6 @@ class DriverSettings:
     housekeeping_ms: int = 1_000
     compare_ms: int = 60_000
     """Interval between state hash checks under light write load. Each costs two small entries."""
-    compare_idle_ms: int = 600_000
-    """Interval between hash checks without any writes, since memory can fail while idle."""
     default_client_port: int = 0
     """Client port that the membership lists for this member if none was specified. The member
     publishes its actual port in place of this one.

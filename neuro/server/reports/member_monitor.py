@@ -231,8 +231,19 @@ class MemberMonitor(Service):
                 probes_new_origins=is_current and len(self._live) > 1,
             )
             await sleep_until_tick(POLL_S)
-            if (own := plane.own) is not None and self._is_current():
-                plane.health.publish(self._make_report(), own.epoch)
+            self._publish(plane)
+
+    def _publish(self, plane: ClusterControlPlane) -> None:
+        if (own := plane.own) is None:
+            return
+        if self._is_current():
+            plane.health.publish(self._make_report(), own.epoch)
+        elif (
+            asyncio.get_running_loop().time() > plane.purges.synced_at_s + SILENT_MS_MAX / _MS_PER_S
+        ):
+            # A node can keep its lease without receiving the log. It then probes no origins.
+            last = plane.read_reports().get(self._node) or self._make_report()
+            plane.health.publish(replace(last, reasons=self._list_reasons()), own.epoch)
 
     def _observe_members(self, plane: ClusterControlPlane) -> None:
         self._have_members_changed = False

@@ -24,6 +24,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
 )
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.cluster.system.cluster_table import ClusterTable
+from neuro.engine.cache.purge_rule import Purge, parse_selector
 from neuro.kvstore.state_machine import Op as KeyOp
 from neuro.kvstore.state_machine import make_payload
 from neuro.tls.acme_challenges import ChallengeResponse, ChallengeResponses
@@ -51,6 +52,7 @@ from tests.support.programs import find_program
 from tests.support.waiting import wait_for
 
 WITHOUT_RETRIES = replace(SETTINGS, lease_ttl_ms=60_000, propose_ms=60_000, purge_attempt_ms=60_000)
+URL_PURGE = Purge(0, 0, False, "test", (parse_selector("url", "http://example.org/"),))
 Scenario = Callable[[PlaneCluster], Awaitable[None]]
 
 
@@ -247,7 +249,7 @@ async def test_batched_purges_of_all_nodes_share_an_entry(group: PlaneCluster) -
     collector._calls._procedures["purge-batched"] = record
     collector._next_batch = asyncio.create_task(wait_for_all())
     before = await group.count_entries()
-    await asyncio.gather(*(p.purges.append_batched(purge_of(b"a")) for p in group.planes.values()))
+    await asyncio.gather(*(p.purges.append_batched(URL_PURGE) for p in group.planes.values()))
     assert (collector.last_sequence, await group.count_entries()) == (3, before + 1)
 
 
@@ -257,7 +259,7 @@ async def test_a_blocked_cluster_port_loses_no_purge_and_is_reported(group: Plan
     plane = group.planes[1 + blocked % 3]
     plane.health._silence_max_s = 0
     await group.planes[blocked].transport.isolate()
-    await plane.purges.append_batched(purge_of(b"a"))
+    await plane.purges.append_batched(URL_PURGE)
     await wait_for(lambda: group.planes[blocked].purges.last_sequence)
     group.planes[blocked].purges.mark_applied(1)
     assert blocked in (await plane.purges.wait_applied(1, 0.2)).pending
@@ -283,6 +285,19 @@ async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneCl
     group.planes[2].purges.mark_applied(second)
     progress = await asyncio.wait_for(waiting, 20)
     assert (progress.applied, progress.pending, progress.down) == ((1, 2, 3), (), ())
+
+
+@pytest.mark.slow
+async def test_nodes_that_are_behind_confirm_the_purges_that_they_have(group: PlaneCluster) -> None:
+    purges = group.planes[1].purges
+    first, second = [await purges.append(purge_of(tag)) for tag in (b"a", b"b")]
+    await wait_for(lambda: all(p.purges.last_sequence >= second for p in group.planes.values()))
+    waits = [asyncio.create_task(purges.wait_applied(each, 60)) for each in (first, second)]
+    for sequence, wait in zip((first, second), waits, strict=True):
+        assert not wait.done()
+        for plane in group.planes.values():
+            plane.purges.mark_applied(sequence)
+        assert (await wait).applied == (1, 2, 3)
 
 
 @pytest.mark.slow

@@ -16,9 +16,7 @@ from tests.kvstore.log.fault_disk import FaultDisk
 from tests.support.in_memory_cluster import FAST, InMemoryCluster, Member
 from tests.support.waiting import wait_for
 
-SETTINGS = DriverSettings(
-    space_reserve_bytes=0, housekeeping_ms=20, compare_ms=300, compare_idle_ms=300
-)
+SETTINGS = DriverSettings(space_reserve_bytes=0, housekeeping_ms=20, compare_ms=300)
 FULL = Alarm(4, AlarmKind.NO_SPACE)
 
 
@@ -58,7 +56,14 @@ class Case:
 
     async def wait_for_corrupt(self, *nodes: NodeId) -> None:
         """Wait until every member considers exactly these members corrupt."""
-        await wait_for(lambda: all(found == set(nodes) for found in self.corrupt()))
+
+        def is_agreed() -> bool:
+            for member in self.group.members.values():  # An idle cluster compares no hashes.
+                if member.node.leader == member.node.id:
+                    member.propose_control(encode_alarm(FULL, is_on=False))
+            return all(found == set(nodes) for found in self.corrupt())
+
+        await wait_for(is_agreed)
 
     async def read(self, node: NodeId) -> list[bytes]:
         """Return what a client reads from this member."""

@@ -179,9 +179,9 @@ class EtcdLog(Service):
             self._restart_watch_in(0)  # This also makes the client use another member of etcd.
             raise LogUnavailable("the request to etcd timed out") from error
 
-    def is_member(self, node: int) -> bool:  # noqa: ARG002  (part of the interface)
-        """Return True, because any node with a certificate of the cluster may join."""
-        return True
+    def is_member(self, node: int) -> bool:
+        """Whether a node holds a lease, which proves that it has access to etcd."""
+        return node in self.machine.registry.leases
 
     @contextlib.contextmanager
     def _record_write_error(self) -> Iterator[None]:
