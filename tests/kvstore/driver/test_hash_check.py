@@ -188,6 +188,7 @@ async def test_pending_request_is_not_served_from_a_corrupt_state(three: Case) -
     reader = asyncio.get_running_loop().create_future()
     three.group.members[bad].waiters.add_read(1, [reader])
     three.corrupt_state(bad)
+    await three.wait_for_corrupt(bad)
     with pytest.raises(StateCorrupt):
         await reader
 
