@@ -61,13 +61,13 @@ def call(cluster: Cluster, path: str, token: str | None = None, **body: str) -> 
     return status, json.loads(text)
 
 
-def test_ctl_puts_gets_and_deletes(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_ctl_puts_gets_and_deletes(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl(cluster, "put", "color", "blue") == 0
     assert ctl(cluster, "put", "color", "red", "--if-revision=0") == 6
     assert ctl(cluster, "put", "color", "red", "--if-value=green") == 6
     assert ctl(cluster, "put", "color", "red", "--if-value=blue") == 0
-    capfd.readouterr()
-    assert (ctl(cluster, "get", "color"), capfd.readouterr().out) == (0, "red")
+    capsys.readouterr()
+    assert (ctl(cluster, "get", "color"), capsys.readouterr().out) == (0, "red")
     assert [ctl(cluster, verb, "color") for verb in ("del", "del", "get")] == [0, 3, 3]
 
 
