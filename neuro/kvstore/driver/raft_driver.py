@@ -125,8 +125,7 @@ class Driver(Service, Generic[ResultT]):
         self.member_changes = Changes()  # The configuration, the leader or the members' keys.
         self.leader_change_count = self.restore_count = 0
         self.client_port = 0  # 0 until the client API is listening.
-        self.read_regions: Callable[[], Mapping[NodeId, str]] = dict
-        """Returns the region of each member, over which the voters are spread."""
+        self.read_regions: Callable[[], Mapping[NodeId, str]] = dict  # For choosing voters.
         self.ended: asyncio.Future[str] = self.loop.create_future()
         self.is_over = False
         """Whether the member has stopped."""
