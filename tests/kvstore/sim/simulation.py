@@ -72,11 +72,12 @@ class Simulation:
         *,
         keep_trace: bool = False,
         swarm: Swarm | None = None,
+        may_repair: bool = True,
         fault_ms: int = FAULT_MS,
         strikes: tuple[ScheduledFault, ...] | None = None,
     ) -> None:
         self.world = World(seed, keep_trace)
-        self.swarm = swarm or draw_swarm(self.world.random("swarm"))
+        self.swarm = swarm or draw_swarm(self.world.random("swarm"), may_repair=may_repair)
         self.fault_ms = fault_ms
         voters = tuple(range(1, self.swarm.voter_count + 1))
         learners = tuple(len(voters) + 1 + n for n in range(self.swarm.learner_count))

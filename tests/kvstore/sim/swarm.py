@@ -119,7 +119,7 @@ class Swarm:
     region_count: int = 0
 
 
-def draw_swarm(chance: Rng) -> Swarm:
+def draw_swarm(chance: Rng, *, may_repair: bool = True) -> Swarm:
     """Draw the parameters of a run from its random stream."""
     has_steady_clocks = chance.randrange(4) == 0  # Only then is the duration of key leases checked.
     early = [name for name in FAULTS if name not in (*LATE_FAULTS, *REPAIR_FAULTS)]
@@ -158,7 +158,7 @@ def draw_swarm(chance: Rng) -> Swarm:
     delayed = replace(options, commit_delay_ms=chance.choice((0, 0, 5, 50)))
     late = tuple(name for name in LATE_FAULTS if chance.randrange(100) < 55)
     swarm = replace(swarm, options=delayed, faults=(*swarm.faults, *late))
-    return add_repairs(swarm, chance) if chance.randrange(3) == 0 else swarm
+    return add_repairs(swarm, chance) if may_repair and chance.randrange(3) == 0 else swarm
 
 
 def add_repairs(swarm: Swarm, chance: Rng) -> Swarm:

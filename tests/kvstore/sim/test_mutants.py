@@ -46,7 +46,7 @@ def pool() -> Iterator[Pool]:
 
 @functools.cache
 def find_violation(seed: int) -> str | None:
-    return Simulation(seed).run().violation
+    return Simulation(seed, may_repair=False).run().violation
 
 
 @pytest.mark.release

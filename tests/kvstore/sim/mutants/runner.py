@@ -81,7 +81,7 @@ def hunt(mutant: Mutant, kept_seed: int, seeds_max: int) -> tuple[int, str]:
 
     further = (seed for seed in range(1, seeds_max + 1) if seed != kept_seed)
     for seed in (kept_seed, *further) if kept_seed else further:
-        report = Simulation(seed).run()
+        report = Simulation(seed, may_repair=False).run()
         if report.violation:
             return seed, report.violation
     return 0, "not caught"
