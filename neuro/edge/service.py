@@ -218,7 +218,8 @@ class EdgeService(Service):
         Raises:
             ConfigError, OSError: As for `prepare`.
         """
-        table = self._make_table(self.settings, self._site_id_file.load())
+        # Raft is already running, and thousands of sites would stop its heartbeats.
+        table = await asyncio.to_thread(self._make_table, self.settings, self._site_id_file.load())
         await self.geo.require(table.geo_conditions)
         self._site_id_file.save(table.ids)
         async with self._file_writers:

@@ -122,7 +122,7 @@ class ObjectFeature(Feature):
     def _check_health(self) -> Iterator[str]:
         yield from self._describe_problems().values()
         if not self._repair.is_count_current:
-            yield "the copies of the uploads are being counted"
+            yield "the copies of the uploads are being counted; try again in a few seconds"
 
     async def _handle(self, exchange: ClientExchange) -> None:
         request = exchange.request

@@ -124,6 +124,8 @@ def drain(
     """
     request = {"drained": not undo, "move_uploads": move_uploads}
     readiness = repeat_until_moved(lambda: node.post(admin_endpoints.DRAIN, request))
+    if move_uploads and not undo:
+        print("the node is drained, and other nodes have all of its uploads", file=sys.stderr)
     row = {"ready": readiness["ready"], "reasons": ",".join(readiness["reasons"])}
     print_one(output, ("ready", "reasons"), row)
 

@@ -38,7 +38,7 @@ NodeIdOption = Annotated[
         metavar="ID",
         min=1,
         max=NODE_ID_MAX,
-        help="ID of a node on this host; short for `--admin 127.0.0.1:(9000 + ID)`.",
+        help="ID of a node on this host; short for `--admin` with its default address.",
         rich_help_panel=CONNECTION,
     ),
 ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from http import HTTPStatus
+from itertools import islice
 from math import ceil
 from random import Random
 from time import monotonic
@@ -52,6 +53,10 @@ if TYPE_CHECKING:
     from neuro.sites.site import Site
 
 TICK_S: Final = 1.0
+ROUND_SITES_MAX: Final = 128
+"""Sites without a recent event that one tick visits. They take turns."""
+EVENT_S: Final = 30.0
+"""How long after an edit, a purge or new settings every tick visits a site."""
 SAVE_S: Final = 300.0
 SAMPLED_MAX: Final = 512
 """Most access records that are read per block."""
@@ -102,6 +107,8 @@ class CheckService(Service):
             predictor, stale.slab, edge.access.cpu, settings.config.time_scale
         )
         self._sites: dict[str, _Site] = {}
+        self._event_s: dict[str, float] = {}
+        self._round: Iterator[str] = iter(())
         self._saved = load_plans(edge.data_dir) if edge.data_dir else {}
         self._selectors: list[Selector] = []
         self._unknown: dict[int, int] = {}  # The handles of viewed objects, by key hash.
@@ -137,6 +144,7 @@ class CheckService(Service):
             edits = EditDetector(checker, self._parts.coordination, self._invalidate)
             self._sites[title], self._stale.plans[title] = _Site(checker, edits), checker.plan
         if site.has_checks:
+            self._record_event(site.rules.title)
             self._request_tick()
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
@@ -197,6 +205,7 @@ class CheckService(Service):
                 self._links.record_view(checker, hashes[index], handle, now_s)
             elif flags & COOKIE_FLAG:
                 edits.record_opened(page, now_s)
+                self._record_event(checker.title)
 
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Learn from any fetch of a site, whether a client or a check has caused it."""
@@ -210,7 +219,8 @@ class CheckService(Service):
             # Any other fetch may have failed, which must not count as a recovery of the origin.
             if page is not None and (is_first_copy or fetched.finding != Finding.UNKNOWN):
                 plan.budget.record_response(HTTPStatus.OK, fetched.latency_s, now_s)
-        is_changed = fetched.finding == Finding.CHANGED
+        if is_changed := fetched.finding == Finding.CHANGED:
+            self._record_event(site.checker.title)
         if page is None:
             if is_for_client and self._index.is_document(fetched.handle):
                 site.checker.record_base(fetched.key)
@@ -238,6 +248,7 @@ class CheckService(Service):
             query.reply()
         else:
             site.edits.record_write(WriteRequest.from_query(query), query, self._stale.now_s)
+            self._record_event(site.checker.title)
             self._is_pending = True
 
     def begin_purge(self) -> None:
@@ -251,6 +262,7 @@ class CheckService(Service):
         if (title := purge.find_edited_site()) is not None:
             if site := self._sites.get(title):
                 site.edits.record_invalidation(now_s)
+                self._record_event(title)
         elif purge.actor != INVALIDATION_ACTOR:  # Any client can cause those.
             self._purged_s = self._purged_s if self._selectors else now_s
             self._selectors += purge.selectors[: SELECTORS_MAX - len(self._selectors)]
@@ -267,12 +279,17 @@ class CheckService(Service):
                 return {*self._sites.values()}
             if site := self._find([*selector.urls(), *selector.prefixes()][0]):
                 sites.add(site)
+                self._record_event(site.checker.title)
         return sites
 
     def _receive(self, title: str, notice: str, argument: int | bytes) -> None:
         if (site := self._sites.get(title)) is not None:
             site.edits.receive(notice, argument, self._stale.now_s)
+            self._record_event(title)
             self._request_tick()
+
+    def _record_event(self, title: str) -> None:
+        self._event_s[title] = monotonic()
 
     def _request_tick(self) -> None:
         self._is_pending = True
@@ -301,12 +318,23 @@ class CheckService(Service):
             return
         self._ticked_s, self._is_pending = monotonic(), False
         node_count = 1 + len(self._parts.coordination.list_peers()) if self._sites else 1
-        for checker, edits in [*self._sites.values()]:
+        for checker, edits in self._choose_sites():
             checker.plan.set_node_count(node_count)
             edits.tick(now_s)
             checker.wake()
-            self._is_pending |= edits.is_pending
+            if edits.is_pending:
+                self._is_pending = True
+                self._record_event(checker.title)
             yield
+
+    def _choose_sites(self) -> list[_Site]:
+        """Return the sites with a recent event, and the next ones of the round."""
+        since_s = monotonic() - EVENT_S
+        self._event_s = {title: at_s for title, at_s in self._event_s.items() if at_s > since_s}
+        if not (titles := [*islice(self._round, ROUND_SITES_MAX)]):
+            self._round = iter([*self._sites])
+            titles = [*islice(self._round, ROUND_SITES_MAX)]
+        return [*filter(None, map(self._sites.get, dict.fromkeys([*self._event_s, *titles])))]
 
     def use_views(self) -> Iterator[None]:
         """Add viewed pages to the plans and queue their links, once the predictor has read them."""
@@ -346,6 +374,7 @@ class CheckService(Service):
             is_purged = page.copy and matcher.matches(page.key, page.copy.tags)
             if is_purged and not self._index.read_copy(self._index.find_handle(page.key)):
                 self._sites[title].checker.plan.suspect_page(page)
+                self._record_event(title)
                 self._is_pending = True
             yield
         # A site without checks pays for its popular pages from the prefetch budgets.
