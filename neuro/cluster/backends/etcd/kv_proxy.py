@@ -89,8 +89,8 @@ class EtcdKvProxy(ApiServer):
     def _make_unsupported(self, subject: str) -> ClientError:
         return ClientError(
             f"{subject} is not available because this cluster uses etcd; use `etcdctl` with the "
-            f"prefix `{self._prefix.decode()}` for keys, `neurocache ctl status` to list nodes, and "
-            "`neurocache ctl members forget` to remove a stopped one",
+            f"prefix `{self._prefix.decode()}` for keys, `neurocache ctl status` to list nodes, "
+            "and `neurocache ctl members forget` to remove a stopped one",
             remote_code="no_store",
         )
 
