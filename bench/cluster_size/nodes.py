@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import io
 import json
 import sys
 import tempfile
@@ -115,7 +116,8 @@ def run(back_end: str, count: int, program: Sequence[str]) -> bool:
         args, voters = ("--set", f"admin.purge_token_file={token}"), min(count, VOTERS_MAX)
         cluster = Cluster(directory, *args, count=voters, etcd=etcd, origin=origin, program=program)
         stack.enter_context(cluster)
-        start(cluster, count)
+        with contextlib.redirect_stdout(io.StringIO()):  # Each join prints all members.
+            start(cluster, count)
         idle = measure(cluster, lambda _: time.sleep(IDLE_S))
         purges, posts, edits = (measure(cluster, f) for f in (send_purges, send_posts, edit_site))
     per_purge, per_edit = purges.entries / PURGE_COUNT, edits.entries / EDIT_COUNT

@@ -487,7 +487,7 @@ class Reconciler:
         )
 
     async def _collect(self, candidate: int = 0) -> dict[int, Report]:
-        """Return a report for every live node, which is empty if the node has never replied."""
+        """Return a report for every live node, which is empty if the node is unreachable."""
         reports = await self.reports.collect(candidate)
         return dict.fromkeys(self._parts.plane.list_leases(), Report()) | reports
 

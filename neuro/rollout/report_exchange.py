@@ -6,7 +6,6 @@ That is the node which advances a rollout, or one from which an operator request
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -51,7 +50,7 @@ class ReportExchange(Service):
     async def collect(self, candidate: int = 0) -> dict[int, Report]:
         """Return the reports of the live nodes, by ID.
 
-        A node that does not reply within `COLLECT_S` has its last known report, or is missing.
+        A node that does not reply within `COLLECT_S` keeps its last report until the call fails.
 
         Args:
             candidate: A revision whose validation is worth waiting for.
@@ -68,9 +67,10 @@ class ReportExchange(Service):
     async def _call(self, node: int, candidate: int) -> None:
         calls = self._plane.calls
         try:
-            if data := await calls.call(node, _PROCEDURE, candidate, wait_s=VALIDATION_WAIT_S):
-                with contextlib.suppress(ValueError, TypeError):
-                    self._known[node] = parse_report(data)
+            data = await calls.call(node, _PROCEDURE, candidate, wait_s=VALIDATION_WAIT_S)
+            self._known[node] = parse_report(data)
+        except (ValueError, TypeError):  # There is no reply, or it is malformed.
+            self._known.pop(node, None)
         finally:
             del self._calls[node]
 

@@ -247,7 +247,8 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     busiest = max(reports, key=lambda node: reports[node].before.requests)  # Busiest node.
     if not entry.canary_s or not state.stable:
         return end(state, "", is_accepted=True)
-    if 2 * len(reports) <= len(live):
+    # An unreachable node has an empty report. It may be the only one that could show a regression.
+    if 2 * len(reports) <= len(live) or Report() in live.values():
         silent = ", ".join(map(str, sorted(live.keys() - reports.keys())[:NAMED_NODES_MAX]))
         fix = "check that the nodes reach each other's cluster port, or push with `--canary 0s`"
         return end(state, f"too few nodes validated the revision (no report from {silent}): {fix}")

@@ -30,6 +30,7 @@ class MemberCalls:
         self._log = log
         self._transport = transport
         self._procedures: dict[str, Callable[..., Awaitable[object]]] = {}
+        self._epochs: dict[int, int] = {}
         self.count = 0
         """Number of calls that this node has made or served."""
         transport.call_handler = self._serve
@@ -51,6 +52,9 @@ class MemberCalls:
         """
         if (record := self._log.machine.registry.leases.get(node)) is None:
             return None
+        if self._epochs.setdefault(node, record.epoch) != record.epoch:
+            self._epochs[node] = record.epoch
+            self._transport.reset_calls(node)
         self.count += 1
         address, request = record.cluster_address, [name, *arguments]
         try:

@@ -249,6 +249,12 @@ class MemberTransport:
             channel = self._call_channels[peer] = CallChannel(self, peer, address)
         return await channel.call(request, timeout_s)
 
+    def reset_calls(self, peer: NodeId) -> None:
+        """Close the connection for calls to a restarted peer, which QUIC would notice only late."""
+        if (channel := self._call_channels.pop(peer, None)) is not None and not channel.is_closed:
+            channel.close("the peer has restarted")
+            self.channel_factory.forget(peer)
+
     def send_snapshot(self, source: SnapshotSource) -> None:
         """Start sending a snapshot to a peer, unless the same file and term is being sent.
 

@@ -106,6 +106,7 @@ def test_silent_node_is_awaited_until_a_timeout() -> None:
     }
     assert state_machine.advance(state, live, 1) == state
     assert state_machine.advance(state, live | {3: live[1]}, late_s).stable == 2
+    assert state_machine.advance(state, {1: live[1], 2: Report(), 3: live[1]}, late_s).stable == 1
     aborted = state_machine.advance(state, live, late_s)
     assert (aborted.stable, "no report from 2" in aborted.entries[-1].decision) == (1, True)
     unheard = state_machine.advance(state, {1: Report()}, late_s)

@@ -373,6 +373,9 @@ class EtcdClient:
                 failure = OutcomeUnknown(f"etcd at {endpoint.address} does not respond")
             except (LogUnavailable, OutcomeUnknown) as error:
                 failure = error
+            except asyncio.CancelledError:  # The caller has a shorter timeout, and will try again.
+                self._fail_over(endpoint)
+                raise
             self.failure_count += 1
             self.is_healthy = False
             self._fail_over(endpoint)
