@@ -133,6 +133,13 @@ class NodeRegistration(Service):
             self._has_lease.clear()
             self._is_due.set()
 
+    async def wait_for_lease(self) -> None:
+        """Register without further delay, and wait for that as long as one attempt may take."""
+        self._is_due.set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._settings.propose_ms / 1_000):
+                await self._has_lease.wait()
+
     # ------------------------------------------------------------- tasks
 
     async def _renew_lease(self) -> None:

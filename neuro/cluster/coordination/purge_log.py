@@ -207,6 +207,8 @@ class ClusterPurgeLog(Service):
 
     async def _become_current(self) -> None:
         await self._log.wait_current()
+        if {*self._log.cache_nodes} - {self._log.node}:
+            await self._member.wait_for_lease()  # Until then, purges do not wait for this node.
         self.on_applied()  # Makes the identity final before `is_current` is set.
         if self.position > self.last_sequence:
             self._reset_positions()

@@ -327,6 +327,16 @@ async def test_restarted_node_receives_missed_purges(group: PlaneCluster) -> Non
 
 
 @pytest.mark.slow
+@on_all_kinds_at_once(WITHOUT_RETRIES)
+async def test_restarted_node_is_current_only_once_purges_wait_for_it(group: PlaneCluster) -> None:
+    await group.stop(3)
+    back, epochs = await group.start(3), list[int]()
+    back.purges.watch_purges(lambda: epochs.extend([back.member.epoch] * back.purges.is_current))
+    await wait_for(lambda: epochs)
+    assert epochs[0]
+
+
+@pytest.mark.slow
 @on_all_kinds_at_once(SHORT_PURGE_TIMEOUT)
 async def test_without_a_quorum_lookups_work_and_purges_fail(group: PlaneCluster) -> None:
     group.planes[1].metadata.announce(holding())
