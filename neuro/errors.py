@@ -43,7 +43,7 @@ Violated invariants are bugs, not expected failures; they are raised by
     └── AdminError                  admin_error             url
         ├── AdminUnreachable        admin_unreachable
         ├── AdminTimeout            admin_timeout           timeout_ms
-        └── AdminRejected           admin_refused           is_usage_error, hint
+        └── AdminRejected           admin_refused           remote_code, is_usage_error, hint
 
 A code never changes once released: operators, dashboards and clients match on it. The keyword
 arguments of the constructor become attributes of the exception:

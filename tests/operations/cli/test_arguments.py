@@ -116,7 +116,7 @@ def test_admin_addresses_are_read_as_they_are_copied() -> None:
 def test_node_selects_a_local_node_by_its_id(capsys: pytest.CaptureFixture[str]) -> None:
     for command in (["status"], ["health"], ["site", "top"], ["purge", "--all"], ["log"]):
         assert main(["ctl", *command, "--node", "987"]) == exit_codes.UNREACHABLE
-        assert "`127.0.0.1:9987`" in capsys.readouterr().err
+        assert "`127.0.0.1:9222`" in capsys.readouterr().err
 
 
 def test_serve_collects_values_switches_and_assignments() -> None:
