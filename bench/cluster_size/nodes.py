@@ -20,7 +20,7 @@ from bench.cpu_time import cpu_time_us
 from neuro.kvstore.driver.settings import DriverSettings
 from tests.support import revisions
 from tests.support.cluster import Cluster
-from tests.support.etcd_server import EtcdServer
+from tests.support.etcd_server import enter_etcd
 from tests.support.node_process import request, wait_until
 from tests.support.program import SOURCES
 from tests.support.purge_client import TOKEN
@@ -108,9 +108,7 @@ def run(back_end: str, count: int, program: Sequence[str]) -> bool:
     """Print the row of one cluster, and return whether its counts are within the limits."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        if etcd := EtcdServer(directory / "etcd") if back_end == "etcd" else None:
-            stack.callback(etcd.kill)
-            etcd.start()
+        etcd = enter_etcd(stack, directory, back_end)
         (token := directory / "purge.token").write_text(TOKEN)
         origin = stack.enter_context(revisions.running_origin())
         args, voters = ("--set", f"admin.purge_token_file={token}"), min(count, VOTERS_MAX)

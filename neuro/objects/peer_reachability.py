@@ -50,9 +50,8 @@ class PeerReachability:
         """Probe the suspects until they respond or lose their lease."""
         while True:
             await sleep_until_tick(POLL_S)
-            for node, is_connected in self._peers.topology.get_peer_reachability().items():
-                if not is_connected:
-                    self.record(node, has_responded=False)
+            for node in self._peers.topology.list_silent():
+                self.record(node, has_responded=False)
             await asyncio.gather(*(self._probe(*each) for each in self._failing_since_s.items()))
 
     async def _probe(self, node: int, since_s: float) -> None:

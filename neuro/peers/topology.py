@@ -44,6 +44,8 @@ RETRY_INTERVAL_S: Final = 1.0
 """Interval for a peer whose last measurement has failed."""
 FAILURES_MIN: Final = 2
 """Consecutive failed measurements after which the keys of a peer get other owners."""
+STARTING_FAILURES_MIN: Final = 20
+"""That limit until a peer's first success. A node gets its lease before it opens its peer port."""
 SAMPLE_COUNT: Final = 3
 """The minimum of this many samples counts, because queuing can only add to a round-trip time."""
 MEASUREMENTS_MAX: Final = 32
@@ -132,6 +134,7 @@ class _Target:
     samples_s: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLE_COUNT))
     due_s: float = 0.0
     failure_count: int = 0
+    was_reached: bool = False
     round_trip_s: float = 0.0
     """The estimate, in whole milliseconds."""
 
@@ -139,10 +142,15 @@ class _Target:
     def has_failed(self) -> bool:
         return self.failure_count > 0
 
+    @property
+    def is_silent(self) -> bool:
+        return self.failure_count >= (FAILURES_MIN if self.was_reached else STARTING_FAILURES_MIN)
+
     def record(self, sample_s: float | None) -> None:
         """Add a measurement, which is None if the connection has failed."""
         self.failure_count = self.failure_count + 1 if sample_s is None else 0
         if sample_s is not None:
+            self.was_reached = True
             self.samples_s.append(sample_s)
             least_s = round(min(self.samples_s), 3)
             if not math.isclose(least_s, self.round_trip_s, rel_tol=CHANGE_SHARE_MIN):
@@ -198,6 +206,10 @@ class Topology:
         """Return for each live peer whether it accepted the last test connection, if any."""
         return {node: not self._get(at).has_failed for node, at in self.peers.items()}
 
+    def list_silent(self) -> Collection[int]:
+        """Return the peers that have refused or ignored several test connections."""
+        return self._view.silent
+
     def add_origins(self, origins: OriginsSettings) -> None:
         """Schedule the measurement of newly opened origins."""
         for origin in (member.origin for member in origins.members):
@@ -215,7 +227,7 @@ class Topology:
         epochs = {node.content_address: node.epoch for node in self._metadata.nodes()}
         for address, target in self._targets.items():
             if epochs.get(address) != self._epochs.get(address):  # The peer has restarted.
-                target.failure_count = 0
+                target.failure_count, target.was_reached = 0, False
         self._epochs = epochs
         reports = self._read_reports((own, *self.members))
         regions = {n: reports[n].region if n in reports else "" for n in (own, *self.members)}
@@ -243,7 +255,7 @@ class Topology:
         self._view = view = replace(
             old,
             peers_s={node: each.round_trip_s for node, each in targets.items()},
-            silent={node for node, each in targets.items() if each.failure_count >= FAILURES_MIN},
+            silent={node for node, each in targets.items() if each.is_silent},
             origins_down={node: report.origins_down for node, report in reports.items()},
             origins_up={node: report.origins_up for node, report in reports.items()},
             overloaded=self._list_overloaded(),

@@ -9,7 +9,14 @@ from typing import Any
 from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.cluster.metadata.member_reports import MemberReport
 from neuro.peers.sharing_group import GROUP_SIZE_MAX, choose_group
-from neuro.peers.topology import NetworkView, PeerRoute, Topology, choose_route
+from neuro.peers.topology import (
+    FAILURES_MIN,
+    NetworkView,
+    PeerRoute,
+    Topology,
+    _Target,
+    choose_route,
+)
 from neuro.util.tasks import Changes
 
 ORIGIN, BACKUP = "http://origin", "http://backup"
@@ -61,6 +68,14 @@ def test_keys_keep_their_owners_if_the_origin_is_down_for_all() -> None:
 def test_a_silent_peer_owns_no_keys() -> None:
     route = choose_route(NetworkView(1, {2: 0, 3: 0}, silent={3}), [], is_cluster_wide=False)
     assert (route.owners, route.fallbacks) == ((1, 2), (2,))
+
+
+def test_a_peer_that_has_not_opened_its_port_yet_is_not_silent() -> None:
+    starting, failed = _Target(), _Target()
+    failed.record(0.001)
+    for target in [starting, failed] * FAILURES_MIN:
+        target.record(None)
+    assert (starting.is_silent, failed.is_silent) == (False, True)
 
 
 def list_groups(regions: dict[int, str]) -> set[frozenset[int]]:

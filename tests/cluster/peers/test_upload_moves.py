@@ -58,7 +58,7 @@ async def test_peer_is_unreachable_until_it_responds_or_loses_its_lease(
     async def send(node: int, *_: object) -> io.BytesIO | None:
         return None if node in blocked else io.BytesIO()
 
-    topology = SimpleNamespace(get_peer_reachability=lambda: {2: False})
+    topology = SimpleNamespace(list_silent=lambda: {2})
     peers: Any = SimpleNamespace(
         handlers={}, topology=topology, request=send, list_members=members.copy
     )
