@@ -20,6 +20,7 @@ from neuro.cluster.backends.etcd.client import (
 from neuro.cluster.backends.etcd.key_layout import end_of
 from neuro.cluster.backends.etcd.replicated_log import EtcdLog
 from neuro.cluster.backends.replicated_log import LogUnavailable
+from neuro.cluster.metadata import Op
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
 from neuro.config.secret import Secret
 from neuro.kvstore.replica.interfaces import OutcomeUnknown
@@ -148,7 +149,7 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
     def log_of(user: str, password: str) -> EtcdLog:
         access = (parse_address(server.address),)
         secret = Secret(password) if password else None
-        client = EtcdClient(EtcdAccess(access, None, user, secret))
+        client = EtcdClient(EtcdAccess(access, None, user, secret), timeout_s=20)
         return EtcdLog(client, "test", 1, lease_ttl_ms=10_000)
 
     for user, password, reason in (
@@ -166,6 +167,9 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
         await wait_for(lambda: log.last_error)
         await asyncio.to_thread(server.start)
         await wait_for(lambda: not log.last_error)
+        log._client._token = "expired.1"
+        await log.propose(Op.JOIN, 0, b"a:1 a:2", timeout_ms=60_000)
+        await log.renew(timeout_ms=60_000)
 
 
 @needs_etcd

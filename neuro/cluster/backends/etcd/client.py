@@ -209,7 +209,7 @@ class EtcdClient:
 
     async def has_alarm(self) -> bool:
         """Whether etcd reports an error, such as a full quota. False if the user may not know."""
-        with contextlib.suppress(EtcdRejected):
+        with contextlib.suppress(EtcdRejected, LogUnavailable):
             status = await self._call("/v3/maintenance/status", {}, is_read=True)
             return bool(status.get("errors"))
         return False
@@ -325,6 +325,7 @@ class EtcdClient:
         if access.password is None:
             return
         body = json.dumps({"name": access.user, "password": access.password.reveal()}).encode()
+        self._token = ""  # etcd rejects even this request if it has an invalid token.
         status, response = await self._send("POST", "/v3/auth/authenticate", body, is_read=True)
         if status != _HTTP_OK:
             raise EtcdRejected(
