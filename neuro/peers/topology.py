@@ -44,7 +44,7 @@ RETRY_INTERVAL_S: Final = 1.0
 """Interval for a peer whose last measurement has failed."""
 FAILURES_MIN: Final = 2
 """Consecutive failed measurements after which the keys of a peer get other owners."""
-STARTING_FAILURES_MIN: Final = 20
+STARTING_FAILURES_MIN: Final = 8
 """That limit until a peer's first success. A node gets its lease before it opens its peer port."""
 SAMPLE_COUNT: Final = 3
 """The minimum of this many samples counts, because queuing can only add to a round-trip time."""
