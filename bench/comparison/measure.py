@@ -27,6 +27,7 @@ from bench.comparison.site import HOST, pick_page
 from bench.cpu_time import read_process_tree
 from bench.results import print_progress
 from bench.servers import count_origin, read_text
+from neuro.learning.checks.origin_budget import OriginBudget
 from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ RUN_ERRORS: Final = (
     subprocess.SubprocessError,
 )
 """What a failing server or load generator can raise."""
-SATURATION_SHARE: Final = 0.4
+SATURATION_SHARE: Final = 0.1
 """Duration of a run at saturation, relative to one at a fixed rate."""
 _FILL_RATE: Final = 2_500
 _FILL_REQUESTS_PER_MIB: Final = 250
@@ -53,6 +54,9 @@ _SETTLE_S_MAX: Final = 10
 _READING_S: Final = 0.5
 _OVERTIME_S_MAX: Final = 120
 _MAINTENANCE_S: Final = 0.2
+_TRAINING_POLL_S: Final = 0.5
+_ORIGIN_SHARE: Final = 0.05
+"""`origin_percent` of the recipe's background checks."""
 
 
 @dataclass(frozen=True)
@@ -71,10 +75,13 @@ class Run:
         errors: Wrong responses and broken connections since the server started.
         sent_bytes: Bytes sent to clients, including headers and TLS.
         resumed: Connections that resumed a TLS session.
+        cpu_us: CPU time of all processes except training jobs.
+        training_us: CPU time of training jobs.
+        training_bytes: The largest proportional set size of a training job.
         native_us: CPU time of NeuroCache's native threads. All the rest counts as Python's.
         load_us: CPU time of the load generator, the origin and the editor.
         failed_purges: Purges after which a body differed from the origin's.
-        memory_bytes: Proportional set size of all processes, with a cache in files counted as
+        memory_bytes: Proportional set size of all other processes, with a cache in files counted as
             `cache_bytes` instead of the size of its mapping.
     """
 
@@ -98,6 +105,8 @@ class Run:
     p50_ms: float
     p99_ms: float
     cpu_us: int
+    training_us: int
+    training_bytes: int
     native_us: int
     load_us: int
     origin_requests: int
@@ -161,6 +170,16 @@ class Editor:
         for client in self._repeat(_MAINTENANCE_S):
             self._cache.maintain(client.fetch)
 
+    def crawl(self) -> None:
+        """Request the sitemap's pages one at a time, within the budget of a node's checks."""
+        budget, slugs = OriginBudget(_ORIGIN_SHARE, time.monotonic()), sorted(self._site.slugs)
+        for client, slug in zip(self._repeat(0), itertools.cycle(slugs)):
+            while not budget.may_send(began_s := time.monotonic()):
+                if self.stopped.wait(1):
+                    return
+            client.fetch("GET", f"/{slug}/")
+            budget.charge(time.monotonic() - began_s)
+
     def _repeat(self, interval_s: float) -> Iterator[_Client]:
         with contextlib.closing(_Client(self._cache)) as client:
             for due_s in itertools.count(time.monotonic(), interval_s):
@@ -169,14 +188,40 @@ class Editor:
                 yield client
 
 
+class TrainingJobs:
+    """Samples the CPU time and memory of a node's training jobs, which are child processes."""
+
+    def __init__(self, cache: Cache) -> None:
+        self._cache = cache
+        self.cpu_us: dict[int, int] = {}
+        """By PID. The time after a job's last sample counts as the node's."""
+        self.peak_bytes = 0
+
+    def sample(self) -> dict[int, int]:
+        """Update the totals, and return the CPU time of each of the server's processes."""
+        for pid, cpu_us in (tree := read_process_tree(self._cache.pid)).items():
+            with contextlib.suppress(OSError):
+                if b"\0train-job\0" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    self.cpu_us[pid] = cpu_us
+                    kib = sum(kib for _, kib in read_mappings(pid, "smaps_rollup"))
+                    self.peak_bytes = max(self.peak_bytes, kib << 10)
+        return tree
+
+    def watch(self, stopped: threading.Event) -> None:
+        """Sample until `stopped` is set."""
+        while not stopped.wait(_TRAINING_POLL_S):
+            self.sample()
+
+
 def prepare_load(folder: Path, site: Site, visits: int) -> None:
     """Compile the load generator and write its plan, in the parent directory of the servers."""
     build_load_generator(folder / "load")
     (folder / "plan").write_text("".join(site.plan_visits(visits)))
 
 
-def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
-    tree, native_ns, log = read_process_tree(cache.pid), 0, cache.folder / "access.log"
+def _read_counters(cache: Cache, editor: Editor, jobs: TrainingJobs) -> dict[str, int]:
+    tree, native_ns, log = jobs.sample(), 0, cache.folder / "access.log"
+    training_us = sum(jobs.cpu_us.values())
     for pid in tree if cache.program == "neurocache" else ():
         with contextlib.suppress(OSError):  # Processes and threads can exit at any time.
             for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -185,7 +230,8 @@ def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
                     if name.startswith(b"nc-") and name not in (WORKER_NAME, TEMPLATE_NAME):
                         native_ns += int((thread / "schedstat").read_text().split()[0])
     return {
-        "cpu_us": sum(tree.values()),
+        "cpu_us": sum(tree.values()) - training_us,
+        "training_us": training_us,
         "native_us": native_ns // 1000,
         "load_us": sum(us for pid, us in read_process_tree(os.getpid()).items() if pid not in tree),
         "origin_requests": count_origin(cache.origin_port),
@@ -195,21 +241,25 @@ def _read_counters(cache: Cache, editor: Editor) -> dict[str, int]:
     }
 
 
-def read_mappings(pid: int) -> Iterator[tuple[str, int]]:
+def read_mappings(pid: int, file: str = "smaps") -> Iterator[tuple[str, int]]:
     """Yield the name and PSS in KiB of each mapping. Raises `OSError` if the process is gone."""
-    smaps = Path(f"/proc/{pid}/smaps").read_text()
+    smaps = Path(f"/proc/{pid}/{file}").read_text()
     for name, pss in re.findall(r"(?m)^\w+-(?:\S+ +){5}(.*)\n(?:.*\n)*?Pss: +(\d+)", smaps):
         yield name, int(pss)
 
 
-def _measure_sizes(cache: Cache) -> dict[str, int]:
+def _measure_sizes(cache: Cache, jobs: TrainingJobs) -> dict[str, int]:
     memory_bytes, cache_file = 0, str((cache.folder / cache.cache_path).resolve())
-    for pid in read_process_tree(cache.pid):
+    for pid in jobs.sample().keys() - jobs.cpu_us.keys():
         with contextlib.suppress(OSError):
             memory_bytes += sum(kib for name, kib in read_mappings(pid) if name != cache_file) << 10
     cache_bytes = cache.measure_cache_bytes()
     memory_bytes += cache_bytes * cache.uses_page_cache
-    return {"cache_bytes": cache_bytes, "memory_bytes": memory_bytes}
+    return {
+        "cache_bytes": cache_bytes,
+        "memory_bytes": memory_bytes,
+        "training_bytes": jobs.peak_bytes,
+    }
 
 
 def _measure_lock_wait_s(cache: Cache, log_offset: int, log_bytes: int) -> float:
@@ -238,7 +288,7 @@ def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> I
     Raises:
         RuntimeError: The load generator failed or timed out. It prints the reason.
     """
-    folder, editor = cache.folder.parent, Editor(cache, site)
+    folder, editor, jobs = cache.folder.parent, Editor(cache, site), TrainingJobs(cache)
     phases = _plan_phases(cache, rates, seconds)
     command = [f"{folder}/load", HOST, str(cache.port), cache.protocols, f"{folder}/plan"]
     command += [f"{folder}/versions", *(":".join(map(str, phase)) for phase in phases)]
@@ -253,16 +303,19 @@ def measure(cache: Cache, site: Site, rates: Sequence[int], seconds: float) -> I
             raise RuntimeError(f"the load generator failed with {cache.title}")
 
         tasks = [pool.submit(editor.edit), pool.submit(editor.maintain)]
+        tasks.append(pool.submit(jobs.watch, editor.stopped))
+        tasks += [pool.submit(editor.crawl)] if cache.has_crawler else []
         try:
             for rate in rates:
                 wait_for_phase()
                 wait_for_phase()
                 print_progress(f"measuring {cache.title}, PID {cache.pid}, in {cache.folder}")
-                before = _read_counters(cache, editor)
+                jobs.peak_bytes = 0
+                before = _read_counters(cache, editor, jobs)
                 totals = json.loads(wait_for_phase())
-                after = _read_counters(cache, editor)
+                after = _read_counters(cache, editor, jobs)
                 totals |= {name: after[name] - before[name] for name in after}
-                totals |= _measure_sizes(cache)
+                totals |= _measure_sizes(cache, jobs)
                 lock_s = _measure_lock_wait_s(cache, before["log_bytes"], totals["log_bytes"])
                 for task in tasks:
                     if task.done():

@@ -13,12 +13,11 @@ if TYPE_CHECKING:
 
     from bench.comparison.measure import Run
 
-OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx"
-RUNS_MIN, SECONDS_MIN = 3, 30
-WAIT_RATIO_MAX: Final = 0.7
-STALE_NGINX: Final = "nginx-stale"
-STALE_WAIT_RATIO_MAX, STALE_ORIGIN_TIME_RATIO_MAX = 0.75, 1.3
-ORIGIN_RATIO_MAX: Final = 1.2
+OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx-tuned"
+RUNS_MIN, SECONDS_MIN = 3, 120
+WAIT_RATIO_MAX: Final = 0.75
+ORIGIN_RATIO_MAX, ORIGIN_TIME_RATIO_MAX = 1.2, 1.3
+LEARNING_CPU_RATIO_MAX: Final = 1.5
 OUTDATED_PERCENT_MAX: Final = 0.1
 MEMORY_MIB_MAX: Final = 200
 ROUND_TRIP_MS: Final = 50
@@ -32,8 +31,8 @@ _README_RATE: Final = 1_000
 _README_ROWS: Final = {
     OURS: "NeuroCache",
     PLAIN: "The same without learning",
-    NGINX: "nginx",
-    STALE_NGINX: "nginx with stale serving",
+    "nginx": "nginx",
+    NGINX: "nginx with stale serving, a hover rule and a crawler",
 }
 _COLORS: Final = dict(
     zip(CACHES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
@@ -74,7 +73,9 @@ LOCK: Final = Metric(
 PYTHON: Final = Metric(
     "Python's share of the CPU time (%)", lambda run: 100 - 100 * run.native_us / run.cpu_us, 1
 )
-BUSY: Final = Metric("Use of the server's core (%)", lambda run: run.cpu_us / run.seconds / 1e4)
+BUSY: Final = Metric(
+    "Use of the server's core (%)", lambda run: (run.cpu_us + run.training_us) / run.seconds / 1e4
+)
 CACHE_SIZE: Final = Metric("Real cache size (MiB)", lambda run: run.cache_bytes / 2**20)
 _HEADLINES: Final = (WAIT, OUTDATED, OUTDATED_VIEWS, ORIGIN, CPU, MEMORY, BYTES)
 _COSTS: Final = (
@@ -82,14 +83,14 @@ _COSTS: Final = (
     ORIGIN_TIME,
     Metric("Median waiting time (ms)", lambda run: run.p50_ms, 1),
     P99,
-)
-_CONDITIONS: Final = (
-    # Not ranked, because only NeuroCache has speculation rules.
     Metric(
         f"Waiting time at an RTT of {ROUND_TRIP_MS} ms (computed, ms)",
         lambda run: WAIT.read(run) + ROUND_TRIP_MS * run.round_trips / run.views,
     ),
-    Metric("Total waiting time (s)", lambda run: run.waited_s),
+)
+_CONDITIONS: Final = (
+    Metric("Training jobs, CPU time in addition (s)", lambda run: run.training_us / 1e6, 1),
+    Metric("Training jobs, peak memory in addition (MiB)", lambda run: run.training_bytes / 2**20),
     LOCK,
     Metric("Prefetched page views (%)", lambda run: 100 * run.prefetched_views / run.views),
     Metric(
@@ -171,13 +172,10 @@ def _check_rate(runs: Sequence[Run]) -> Iterator[str]:
     if runs[0].rate:
         if (wait := compare(WAIT)) > WAIT_RATIO_MAX:
             yield f"the waiting time is {wait:.2f} times nginx's"
-        for name, metric, limit in (
-            ("waiting time", WAIT, STALE_WAIT_RATIO_MAX),
-            ("origin time", ORIGIN_TIME, STALE_ORIGIN_TIME_RATIO_MAX),
-        ):
-            medians = metric.compute_medians(runs)
-            if STALE_NGINX in medians and (ratio := medians[OURS] / medians[STALE_NGINX]) > limit:
-                yield f"the {name} is {ratio:.2f} times that of nginx with stale serving"
+        if (origin_time := compare(ORIGIN_TIME)) > ORIGIN_TIME_RATIO_MAX:
+            yield f"the origin time is {origin_time:.2f} times nginx's"
+        if (learning := compare(CPU) / cpu) > LEARNING_CPU_RATIO_MAX:
+            yield f"learning takes {learning:.2f} times the CPU time of a node without it"
         return
     if (python := PYTHON.compute_medians(runs)[PLAIN]) > PYTHON_PERCENT_MAX:
         yield f"Python uses {python:.1f}% of the CPU time without learning"

@@ -39,7 +39,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--servers", nargs="+", choices=tuple(CACHES), default=list(CACHES))
     add("--rates", nargs="+", type=int, default=[1_000, 0], help="requests/s; 0 is saturation")
     add("--seconds", type=float, default=report.SECONDS_MIN, help="duration at a fixed rate")
-    add("--runs", type=int, help="runs for each server and rate (default: 3, Varnish 1)")
+    add("--runs", type=int, help="runs for each server and rate (default: 3 if it has a target)")
     add("--protocol", choices=("h2", "h3"), help="use it for all visits, to profile a server")
     add("--purges-per-s", type=float, help="another purge rate; the results are only printed")
     add("--cache-mib", type=int, default=256)

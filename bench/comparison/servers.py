@@ -52,6 +52,7 @@ class Cache(servers.Server):
         uses_page_cache: Whether the cache is in files, which need not be mapped or resident.
         protocols: `h2`, `h3`, or `mixed` for HTTP/3 in half of the visits.
         purge_interval_s: Time between the edits with a purge.
+        has_crawler: Whether a crawler requests the pages of the sitemap through the cache.
         runs: The default number of runs.
     """
 
@@ -60,6 +61,7 @@ class Cache(servers.Server):
     uses_page_cache = False
     protocols = "mixed"
     purge_interval_s = PURGE_INTERVAL_S
+    has_crawler = False
     runs = 3
 
     def purge(self, send: Callable[..., object], path: str) -> None:
@@ -136,9 +138,10 @@ class Nginx(DebianCache, servers.Nginx):
     """
 
     title = "nginx"
+    runs = 1
     uses_page_cache = True
     connections_max = 12_288  # Each QUIC stream takes one.
-    stale = "proxy_cache_use_stale error timeout;"
+    directives = "proxy_cache_use_stale error timeout;"
     _timer_keys = itertools.count()
 
     def sites(self) -> str:
@@ -156,6 +159,7 @@ class Nginx(DebianCache, servers.Nginx):
   map $args $clean_args {{ ~^(.*){_TRACKING}(.*)$ $1$3; default $args; }}
   map $http_accept_encoding $encoding {{ ~gzip gzip; }}
   map $http_cookie $is_logged_in {{ ~wordpress_logged_in 1; }}
+  map $is_logged_in$sent_http_content_type $rules {{ ~^text/html '"/rules.json"'; }}
   log_format timed '$remote_addr - $remote_user [$time_local] "$request" $status $body_bytes_sent '
     '"$http_referer" "$http_user_agent" $upstream_cache_status $request_time';
   gzip on; gzip_vary on; gzip_proxied any; gzip_types text/css text/javascript;
@@ -170,7 +174,7 @@ class Nginx(DebianCache, servers.Nginx):
     add_header Alt-Svc 'h3=":{self.port}"; ma=86400';
     access_log {at}/access.log timed buffer=64k flush=1s;
     proxy_cache main; proxy_cache_key $host$uri?$clean_args:$encoding; proxy_ignore_headers Vary;
-    proxy_cache_lock on; proxy_cache_revalidate on; {self.stale}
+    proxy_cache_lock on; proxy_cache_revalidate on; {self.directives}
     proxy_cache_bypass $is_logged_in; proxy_no_cache $is_logged_in;
     location / {{ if ($is_logged_in) {{ proxy_pass http://origin; }} proxy_pass http://gzip; }}
     location ^~ /wp-content/uploads/ {{ proxy_pass http://origin; }}
@@ -207,12 +211,20 @@ class Nginx(DebianCache, servers.Nginx):
         return 0.5 * len(re.findall(rb'(?m)^(?!127\.0\.0\.1 ).*" HIT (?!0\.[0-4])', log))
 
 
-class StaleNginx(Nginx):
-    """nginx that is configured to serve any expired response during a background update."""
+class TunedNginx(Nginx):
+    """nginx with stale serving at any age, a hover rule for all links, and a sitemap crawler."""
 
-    name = "nginx-stale"
-    title = "nginx, stale"
-    stale = "proxy_cache_use_stale error timeout updating; proxy_cache_background_update on;"
+    name = "nginx-tuned"
+    title = "nginx, tuned"
+    has_crawler = True
+    runs = 3
+    directives = """
+    proxy_cache_use_stale error timeout updating; proxy_cache_background_update on;
+    add_header Speculation-Rules $rules;
+    location = /rules.json {
+      default_type application/speculationrules+json; expires 1d;
+      return 200 '{"prefetch":[{"where":{"href_matches":"/*"},"eagerness":"moderate"}]}';
+    }"""
 
 
 class Varnish(DebianCache):
@@ -268,5 +280,5 @@ wait"""
 
 
 CACHES: Final[dict[str, type[Cache]]] = {
-    kind.name: kind for kind in (NeuroCache, NeuroCacheWithoutLearning, Nginx, StaleNginx, Varnish)
+    kind.name: kind for kind in (NeuroCache, NeuroCacheWithoutLearning, Nginx, TunedNginx, Varnish)
 }

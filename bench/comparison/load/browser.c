@@ -101,10 +101,14 @@ static void prefetch(visitor *self, const char *path) {
     if (!find_prefetch(self, path)) enqueue(self, 'P', path, self->page)->is_prefetch = true;
 }
 
-/* Only list rules in compact JSON are supported, with "urls" directly before "eagerness". */
+/*
+ * List rules must be compact JSON, with "urls" directly before "eagerness". A document rule is taken
+ * to cover all links on hover, and its file to be cacheable.
+ */
 static void follow_rules(visitor *self, char *json) {
     static const char start[] = "\"urls\":[";
     const line *next_page = self->next + (self->next->kind == 'T');
+    self->has_site_rule = strstr(json, "\"where\":");
     for (char *urls; (urls = strstr(json, start));) {
         char eagerness[16];
         json = strchr(urls, ']');
@@ -133,7 +137,8 @@ static void display(visitor *self, const request *page) {
     totals.requests++;
     totals.prefetched_views += page->is_prefetch;
     totals.outdated += page->status == 200 && page->version < self->version_at_click;
-    if (self->is_chromium && *page->rules_path) enqueue(self, 'R', page->rules_path, self->page);
+    if (self->is_chromium && *page->rules_path && !self->has_site_rule)
+        enqueue(self, 'R', page->rules_path, self->page);
     for (; self->next->kind != 'T'; self->next++, self->pending_subresources++)
         enqueue(self, self->next->kind, self->next->text, self->page)->resource = *self->next;
     totals.round_trips += self->pending_subresources > 0;
@@ -228,6 +233,7 @@ void begin_visit(visitor *self, const line *visit, double scheduled_s) {
     self->is_returning = strchr(visit->text, 'r');
     self->is_logged_in = strchr(visit->text, 'l');
     self->is_chromium = strchr(visit->text, 'c');
+    self->has_site_rule = false;
     self->next = visit + 1;
     TAILQ_INIT(&self->requests);
     self->transport->open(self);
@@ -249,7 +255,8 @@ bool advance_visit(visitor *self, bool is_readable) {
     if (self->state_ends_s <= time_s) {
         switch (self->state) {
         case READING:
-            if (self->has_hover_rule) prefetch(self, self->next->text);
+            if (self->has_hover_rule || (self->has_site_rule && self->next->kind == 'P'))
+                prefetch(self, self->next->text);
             self->state = self->next->kind == 'P' ? HOVERING : LEAVING;
             self->state_ends_s += HOVER_LEAD_S;
             break;

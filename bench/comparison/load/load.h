@@ -63,6 +63,7 @@ struct visitor {
     int pending_subresources;
     uint32_t version_at_click;
     bool has_hover_rule; /* Whether a rule prefetches the next page on hover. */
+    bool has_site_rule;  /* Whether the browser has cached a hover rule for all links of the site. */
 
     double clicked_s;
     double state_ends_s, transport_due_s; /* The two deadlines; may be infinite. */
