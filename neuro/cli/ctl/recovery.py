@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
 
 import typer
 
+from neuro.cli import exit_codes
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
 from neuro.cli.error_output import print_warnings
-from neuro.cli.option_value_parsers import whole_number
+from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, load
 from neuro.cli.output_formats import print_one
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import NeuroCacheError
@@ -29,6 +30,7 @@ from neuro.util.atomic_files import replacing_file
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
+    from neuro.config import Config
     from neuro.kvstore.log.filesystem_interface import RealDisk
 
 VERIFIED: Final = (
@@ -126,39 +128,56 @@ def _download(cluster: ClusterOptions, stream: BinaryIO) -> tuple[int, dict[str,
 
 @app.command(
     "restore",
-    examples=["ctl cluster restore cdn.backup data/raft --cluster-id new --node 1"],
+    context_settings=ACCEPT_SERVE_OPTIONS,
+    examples=["ctl cluster restore cdn.backup", "ctl cluster restore cdn.backup --data ./data"],
 )
 def restore(
+    ctx: typer.Context,
     *,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="File from `ctl cluster backup`.")],
-    directory: Directory,
-    cluster_id: ClusterId,
-    node: Annotated[
-        int, typer.Option("--node", metavar="ID", parser=whole_number, help="ID of the member.")
-    ],
-    address: RaftAddress = "",
     output: Output,
 ) -> None:
     """Restore a backup as a single node, or as the first member of a manual cluster.
 
-    DIRECTORY must be empty or not exist. To create a cluster with a managed CA, use
-    `neurocache up --restore FILE` instead.
+    The data directory, node ID and cluster name are those that `neurocache serve` would use. Pass
+    the node's usual options after FILE. An existing Raft log is never overwritten. To create a
+    cluster with a managed CA, use `neurocache up --restore FILE` instead.
     """
+    from neuro.cluster.lifecycle.raft_control_plane import DIRECTORY_NAME, format_own_address
     from neuro.kvstore.log import offline_recovery
 
-    if node == 0:
-        fail("invalid `--node`: expected an ID of 1 or more, got 0")
+    config = load(ctx.args).config
+    _check_restorable(config)
+    node, data_dir = config.node.id, config.node.data_dir
+    directory, address = data_dir / DIRECTORY_NAME, format_own_address(config)
     try:
+        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         with closing(_open_disk(directory, must_exist=False)) as disk:
-            index = offline_recovery.restore(disk, file, cluster_id, node, address)
+            index = offline_recovery.restore(disk, file, config.cluster.name, node, address)
             _purge_all(directory)
+    except offline_recovery.NotUsable:
+        fix = f"move `{data_dir}` away, or choose another directory with `--data DIR`"
+        fail(f"`{data_dir}` already has a Raft log", fix, exit_codes.FAILED)
     except OSError as error:
         raise NeuroCacheError(f"cannot restore `{file}`: {error}") from error
     _give_to_owner(directory)
-    if output == "table":
-        print(f"Restored {file} to {directory} as node {node}, at log index {index}")
+    if output in ("json", "jsonl"):
+        print_one(output, (), {"index": index, "node": node, "data_dir": str(data_dir)})
     else:
-        print_one(output, ("index",), {"index": index, "node": node})
+        print(f"Restored {file} to {data_dir} as node {node}. Start the node as usual.")
+
+
+def _check_restorable(config: "Config") -> None:
+    cluster = config.cluster
+    if not cluster.enabled or cluster.control_plane:
+        fail("this node has no Raft log", "remove `--no-cluster` and `cluster.control_plane`")
+    if cluster.managed_ca:
+        fail("this node was set up by `up` or `join`", "neurocache up --restore FILE")
+    if cluster.join or len(cluster.peers or ()) > 1:
+        fail(
+            "this node is configured as one of several members, but a restore starts a new cluster",
+            "remove `--join`, and list only this node in `--peers`",
+        )
 
 
 @app.command("verify", examples=["ctl cluster verify data/raft --json"])

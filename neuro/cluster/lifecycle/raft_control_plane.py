@@ -329,13 +329,10 @@ class RaftControlPlane(Service):
             return None
         peers = config.cluster.peers
         if not peers:
-            raft, client = config.cluster.raft_bind, config.cluster.client_bind
-            # An ephemeral port changes on restart, so it is not recorded.
-            known = raft.port and client.port
-            address = format_member_address(str(raft), str(client)) if known else ""
+            address = format_own_address(config)
             return Configuration(
                 voters=(config.node.id,),
-                addresses=((config.node.id, address),) if known else (),
+                addresses=((config.node.id, address),) if address else (),
                 bootstrap_id=make_bootstrap_id(config.cluster.name, (config.node.id,)),
             )
         voters = tuple(peer.node for peer in peers)
@@ -426,6 +423,15 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
         "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
         "standalone node from a backup (`neurocache ctl cluster restore`)"
     )
+
+
+def format_own_address(config: Config) -> str:
+    """Return the address that the log records for this member, or "" if it has no fixed one."""
+    for peer in config.cluster.peers or ():
+        if peer.node == config.node.id:
+            return _address_of(peer)
+    raft, client = config.cluster.raft_bind, config.cluster.client_bind
+    return format_member_address(str(raft), str(client)) if raft.port and client.port else ""
 
 
 def _address_of(peer: Any) -> str:

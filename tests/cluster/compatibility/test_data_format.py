@@ -28,7 +28,7 @@ COMMANDS = {
     "join": f"join {TOKEN} --data data",
     "verify": "ctl cluster verify data/raft",
     "force-new": "ctl cluster force-new data/raft --cluster-id new --yes",
-    "restore": "ctl cluster restore member.toml data/new --cluster-id new --node 1",
+    "restore": "ctl cluster restore member.toml --data data",
 }
 
 

@@ -373,8 +373,8 @@ def test_restored_site_is_down_until_it_has_its_secret_files(
 
     shutil.rmtree(data)
     away = file.rename(tmp_path / "away")
-    member = ("--cluster-id", "new", "--node", "1")
-    assert not main(["ctl", "cluster", "restore", backup, str(data / "raft"), *member])
+    member = ("--data", str(data), "--set", "cluster.name=new")
+    assert not main(["ctl", "cluster", "restore", backup, *member])
     cluster.spawn(1, "--set", "cluster.name=new", "--origin", cluster.origin.url)
     cluster.wait_until_ready()
     assert [get_page(cluster, 1, "/v", host)[0] for host in (HOST, "other.test")] == [503, 200]

@@ -75,10 +75,13 @@ def test_a_saved_snapshot_begins_a_new_cluster(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     backup, fresh = directory.parent / "backup", directory.parent / "fresh"
-    args = ["ctl", "cluster", "restore", str(backup), str(fresh)]
-    assert main([*args, "--cluster-id", "test", "--node", "1"]) == exit_codes.OK
-    assert asyncio.run(read_keys(fresh)) == ["a"]
-    assert main([*args, "--cluster-id", "test", "--node", "1"]) == exit_codes.FAILED
+    args = ["ctl", "cluster", "restore", str(backup), "--data", str(fresh)]
+    for member in (["--no-cluster"], ["--peers", "1=127.0.0.1:7001,2=127.0.0.1:7002"]):
+        assert main([*args, *member]) == exit_codes.USAGE
+    assert not fresh.exists()
+    assert main([*args, "--set", "cluster.name=test"]) == exit_codes.OK
+    assert asyncio.run(read_keys(fresh / "raft")) == ["a"]
+    assert main([*args, "--set", "cluster.name=test"]) == exit_codes.FAILED
 
 
 @pytest.mark.parametrize(
@@ -86,7 +89,7 @@ def test_a_saved_snapshot_begins_a_new_cluster(
     [
         ["cluster", "verify", "nowhere"],
         ["cluster", "force-new", "nowhere", "--cluster-id", "x", "--yes"],
-        ["cluster", "restore", "nowhere", "empty", "--cluster-id", "x", "--node", "1"],
+        ["cluster", "restore", "nowhere", "--data", "empty"],
     ],
 )
 def test_missing_path_gives_an_error_message(
