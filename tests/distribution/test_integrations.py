@@ -76,7 +76,7 @@ def test_compose_command_serves_the_dashboard_only_after_a_login(
 
 @pytest.mark.needs("fail2ban-regex")
 def test_fail2ban_filter_matches_rejected_clients_and_no_forged_text(tmp_path: Path) -> None:
-    guide = (ROOT / "docs/guides/operations/fail2ban.md").read_text()
+    guide = (ROOT / "docs/guides/operations/access-log.md").read_text()
     filter_file, log = tmp_path / "neurocache.conf", tmp_path / "access.log"
     filter_file.write_text(re.findall(r"```ini\n(.*?)```", guide, re.DOTALL)[0])
     forged = '" ERROR password 192.0.2.1 - - [] "GET /" 401 - "-" "-" ERROR password 0'

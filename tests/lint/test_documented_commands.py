@@ -36,6 +36,7 @@ LEFT_OUT = {
     "ctl predict estimate": "needs old logs",
     "ctl predict model train": "needs old logs",
     "ctl predict model activate": "needs a trained model",
+    "ctl cluster restore": "needs a stopped node; tests/operations/cli/test_backup.py runs it",
     "ctl cluster verify": "needs a member that is stopped",
 }
 """Skipped commands, keyed by their first arguments, with the reason."""

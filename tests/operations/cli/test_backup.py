@@ -21,8 +21,9 @@ from neuro.raft import Configuration, SnapshotMeta
 from tests.operations.cli.hosts import HOST, Host, find_tokens, new_host  # noqa: F401  (a fixture)
 from tests.support.certificate_files import write
 from tests.support.https import resumes
-from tests.support.node_process import ServedNode, wait_until
+from tests.support.node_process import ServedNode, request, served, wait_until
 from tests.support.pebble import PROGRAMS, running_pebble
+from tests.support.ports import reserve_port
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.support.repository import ROOT
 
@@ -228,3 +229,40 @@ def test_adoption_with_flags_keeps_a_pushed_site(new_host: Callable[[], Host]) -
         wait_until(lambda: "flag.test" in host.run("ctl", "config", "get"), "the import")
         assert "old.test" not in host.run("ctl", "config", "get")
         host.get("/page")
+
+
+@pytest.mark.slow
+def test_single_node_is_restored_with_one_command_and_starts_as_before(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    site = '[[site]]\nhosts = ["*"]\n[[site.respond]]\nbody = "%s"\n'
+    Path("neurocache.toml").write_text('node.id = 4\nnode.data_dir = "data"\n' + site % "first")
+    Path("edit.toml").write_text(site % "edited")
+    binds = ("--raft-bind", "127.0.0.1:0", "--client-bind", f"127.0.0.1:{reserve_port()}")
+    endpoints = ("--endpoints", binds[-1], "--timeout=60s")
+    with served(tmp_path, *binds) as node:
+        admin = ("--admin", str(node.admin), "--timeout=60s")
+
+        def is_imported() -> bool:
+            main(["ctl", "config", "history", *admin])
+            return "active" in capsys.readouterr().out
+
+        wait_until(is_imported, "the first revision")
+        assert not main(["ctl", "config", "push", "edit.toml", *admin])
+        assert not main(["ctl", "put", "color", "blue", *endpoints])
+        assert not main([*read_commands("Back up a cluster")[0], *endpoints])
+        node.signal(signal.SIGTERM)
+        node.wait()
+    (restore,) = read_commands("Restore a single node")
+    assert main(restore) == 1
+    assert "already has a Raft log" in capsys.readouterr().err
+
+    shutil.rmtree(tmp_path / "data")
+    assert not main(restore)
+    assert "as node 4. Start the node" in capsys.readouterr().out
+    assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700
+    with served(tmp_path, *binds) as node:
+        wait_until(lambda: request(node.edge, "GET", "/")[2] == b"edited", "the restored site")
+        assert not main(["ctl", "get", "color", *endpoints])
+        assert capsys.readouterr().out.strip() == "blue"
