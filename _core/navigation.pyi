@@ -207,6 +207,8 @@ class Navigation:
     """Whether `pop_requests` and `pop_ended_sessions` are used."""
     is_busy: bool
     """If true, prefetches after the same URL are looked for only every 5 s."""
+    may_skip_miss: Callable[[int], bool] | None
+    """Decides by the stored object's handle whether a browser's miss for a new URL is skipped."""
     seed: int
     """Selects the clients that are sampled under overload."""
     def __init__(self, bytes_max: int, horizon_s: float = 300, time_scale: float = 1) -> None:

@@ -29,6 +29,7 @@ cdef extern from "neurocache.h" nogil:
         NC_ACCESS_ABORTED
         NC_OUTCOME_BYPASS
         NC_OUTCOME_ERROR
+        NC_OUTCOME_MISS
 
     ctypedef uint64_t nc_object
 
@@ -102,6 +103,7 @@ cdef class Navigation:
     cdef readonly uint64_t clicks, model_hits, rule_hits
     cdef public bint with_cookies, predicts_requests, keeps_requests, keeps_ended, is_busy
     cdef public uint64_t seed
+    cdef public object may_skip_miss
     cdef PageCandidates page_candidates
     cdef object sessions  # by client, longest idle first
     cdef Py_ssize_t sessions_max
@@ -301,6 +303,9 @@ cdef class Navigation:
         session.minute_work += REQUEST_WORK
         if session.minute_work > CLIENT_WORK_MAX and not self.general.has_spare:
             return TOO_MANY
+        if (url is None and record.outcome == NC_OUTCOME_MISS and session.has_documents
+                and self.may_skip_miss is not None and self.may_skip_miss(record.object)):
+            return TOO_MANY
         if url is None or url.find_object(record.object) < 0:
             url = read_object(record.object)
             if url is None:
@@ -320,8 +325,10 @@ cdef class Navigation:
             url.variant = url.handle_variants[at]
         if url.is_document and url.handle_variants[at]:
             session.variant, session.variant_host = url.handle_variants[at], url.host
-        self.prefetch.postpone(url, self.prefetch.choose_variant(session, url), self.time_scale
-                               * min(url.handle_expires_s[at], record.time_us / 1e6 + RECHECK_S))
+        cdef double until_s = min(url.handle_expires_s[at], record.time_us / 1e6 + RECHECK_S)
+        if until_s > record.time_us / 1e6:  # Otherwise a 304 may have extended the object.
+            self.prefetch.postpone(url, self.prefetch.choose_variant(session, url),
+                                   self.time_scale * until_s)
         self.learn(session, url, False, not is_scarce)
         if self.keeps_requests and not session.is_bot:
             self.requests.append((url, session.client))

@@ -24,7 +24,7 @@ cdef enum:
     REPLAY_STEPS = 3  # In their original order, each session would overwrite the others' outcomes.
 
 cdef float[6] CONTEXT_WEIGHTS = [1.0, 0.4, 0.3, 0.2, 0.15, 0.1]  # newest request first
-cdef float SHARE_MIN = 0.03
+cdef float SHARE_MIN = 0.03, ENTRY_SHARE_MIN = 0.025
 cdef float REPEAT_PENALTY = 3  # initial reduction of the log odds of a URL that the client has
 # A session scans if, on moving average, it has requested this share of the SCAN_REACH URLs that
 # alphabetically precede its current one.
@@ -281,6 +281,9 @@ cdef class PrefetchCandidates:
             counts = &url.relations[<int>SOON]
             unit = CONTEXT_WEIGHTS[age] / total / (url.visits + 1)
             for i in range(counts.length):
+                # Most of the cost is reading the URLs, and most entries are far too rare.
+                if counts.entries[i].count < ENTRY_SHARE_MIN * url.visits:
+                    continue
                 if (item := self.expect(self.urls.get(counts.entries[i].target))) != NULL:
                     item.share += unit * counts.entries[i].count
         return 0
