@@ -89,7 +89,7 @@ fn isEqual(comptime case: Case, text: []const u8, part: []const u8) bool {
 }
 
 /// Return the first offset of `part` in `text` at or after `start`.
-fn find(comptime case: Case, text: []const u8, start: usize, part: []const u8) ?usize {
+pub fn find(comptime case: Case, text: []const u8, start: usize, part: []const u8) ?usize {
     if (text.len - start < part.len) return null;
     if (part.len == 0) return start;
     const last_start = text.len - part.len;

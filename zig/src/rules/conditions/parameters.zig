@@ -8,7 +8,8 @@ const std = @import("std");
 const binary_reader = @import("../../shared/binary_reader.zig");
 const char_scan = @import("../../http/char_scan.zig");
 const rules_path = @import("../path.zig");
-const Pattern = @import("../wildcard.zig").Pattern;
+const wildcard = @import("../wildcard.zig");
+const Pattern = wildcard.Pattern;
 
 pub const Mode = enum {
     /// For rules that deny: some parser finds a match.
@@ -99,6 +100,7 @@ pub fn Condition(comptime kind: Kind) type {
 
         /// `all` is a `Query` or the result of `cookiesIn`. `scratch` is space for a decoded value.
         pub fn matches(self: Self, mode: Mode, all: anytype, scratch: []u8) bool {
+            if (kind == .cookie and !self.mayMatchCookies(all.lines)) return false;
             var items = all;
             while (items.next()) |item| {
                 if (self.matchesItem(mode, item, scratch)) {
@@ -108,6 +110,17 @@ pub fn Condition(comptime kind: Kind) type {
                 var parts = splitFurther(kind, item);
                 while (parts.next()) |part| {
                     if (self.matchesItem(mode, .split(part), scratch)) return true;
+                }
+            }
+            return false;
+        }
+
+        /// Searching for the names costs much less than parsing all cookies for each rule.
+        fn mayMatchCookies(self: Self, all_lines: anytype) bool {
+            var lines = all_lines;
+            while (lines.next()) |line| {
+                for (self.pairs) |pair| {
+                    if (mayContainCookie(pair.name.pattern, line)) return true;
                 }
             }
             return false;
@@ -158,6 +171,18 @@ pub fn Condition(comptime kind: Kind) type {
             return false;
         }
     };
+}
+
+/// False if no parser finds the name in a Cookie header. Parsers do not decode names, so the header
+/// must have all of the pattern's text, except for `_` and `[`, where `phpVariable` changes a name.
+fn mayContainCookie(name: Pattern, line: []const u8) bool {
+    for (name.parts) |part| {
+        var pieces = std.mem.tokenizeAny(u8, part, "_[");
+        while (pieces.next()) |piece| {
+            if (wildcard.find(.exact, line, 0, piece) == null) return false;
+        }
+    }
+    return true;
 }
 
 fn isOtherMember(left: []const u8, right: []const u8) bool {
