@@ -191,6 +191,8 @@ class PrefetchCandidates:
 
     probability_min: float
     def pop_all(self) -> list[Candidate]: ...
+    def is_postponed(self, url: Url) -> bool:
+        """Whether a variant of the URL was recently served or found to need no prefetch."""
     def reconsider_all(self) -> None:
         """Cancel the effect of all earlier calls of `Navigation.postpone`."""
 

@@ -181,6 +181,9 @@ cdef class PrefetchCandidates:
         found, self.found = self.found, {}
         return list(found.values())
 
+    cpdef bint is_postponed(self, Url url) noexcept:
+        return 0 < url.postponed_s - self.urls.now_s <= GAP_S and url.postponed_round == self.round
+
     def reconsider_all(self):
         self.round += 1
 
@@ -346,8 +349,7 @@ cdef class PrefetchCandidates:
         return session.variant if url.is_document and session.variant_host == url.host else url.variant
 
     cdef inline bint is_cached(self, Session session, Url url) noexcept:
-        return (0 < url.postponed_s - self.urls.now_s <= GAP_S and url.postponed_round == self.round
-                and url.postponed_variant == self.choose_variant(session, url))
+        return self.is_postponed(url) and url.postponed_variant == self.choose_variant(session, url)
 
     cdef int offer(self, Calibration calibration, Session session, Url url, const Sample *sample,
                    bint is_from_model) except -1:

@@ -253,8 +253,9 @@ pub fn runQueues(misses: *Misses) void {
     collapsing.wakeWaiters(misses);
     slicing.resumeWaiting(misses);
     runTimers(misses);
-    const loop, const batch = .{ misses.loop(), &misses.context.report_batch };
-    if (batch.remainingMs(loop.now_ms) == 0) batch.flush(loop);
+    for (misses.context.batches()) |batch| {
+        if (batch.remainingMs(misses.loop().now_ms) == 0) batch.flush(misses.loop());
+    }
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&misses.compressing) orelse break;
         miss.dequeue();
@@ -273,17 +274,20 @@ fn runTimers(misses: *Misses) void {
 }
 
 /// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
-pub fn sleepMs(misses: *const Misses) ?u64 {
+pub fn sleepMs(misses: *Misses) ?u64 {
     if (misses.compressing.first != null) return 0;
     const now_ms = misses.loop().now_ms;
-    const batch_ms = misses.context.report_batch.remainingMs(now_ms);
-    const timer_ms = (misses.nextTimer() orelse return batch_ms).deadline_ms.? -| now_ms;
-    return @min(timer_ms, batch_ms orelse timer_ms);
+    var sleep_ms: ?u64 = if (misses.nextTimer()) |miss| miss.deadline_ms.? -| now_ms else null;
+    for (misses.context.batches()) |batch| {
+        const batch_ms = batch.remainingMs(now_ms) orelse continue;
+        sleep_ms = @min(batch_ms, sleep_ms orelse batch_ms);
+    }
+    return sleep_ms;
 }
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.
 pub fn closeAll(misses: *Misses) void {
-    defer misses.context.report_batch.flush(misses.loop());
+    defer for (misses.context.batches()) |batch| batch.flush(misses.loop());
     defer misses.queries.clearAndFree(misses.loop().memory.allocator());
     processEvents(misses);
     while (misses.all.first) |node| {

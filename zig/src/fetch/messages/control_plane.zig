@@ -38,7 +38,7 @@ pub fn queryRoutine(input: *const Input, topic: []const u8, id: u64, payload: []
     if (admit(input, &message_budgets.unbatched_queries)) {
         post(input, message);
     } else {
-        input.context.report_batch.add(input.loop(), message, report_batch.query_interval_ms);
+        input.context.query_batch.add(input.loop(), message, report_batch.query_interval_ms);
     }
     return true;
 }

@@ -30,7 +30,13 @@ pub const Context = struct {
     /// Until this time, fetches are reported at a higher rate because one was slow.
     slow_until_ms: u64 = 0,
     report_batch: ReportBatch = .{},
+    /// Apart from the reports, which each slow or failed fetch sends early.
+    query_batch: ReportBatch = .{},
     scratch_buffer: anonymous_mappings.Region,
+
+    pub fn batches(self: *Context) [2]*ReportBatch {
+        return .{ &self.report_batch, &self.query_batch };
+    }
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.
     pub fn nextId(self: *Context) u64 {

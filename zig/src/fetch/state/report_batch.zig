@@ -23,8 +23,7 @@ pub const ReportBatch = struct {
         interval_ms: u64,
     ) void {
         if (self.count == self.messages.len) self.flush(loop);
-        const due_ms = (loop.now_ms / interval_ms + 1) * interval_ms;
-        self.due_ms = if (self.count == 0) due_ms else @min(self.due_ms, due_ms);
+        if (self.count == 0) self.due_ms = (loop.now_ms / interval_ms + 1) * interval_ms;
         message.moveTo(&loop.shared.buffer_budget.messages);
         self.messages[self.count] = message;
         self.count += 1;
