@@ -101,6 +101,7 @@ READ_ATTEMPTS_MAX: Final = 16
 """How often a read starts over because the object was replaced while it was being requested."""
 PENDING_HEADER: Final = b"NeuroCache-Pending-Nodes"
 
+_UNCONDITIONAL: Final = Preconditions()
 _NOT_FOUND: Final = "No object is stored under this key"
 _PRECONDITION_FAILED: Final = "The stored object does not meet the precondition"
 _EXPIRES_AT_ONCE: Final = (
@@ -283,13 +284,14 @@ class ObjectApi:
         if rejection is not None:
             self._send_text(exchange, *rejection)
             return
-        if await self._would_fail(exchange):
+        conditions = _read_preconditions(exchange)
+        if await self._would_fail(exchange.request.key, conditions):
             self._send_text(exchange, 412, _PRECONDITION_FAILED)
             return
         upload = Upload(self._store, self._settings.object_bytes_max)
         try:
             await upload.receive(exchange.read_body(), _read_digests(exchange.headers))
-            await self._publish(exchange, upload)
+            await self._publish(exchange, upload, conditions)
         except _DigestError as error:
             self._send_text(exchange, 400, str(error))
         except ObjectTooLarge as error:
@@ -307,16 +309,17 @@ class ObjectApi:
         if self.cluster is None:
             return None
         replica = self.cluster.replica
+        if replica.is_current and replica.is_standalone:
+            return None
         await replica.wait(
             lambda: replica.is_imported or (replica.is_current and replica.is_standalone)
         )
         return None if replica.is_standalone else self.cluster
 
-    async def _would_fail(self, exchange: ClientExchange) -> bool:
+    async def _would_fail(self, key: bytes, conditions: Preconditions) -> bool:
         """Whether the preconditions of a PUT fail even before its body is received."""
-        key, conditions = exchange.request.key, _read_preconditions(exchange)
         if (cluster := await self._find_cluster()) is None:
-            return not conditions.hold(self._find_etag(key))
+            return conditions != _UNCONDITIONAL and not conditions.hold(self._find_etag(key))
         cluster.replica.check_capacity()
         return await cluster.would_fail(key, conditions)
 
@@ -336,10 +339,12 @@ class ObjectApi:
             return 413, f"Object too large: the limit is {limit} bytes"
         return None
 
-    async def _publish(self, exchange: ClientExchange, upload: Upload) -> None:
-        key, conditions = exchange.request.key, _read_preconditions(exchange)
+    async def _publish(
+        self, exchange: ClientExchange, upload: Upload, conditions: Preconditions
+    ) -> None:
+        key, etag = exchange.request.key, upload.etag
         now_s, version = self._clock.wall_s(), make_version()
-        headers = self._build_headers(exchange, upload.etag, now_s).append(VERSION_HEADER, version)
+        headers = self._build_headers(exchange, etag, version, now_s)
         lifetime = _find_lifetime_s(headers, now_s)
         expires = TIME_NEVER if lifetime is None else min(now_s + lifetime, TIME_MAX_S)
         cluster = await self._find_cluster()
@@ -355,12 +360,12 @@ class ObjectApi:
             fill.abort()
             raise
         if cluster is not None:
-            record = ObjectRecord(version, upload.etag, upload.length, expires, 0, ())
+            record = ObjectRecord(version, etag, upload.length, expires, 0, ())
             written = await cluster.put(key, record, fill, conditions)
         else:
             written = self._put_locally(key, fill, conditions)
         if cluster is not None or await self._make_durable(exchange):
-            lines = [(b"ETag", upload.etag), (VERSION_HEADER, version)]
+            lines = [(b"ETag", etag), (VERSION_HEADER, version)]
             self._send_written(exchange, written, b"stored", lines)
 
     def _put_locally(self, key: bytes, fill: Fill, conditions: Preconditions) -> Written:
@@ -382,14 +387,16 @@ class ObjectApi:
             self._send_text(exchange, *_WRITE_ERRORS[written.outcome], *pending)
             return
         date, status = format_date(self._clock.wall_s()), CacheStatus(detail=detail).to_bytes()
-        headers = Headers([(b"Date", date), *lines, (b"Cache-Status", status), *pending])
+        lines = [(b"Date", date), *lines, (b"Cache-Status", status), *pending]
         if written.outcome == WriteOutcome.CREATED:
-            headers = headers.append(b"Location", exchange.request.target)
-            exchange.start(201, headers, length=0, outcome=Outcome.OBJECT_API)
+            lines.append((b"Location", exchange.request.target))
+            exchange.start(201, Headers(lines), length=0, outcome=Outcome.OBJECT_API)
         else:
-            exchange.start(204, headers, length=None, outcome=Outcome.OBJECT_API)
+            exchange.start(204, Headers(lines), length=None, outcome=Outcome.OBJECT_API)
 
-    def _build_headers(self, exchange: ClientExchange, etag: bytes, now_s: int) -> Headers:
+    def _build_headers(
+        self, exchange: ClientExchange, etag: bytes, version: bytes, now_s: int
+    ) -> Headers:
         given = exchange.headers
         header_lines = [
             (name, value)
@@ -406,6 +413,7 @@ class ObjectApi:
                 (b"Last-Modified", format_date(now_s)),
                 (b"Accept-Ranges", b"bytes"),
                 (b"X-Content-Type-Options", b"nosniff"),
+                (VERSION_HEADER, version),
             )
         )
 
@@ -503,7 +511,13 @@ def _read_preconditions(exchange: ClientExchange) -> Preconditions:
 
 def _find_lifetime_s(given: Headers, now_s: int) -> int | None:
     """Return the TTL that the Cache-Control header of an upload sets, if any."""
-    headers = Headers((b"Cache-Control", value) for value in given.get_all(b"cache-control"))
+    values = given.get_all(b"cache-control")
+    return _parse_lifetime_s(tuple(values), now_s) if values else None
+
+
+@functools.lru_cache(maxsize=1)  # A client sends many uploads with the same value.
+def _parse_lifetime_s(values: tuple[bytes, ...], now_s: int) -> int | None:
+    headers = Headers((b"Cache-Control", value) for value in values)
     return explicit_lifetime_s(headers, response_directives(headers, ()), now_s)
 
 
@@ -517,7 +531,8 @@ def _read_digests(headers: Headers) -> set[tuple[str, bytes]]:
     """
     digests = set()
     for name in (b"Content-Digest", b"Repr-Digest"):
-        value = headers.combined(name.lower()) or b""
+        if (value := headers.combined(name)) is None:
+            continue
         if (found := call_caching_rule("find_digest", 200, [(name, value)])) is not None:
             digests.add((found[0].replace("-", ""), found[1]))
         elif b"sha-256" in value.lower() or b"sha-512" in value.lower():

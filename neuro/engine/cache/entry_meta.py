@@ -6,9 +6,7 @@ versioned and size-limited. An object with corrupt metadata or another version i
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
-from operator import attrgetter
-from typing import Final, cast
+from typing import NamedTuple, cast
 
 from neuro.errors import NeuroCacheError
 from neuro.native import call_caching_rule
@@ -20,8 +18,7 @@ class EntryMalformed(NeuroCacheError):
     code = "entry_malformed"
 
 
-@dataclass(frozen=True, slots=True)
-class EntryMeta:
+class EntryMeta(NamedTuple):
     """Metadata of a cached response, or of the Vary marker that lists a URL's variants.
 
     `vary_names` are the sorted, lowercase names of the headers that select a variant, and
@@ -40,7 +37,7 @@ class EntryMeta:
     nonce: int = 0
     vary_names: tuple[bytes, ...] = ()
     vary_values: tuple[bytes | None, ...] = ()
-    variants: tuple[bytes, ...] = field(default=())
+    variants: tuple[bytes, ...] = ()
     content_hash: bytes = b""
     # The origin's Surrogate-Control, kept here because the stored headers are sent to clients.
     surrogate_control: bytes = b""
@@ -60,7 +57,7 @@ class EntryMeta:
     @property
     def native(self) -> tuple[object, ...]:
         """The members of the engine's `Metadata`."""
-        request_time_s, response_time_s, source, *rest = _get_members(self)
+        request_time_s, response_time_s, source, *rest = self
         return (request_time_s, response_time_s, source.encode("latin-1"), *rest)
 
     def to_bytes(self) -> bytes:
@@ -84,6 +81,3 @@ class EntryMeta:
             raise EntryMalformed("invalid object metadata: corrupt, or of another format version")
         request_time_s, response_time_s, source, *rest = members
         return cls(request_time_s, response_time_s, source.decode("latin-1"), *rest)
-
-
-_get_members: Final = attrgetter(*(item.name for item in fields(EntryMeta)))

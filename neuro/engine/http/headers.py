@@ -76,7 +76,7 @@ class Headers:
         Raises:
             InvalidHeaderError: A line violates RFC 9110 section 5.
         """
-        headers = cls(lines)
+        headers = lines if isinstance(lines, Headers) else cls(lines)
         for name, value in headers._lines:
             if _TOKEN.fullmatch(name) is None:
                 raise InvalidHeaderError("header name is not a valid token", name=_excerpt(name))
@@ -111,7 +111,7 @@ class Headers:
 
     def to_bytes(self) -> bytes:
         """Return the lines as "Name: value CRLF", ready for a message head."""
-        return b"".join([b"%b: %b\r\n" % line for line in self._lines])
+        return b"\r\n".join([*map(b": ".join, self._lines), b""])
 
     def __iter__(self) -> Iterator[Header]:
         return iter(self._lines)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from neuro.engine.http.caching import not_modified_fields, stored_etag
 from neuro.engine.http.headers import Header, Headers
@@ -23,8 +24,7 @@ _NEVER_STORED = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class RenderedHead:
+class RenderedHead(NamedTuple):
     """Serialized headers for full and 304 responses. `etag_length` is 0 without a valid ETag."""
 
     headers: bytes
@@ -63,7 +63,7 @@ class ObjectHead:
         headers = Headers.checked(self.headers)
         # If the age is too large for `born`, Age is stored and Python serves the object.
         is_ancient = self.born == 0 and self.flags & NO_DIRECT_HIT
-        for name in headers.only(_NEVER_STORED).names():
+        for name in filter(_NEVER_STORED.__contains__, headers.names()):
             if not (is_ancient and name == b"age"):
                 raise InvalidArgument(
                     f"header `{name.decode()}` cannot be stored", argument="headers"

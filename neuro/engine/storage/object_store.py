@@ -102,6 +102,7 @@ class ObjectStore:
         self.slab = slab
         self.transfers = Transfers()
         self._is_file = is_file
+        self._next_flush: asyncio.Task[None] | None = None
         self.is_detached = False
         self.is_claimed = is_claimed  # False if objects of another identity were dropped.
 
@@ -220,13 +221,21 @@ class ObjectStore:
     async def make_durable(self) -> None:
         """Flush earlier removals and confirmed replacements to disk.
 
-        Await this before acknowledging a removal. Concurrent calls share one write.
+        Await this before acknowledging a removal. Concurrent calls share one write, and those of
+        one event loop iteration also share the switch to a worker thread.
 
         Raises:
             OSError: The write failed, and the removal must not be acknowledged.
         """
-        if self._is_file:
-            await asyncio.to_thread(self.slab.flush)
+        if not self._is_file:
+            return
+        if self._next_flush is None:
+            self._next_flush = asyncio.create_task(self._flush())
+        await asyncio.shield(self._next_flush)
+
+    async def _flush(self) -> None:
+        self._next_flush = None  # A flush that has begun may miss later changes.
+        await asyncio.to_thread(self.slab.flush)
 
     def restore_status(self) -> RestoreStatus:
         """Return the progress and results of restoring objects from the previous process."""
@@ -255,6 +264,12 @@ class ObjectStore:
             SlabBusy: A worker thread is still waiting for the disk after `DETACH_WAIT_S`.
             MemoryError: There is no memory for the copies.
         """
+        if self._next_flush is not None:  # It would run too late to reach the file.
+            try:
+                self.slab.flush()
+            except OSError:
+                self._next_flush.cancel()  # Its callers must not acknowledge their changes.
+                self._next_flush = None
         deadline_s = time.monotonic() + DETACH_WAIT_S
         while True:
             try:

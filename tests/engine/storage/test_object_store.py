@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
+import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -191,3 +194,30 @@ def test_line_written_by_the_engine_is_rejected(name: bytes) -> None:
 def test_number_outside_its_range_is_rejected(values: dict[str, int]) -> None:
     with pytest.raises(InvalidArgument):
         head(**values).render()
+
+
+async def test_flush_is_shared_only_until_it_begins() -> None:
+    loop, has_begun, may_end = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+    slab = Mock()
+    slab.flush.side_effect = lambda: (loop.call_soon_threadsafe(has_begun.set), may_end.wait())
+    store = ObjectStore(slab, is_file=True)
+    canceled, *callers = (asyncio.create_task(store.make_durable()) for _ in range(3))
+    await has_begun.wait()
+    canceled.cancel()
+    callers.append(asyncio.create_task(store.make_durable()))
+    loop.call_soon(may_end.set)
+    assert not any(caller.done() for caller in callers)
+    await asyncio.gather(*callers)
+    assert slab.flush.call_count == 2
+
+
+@pytest.mark.parametrize("detaches", [False, True])
+async def test_failed_flush_fails_all_of_its_callers(detaches: bool) -> None:
+    slab = Mock()
+    slab.flush.side_effect = OSError
+    slab.detach.side_effect = lambda _: slab.flush.reset_mock(side_effect=True)
+    store = ObjectStore(slab, is_file=True)
+    callers = asyncio.gather(store.make_durable(), store.make_durable(), return_exceptions=True)
+    if detaches:
+        asyncio.get_running_loop().call_soon(store.detach, 0)
+    assert None not in await callers
