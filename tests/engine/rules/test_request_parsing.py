@@ -100,6 +100,9 @@ def test_redirect_target(path: str, to: str, target: bytes, expected: bytes | No
         ('cookies = ["a=1"]', b"/", b'a = "\\061"', 2),
         ('cookies = ["a=1"]', b"/", b"a=%31", 2),
         ('cookies = ["a_b=1"]', b"/", b"c=2, a.b=1", 1),
+        ('cookies = ["a_b"]', b"/", b"a.b[c]d=1", 1),
+        ('cookies = ["a_*_c"]', b"/", b"a[b.c=1", 1),
+        ('cookies = ["a_b"]', b"/", b"c=a_b", 0),
     ],
 )
 def test_ambiguous_request_gets_the_safe_result(
