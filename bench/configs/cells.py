@@ -95,10 +95,10 @@ class Cell:
             if self.uses_tls
             else http.client.HTTPConnection("127.0.0.1", port, timeout=60)
         )
-        responses = []
+        body, responses = bytes(self.column.body_bytes) or None, []
         with contextlib.closing(connection):
             for target in targets:
-                connection.request("GET", target, headers=headers or self.headers)
+                connection.request("PUT" if body else "GET", target, body, headers or self.headers)
                 responses.append(connection.getresponse())
                 responses[-1].read()
         return responses

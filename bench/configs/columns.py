@@ -48,6 +48,7 @@ class Column:
         is_plain: Whether the request uses HTTP even if the row uses HTTPS.
         owner: In a cluster, the node that owns the keys. Requests go to node 1.
         is_at_owner: Whether each new URL is cached on its owner beforehand.
+        body_bytes: If not 0, the request is a PUT with a body of this size.
     """
 
     name: str
@@ -63,6 +64,7 @@ class Column:
     is_plain: bool = False
     owner: int = 0
     is_at_owner: bool = False
+    body_bytes: int = 0
 
 
 def make_synthetic(status: int, *, prefix: str | None = None, **headers: str) -> Column:
@@ -84,7 +86,7 @@ CACHED: Final = (
 )
 COMMON: Final = (
     *CACHED,
-    Column("stale", "swr", count_max=200, is_stale=True),
+    Column("stale", "swr", count_max=1_000, is_stale=True),
     SET_COOKIE,
     Column("logged-in", "account", count_max=2_000, headers=_SESSION),
     NEW,
@@ -108,6 +110,7 @@ CLUSTER: Final = (
     Column("peer-hit", count_max=500, owner=2, is_at_owner=True),
     Column("set-cookie-at-peer", "cart", count_max=1_000, owner=2),
 )
+PUT: Final = Column("put-4kB", status=201, count_max=2_000, body_bytes=4_096)
 WITHOUT_ORIGIN: Final = (
     *(column.name for column in CACHED),
     "401",

@@ -1,6 +1,7 @@
 -- wrk script that sends a list of requests and counts the responses exactly.
 --
--- Arguments: FILE COUNT SECONDS STATUS CONNECTIONS. The first line of FILE has the headers, each
+-- Arguments: FILE COUNT SECONDS STATUS CONNECTIONS BODY_BYTES.
+-- A request with a body is a PUT. The first line of FILE has the headers, each
 -- followed by "|"; every other line is a request target. When all connections are open, it prints
 -- "READY" and waits for a line of input. No request starts after COUNT requests or SECONDS, and all
 -- that started are awaited. Then it prints "RESULT <responses> <responses with another status>".
@@ -24,8 +25,10 @@ end
 function init(args)
   local file = io.open(args[1])
   local headers = file:read("*l"):gsub("|", "\r\n")
+  local method, body = "GET ", string.rep("x", tonumber(args[6]))
+  if #body > 0 then method, headers = "PUT ", headers .. "Content-Length: " .. #body .. "\r\n" end
   for target in file:lines() do
-    requests[#requests + 1] = "GET " .. target .. " HTTP/1.1\r\n" .. headers .. "\r\n"
+    requests[#requests + 1] = method .. target .. " HTTP/1.1\r\n" .. headers .. "\r\n" .. body
   end
   count, seconds, status = tonumber(args[2]), tonumber(args[3]), tonumber(args[4])
   connections, connect_ms = tonumber(args[5]), wrk.scheme == "https" and 200 or 5

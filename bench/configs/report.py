@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from statistics import geometric_mean, median
+from statistics import geometric_mean, median, quantiles
 from typing import TYPE_CHECKING, Final
 
-from bench.configs.columns import WITHOUT_ORIGIN
+from bench.configs.columns import PUT, WITHOUT_ORIGIN
 from bench.configs.rows import ROWS
 from bench.servers import Node
 from neuro.config.sites.recipes import RECIPES
@@ -19,6 +19,9 @@ MEAN_RATIO_MAX: Final = 1.0
 CELL_RATIO_MAX: Final = 1.5
 PEER_RATIO_MAX: Final = 2.0
 RECIPE_CELL_RATIO_MAX: Final = 2.5
+PUT_RATIO_MAX: Final = 2.0
+REPEAT_RATIO: Final = 1.3
+"""A cell above this multiple of nginx's CPU time is measured again, with more rounds."""
 AT_MOST_NGINX: Final = (("access-log", "hit"), ("default", "unknown-host"))
 """Rows and columns of the cells that must not cost more than in nginx."""
 
@@ -65,11 +68,13 @@ class Result:
     cpu_us: float
     nginx_cpu_us: float
     is_valid: bool
+    ratios: tuple[float, ...]
+    """The node's CPU time relative to nginx's in each round."""
 
     @property
     def ratio(self) -> float:
-        """The node's CPU time relative to nginx's."""
-        return self.cpu_us / self.nginx_cpu_us
+        """The median of `ratios`. Comparing adjacent runs cancels changes in the host's speed."""
+        return median(self.ratios)
 
 
 def summarize(runs: Sequence[Run]) -> list[Result]:
@@ -84,12 +89,13 @@ def summarize(runs: Sequence[Run]) -> list[Result]:
         requests = max(1, sum(run.requests for run in ours))
         share = max(0.0, 1 - sum(run.slow_path_requests for run in ours) / requests)
         cpu_us, nginx_cpu_us = (
-            median(max(1, run.cpu_us) / max(1, run.requests) for run in each)
-            for each in (ours, theirs)
+            [max(1, run.cpu_us) / max(1, run.requests) for run in each] for each in (ours, theirs)
         )
+        medians = median(cpu_us), median(nginx_cpu_us)
+        ratios = tuple(own / other for own, other in zip(cpu_us, nginx_cpu_us, strict=True))
         is_valid = not any(run.error for run in both)
         results.append(
-            Result(row, column, both[0].needs_no_origin, share, cpu_us, nginx_cpu_us, is_valid)
+            Result(row, column, both[0].needs_no_origin, share, *medians, is_valid, ratios)
         )
     return results
 
@@ -114,17 +120,37 @@ def to_markdown(results: Sequence[Result]) -> str:
     ):
         if part := [result for result in results if result.needs_no_origin == needs_no_origin]:
             lines += ["", f"## {title}", "", *_render_summary(part), "", *_render_table(part)]
+    if expensive := [each for each in results if each.ratio > REPEAT_RATIO]:
+        lines += ["", f"## Cells above {REPEAT_RATIO} times nginx", ""]
+        lines += ["| Configuration | Request | Rounds | Ratio (quartiles) |", "|---|---|---:|---:|"]
+        lines += [
+            f"| {each.row} | {each.column} | {len(each.ratios)} | {render_ratio(each)} |"
+            for each in expensive
+        ]
     return "\n".join(lines) + "\n"
 
 
+def render_ratio(result: Result) -> str:
+    """Render a cell's ratio to nginx, with its quartiles if there are several rounds."""
+    if len(result.ratios) == 1:
+        return f"{result.ratio:.2f}"
+    low, _, high = quantiles(result.ratios)
+    return f"{result.ratio:.2f} ({low:.2f} to {high:.2f})"
+
+
 def list_missed_targets(results: Sequence[Result]) -> list[str]:
-    """Describe the missed targets: for hits and synthetic responses, recipes and clusters."""
+    """Describe the missed targets: for hits, synthetic responses, recipes, uploads and clusters."""
     hits = _check([result for result in results if result.needs_no_origin], CELL_RATIO_MAX)
     recipes = _check(_select_recipe_cells(results), RECIPE_CELL_RATIO_MAX)
     in_python = [
         f"{each.row}, {each.column}: {each.engine_share:.1%} without Python"
         for each in results
-        if each.engine_share < ENGINE_SHARE_MIN
+        if each.engine_share < ENGINE_SHARE_MIN and each.column != PUT.name
+    ]
+    puts = [
+        f"{each.row}, {each.column}: {each.ratio:.2f} times nginx"
+        for each in results
+        if each.column == PUT.name and each.ratio > PUT_RATIO_MAX
     ]
     peers = [
         f"{each.row}, {each.column}: {each.ratio:.2f} times two tiers of nginx"
@@ -136,7 +162,7 @@ def list_missed_targets(results: Sequence[Result]) -> list[str]:
         for each in results
         if (each.row, each.column) in AT_MOST_NGINX and each.ratio > 1
     ]
-    return in_python + strict + hits + [f"recipes: {each}" for each in recipes] + peers
+    return in_python + strict + hits + [f"recipes: {each}" for each in recipes] + peers + puts
 
 
 def _select_recipe_cells(results: Sequence[Result]) -> list[Result]:

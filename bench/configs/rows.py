@@ -12,7 +12,16 @@ import json
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from bench.configs.columns import CACHED, CLUSTER, COMMON, EXTRA, Column, make_synthetic
+from bench.configs.columns import (
+    BROWSER_HEADERS,
+    CACHED,
+    CLUSTER,
+    COMMON,
+    EXTRA,
+    PUT,
+    Column,
+    make_synthetic,
+)
 from neuro.config.sites.recipes import RECIPES
 
 CREDENTIALS: Final = "staff:correct-horse-battery"
@@ -66,6 +75,7 @@ _TRUSTED: Final = ("--trusted-proxies", "127.0.0.1")
 _REAL_IP: Final = "set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;"
 _FORWARDED: Final = {"X-Forwarded-For": "198.51.100.7"}
 _CROSS_ORIGIN: Final = {"Origin": "https://app.example.org"}
+_UPLOAD: Final = {"Authorization": f"Bearer {SIGNING_SECRET}", "Content-Type": "image/jpeg"}
 _REDIRECT: Final = Row(
     "redirect",
     '[[site.redirect]]\npath = "/old/*"\nto = "/new/$1"\nstatus = 301',
@@ -303,6 +313,16 @@ _ROWS: Final = (
         headers={**_FORWARDED, "X-Forwarded-Proto": "https"},
     ),
     Row("staleness-budget", '[[site.stale]]\noutdated_max = "1/1000"'),
+    # nginx does less work here: it neither authorizes nor hashes an upload, and stores no headers.
+    Row(
+        "objects",
+        nginx="location /cache/ { root {folder}; dav_methods PUT; create_full_put_path on; }",
+        columns=(PUT,),
+        flags=("--token-file", "{files}/secret", "--set", "objects.hosts=objects.example.org"),
+        prefix="/cache",
+        suffix=".jpg",
+        headers=dict.fromkeys(BROWSER_HEADERS, "") | _UPLOAD,
+    ),
     Row("cluster", columns=CLUSTER, nodes=3),
 )
 ROWS: Final = {row.name: row for row in _ROWS}

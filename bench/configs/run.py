@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from bench.servers import Server
 
 COLUMN_NAMES: Final = tuple({each.name: 0 for row in ROWS.values() for each in row.columns})
+REPEAT_FACTOR: Final = 3
 _LUA: Final = Path(__file__).with_name("load.lua")
 _SETTLE_S: Final = 0.02
 _WARM_UP_S: Final = 0.1
@@ -88,7 +89,7 @@ def run_wrk(
     command = [
         "taskset", "-c", core, "wrk", "-t1", f"-c{column.connections}", f"-d{int(seconds) + 30}s",
         "--timeout", "30s", "-s", _LUA, f"http{'s' * cell.uses_tls}://127.0.0.1:{server.port}",
-        "--", file, count, seconds, column.status, column.connections,
+        "--", file, count, seconds, column.status, column.connections, column.body_bytes,
     ]  # fmt: skip
     pipe = subprocess.PIPE
     with subprocess.Popen(list(map(str, command)), stdin=pipe, stdout=pipe, text=True) as wrk:
@@ -166,8 +167,23 @@ def start_row(
 
 
 def measure_row(row: Row, origin: Server, options: argparse.Namespace) -> list[report.Run]:
-    """Measure the selected columns of a row. The two servers take turns in alternating order."""
-    columns = [column for column in row.columns if column.name in options.columns]
+    """Measure the selected columns of a row, and then its expensive ones again with more rounds.
+
+    The second measurement replaces the first, which is biased because its result selected the cell.
+    """
+    runs = measure_columns(row, options.columns, options.rounds, origin, options)
+    cells = report.summarize(runs)
+    names = [each.column for each in cells if each.is_valid and each.ratio > report.REPEAT_RATIO]
+    runs = [run for run in runs if run.column not in names]
+    runs += measure_columns(row, names, REPEAT_FACTOR * options.rounds, origin, options)
+    return [run for cell in cells for run in runs if run.column == cell.column]
+
+
+def measure_columns(
+    row: Row, names: Sequence[str], rounds: int, origin: Server, options: argparse.Namespace
+) -> list[report.Run]:
+    """Measure columns on new servers, which take turns in alternating order."""
+    columns = [column for column in row.columns if column.name in names]
     runs: list[report.Run] = []
     if not columns:
         return runs
@@ -178,14 +194,15 @@ def measure_row(row: Row, origin: Server, options: argparse.Namespace) -> list[r
                 warm_up(cell, options.load_core)
             plan = [
                 (cell, cell.prepare(column.count_max))
-                for number in range(options.rounds)
+                for number in range(rounds)
                 for cell in (reversed(cells) if number % 2 else cells)
             ]
             measured = [measure(cell, targets, options) for cell, targets in plan]
             (result,) = report.summarize(measured)
             print_progress(
                 f"{row.name:<22}{column.name:<19}{result.engine_share:>7.1%} without Python"
-                f"{result.cpu_us:>9.1f} us, nginx{result.nginx_cpu_us:>8.1f} us"
+                f"{result.cpu_us:>9.1f} us, nginx{result.nginx_cpu_us:>8.1f} us, "
+                f"ratio {report.render_ratio(result)}"
             )
             runs += measured
     return runs

@@ -17,7 +17,7 @@ import pytest
 from bench.configs import report, run
 from bench.configs.cells import Cell
 from bench.configs.rows import ROWS, Row
-from bench.configs.servers import Node, run_origin
+from bench.configs.servers import Node, Origin, run_origin
 from bench.servers import start
 from neuro.config.sites.recipes import RECIPES
 
@@ -77,8 +77,8 @@ def list_python_columns(plan: Plan) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SINGLE_NODE_ROWS)
-def test_no_cell_uses_python(plans: dict[str, Plan], name: str) -> None:
-    assert not list(list_python_columns(plans[name]))
+def test_only_uploads_use_python(plans: dict[str, Plan], name: str) -> None:
+    assert list(list_python_columns(plans[name])) == (["put-4kB"] if name == "objects" else [])
 
 
 def test_every_recipe_has_a_row() -> None:
@@ -138,3 +138,22 @@ def test_misses_have_a_target_only_in_the_rows_of_recipes() -> None:
             for each in (replace(HIT, cpu_us=180_000), NGINX_HIT)
         ]
         assert len(report.list_missed_targets(report.summarize(runs))) == count
+
+
+def test_expensive_cell_is_replaced_by_a_longer_measurement(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    costs_us = {"hit": [600_000, 84_000, 120_000, 90_000], "304": [30_000]}
+
+    def measure(_row: Row, names: list[str], rounds: int, *_: object) -> list[report.Run]:
+        return [
+            replace(each, column=name)
+            for name in names * rounds
+            for each in (replace(HIT, cpu_us=costs_us[name].pop(0)), NGINX_HIT)
+        ]
+
+    monkeypatch.setattr(run, "measure_columns", measure)
+    options = run.parse(["--columns", *costs_us, "--rounds", "1"])
+    results = report.summarize(run.measure_row(ROWS["default"], Origin(Path(), 0, 0), options))
+    assert [each.column for each in results] == ["hit", "304"]
+    assert report.to_markdown(results).endswith("| default | hit | 3 | 1.50 (1.40 to 2.00) |\n")
