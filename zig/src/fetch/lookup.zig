@@ -234,7 +234,7 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool
 }
 
 fn onBudgetReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
-    miss.staleness.is_granted = reply != null and reply.?.len > 0;
+    staleness_budget.recordReply(&miss.staleness, &miss.input, reply orelse "");
     miss.setTimer(0);
 }
 

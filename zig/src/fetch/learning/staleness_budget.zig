@@ -31,6 +31,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A larger page is compared only by its bytes. Mirrored in neuro/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
+/// How long refunds are reported at once after a grant that has left few tokens.
+const scarce_period_ms = 5000;
 
 pub const State = struct {
     /// The expired response that Python has been queried about.
@@ -146,7 +148,7 @@ fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
 // ---------------------------------------------------------------- serving stale
 
 /// Decide about an expired response for which the client would have to wait. After `.query`, the
-/// caller must query Python, set `is_granted`, and look up the cache again, so that a purge or
+/// caller must query Python, call `recordReply`, and look up the cache again, so that a purge or
 /// revalidation in the meantime takes effect.
 pub fn decide(
     state: *State,
@@ -171,6 +173,14 @@ pub fn decide(
     input.loop().shared.learned.stale_queries.add(slab.handleOf(object));
     state.queried = .{ .handle = slab.handleOf(object), .born_s = object.born() };
     return .query;
+}
+
+/// Record Python's reply: "spare" or "scarce" for the tokens that a grant has left, or nothing.
+pub fn recordReply(state: *State, input: *const Input, reply: []const u8) void {
+    state.is_granted = reply.len > 0;
+    if (state.is_granted and !std.mem.eql(u8, reply, "spare")) {
+        input.context.scarce_tokens_until_ms = input.loop().now_ms + scarce_period_ms;
+    }
 }
 
 /// Whether the site has a budget that applies to this request and this expired response.
@@ -307,13 +317,16 @@ fn sendReport(state: *const State, ending: Ending) void {
         previous.expires_s,
         previous.body_bytes,
     };
-    // A change affects the next decisions, and so does the refund of a charge.
-    const is_urgent = is_used and (is_required or finding == .changed);
+    // A change affects the next decisions, and so does the refund of a scarce token.
+    const may_wait = finding == .unchanged and !ending.is_check and !ending.is_from_peer and
+        !previous.is_purged and
+        ending.input.loop().now_ms >= ending.input.context.scarce_tokens_until_ms;
+    const is_urgent = is_used and ((is_required and !may_wait) or finding == .changed);
     const body = if (is_used and is_page and finding == .changed) copyPage(ending) else null;
     defer if (body) |bytes| ending.input.loop().memory.allocator().free(bytes);
     const headers = if (body != null) ending.cache.stale.?.headers() else "";
     const texts = [_][]const u8{ previous.key, previous.content_type, headers, body orelse "" };
-    const priority: control_plane.Priority = if (is_urgent) .immediate else .routine;
+    const priority: control_plane.Priority = if (is_urgent) .immediate else .learning;
     control_plane.notifyPacked(ending.input, priority, "staleness", &numbers, &texts);
 }
 

@@ -23,10 +23,14 @@ pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void 
 
 /// Like `notify`, but on a busy node the notification joins a batch
 /// (state/report_batch.zig), so other messages may overtake it.
-pub fn notifyRoutine(input: *const Input, topic: []const u8, payload: []const u8) void {
+fn notifyRoutine(
+    input: *const Input,
+    batch: *report_batch.ReportBatch,
+    topic: []const u8,
+    payload: []const u8,
+) void {
     if (!isResponsive(input)) return;
     const message = createMessage(input, topic, 0, &.{payload}) orelse return;
-    const batch = &input.context.report_batch;
     if (batch.count == 0 and admit(input, &message_budgets.unbatched)) return post(input, message);
     batch.add(input.loop(), message, report_batch.notification_interval_ms);
 }
@@ -104,8 +108,8 @@ pub fn post(input: *const Input, message: *request_events.Blob) void {
     request_events.sendToPython(input.loop(), message);
 }
 
-/// Whether a notification may be delayed; see `notifyRoutine`.
-pub const Priority = enum { immediate, routine };
+/// Whether a notification may be delayed, and in which batch; see `notifyRoutine`.
+pub const Priority = enum { immediate, routine, learning };
 
 /// Send a notification that Python reads with a `PackedReader`.
 pub fn notifyPacked(
@@ -124,7 +128,8 @@ pub fn notifyPacked(
     for (texts) |text| payload.putText(text) catch unreachable;
     switch (priority) {
         .immediate => notify(input, topic, payload.out),
-        .routine => notifyRoutine(input, topic, payload.out),
+        .routine => notifyRoutine(input, &input.context.report_batch, topic, payload.out),
+        .learning => notifyRoutine(input, &input.context.learning_batch, topic, payload.out),
     }
 }
 

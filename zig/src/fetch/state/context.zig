@@ -29,13 +29,16 @@ pub const Context = struct {
     } = .{},
     /// Until this time, fetches are reported at a higher rate because one was slow.
     slow_until_ms: u64 = 0,
+    /// Until this time, results that refund a staleness budget are not batched.
+    scarce_tokens_until_ms: u64 = 0,
+    /// Each slow or failed fetch sends the first batch early, so learning has its own.
     report_batch: ReportBatch = .{},
-    /// Apart from the reports, which each slow or failed fetch sends early.
+    learning_batch: ReportBatch = .{},
     query_batch: ReportBatch = .{},
     scratch_buffer: anonymous_mappings.Region,
 
-    pub fn batches(self: *Context) [2]*ReportBatch {
-        return .{ &self.report_batch, &self.query_batch };
+    pub fn batches(self: *Context) [3]*ReportBatch {
+        return .{ &self.report_batch, &self.learning_batch, &self.query_batch };
     }
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.
