@@ -7,8 +7,15 @@ debt, and work is given up in this order until spending equals income:
 2. The hand rule replaces GPT-2, and only popular pages are parsed.
 3. Only a sample of the clients is processed.
 
+A node with a full cache saves work earlier, because most of its new objects are never requested
+again. Once learning uses `BUSY_SHARE` of the budget, it is *reduced*: it ignores the first request
+for an image, parses only pages that several clients have viewed, and works in larger
+batches.
+
 A site that needs less than its fair share is *protected*: it reaches steps 2 and 3 only after the
 other sites have been reduced to less than 1% of their clients. Staleness budgets are protected too.
+
+Source: Maggs and Sitaraman, "Algorithmic Nuggets in Content Delivery", 2015, section 4.
 """
 
 from __future__ import annotations
@@ -33,6 +40,7 @@ at 1/2 of it.
 HALVING_S: Final = 1.0
 """Further debt that halves the sampled share."""
 DEBT_S_MAX: Final = 4 * BURST_S
+BUSY_SHARE: Final = 0.25
 
 
 class Allowance(NamedTuple):
@@ -44,6 +52,9 @@ class Allowance(NamedTuple):
     """Fraction of the clients or objects to process, above 0."""
 
 
+_ALL_WORK: Final = Allowance()
+
+
 class CpuBudget:
     """A token bucket of CPU time. A `with` block, which must not await, is charged to it."""
 
@@ -51,7 +62,9 @@ class CpuBudget:
         self.cores = min(CORES_MAX, HOST_SHARE * len(os.sched_getaffinity(0)))
         self.spent_s = 0.0
         """CPU time that was charged since the start."""
+        self.is_cache_full = False
         self._repaid_s = 0.0  # When the income will have paid for all work so far.
+        self._busy_repaid_s = 0.0  # The same for `BUSY_SHARE` of the income.
         self._depth = 0
         self._entered_s = 0.0
 
@@ -68,13 +81,23 @@ class CpuBudget:
     def charge(self, cpu_s: float) -> None:
         """Record CPU time that learning has used."""
         self.spent_s += cpu_s
-        self._repaid_s = monotonic() + min(DEBT_S_MAX, self._debt_s + cpu_s / self.cores)
+        now_s, income_s = monotonic(), cpu_s / self.cores
+        limit_s = now_s + DEBT_S_MAX
+        self._repaid_s = min(limit_s, max(now_s, self._repaid_s) + income_s)
+        self._busy_repaid_s = min(limit_s, max(now_s, self._busy_repaid_s) + income_s / BUSY_SHARE)
+
+    @property
+    def is_reduced(self) -> bool:
+        """Whether the cache is full and learning keeps using `BUSY_SHARE` of the budget."""
+        return self.is_cache_full and self._busy_repaid_s - monotonic() >= BURST_S
 
     def get_allowance(self, *, is_protected: bool = False) -> Allowance:
         """Return the work that is allowed now."""
-        debt_s = self._debt_s - is_protected * 1.5 * BURST_S
+        if (debt_s := self._repaid_s - monotonic()) < BURST_S / 4:
+            return _ALL_WORK
+        debt_s -= is_protected * 1.5 * BURST_S
         share = 0.5 ** (max(0.0, debt_s - BURST_S) / HALVING_S)
-        return Allowance(self._debt_s < BURST_S / 4, debt_s >= BURST_S / 2, share)
+        return Allowance(False, debt_s >= BURST_S / 2, share)
 
     def describe(self) -> LearningCpu:
         """Return the size, use and state of the budget as JSON data."""
@@ -82,13 +105,10 @@ class CpuBudget:
         return {
             "cores": self.cores,
             "spent_s": round(self.spent_s, 3),
+            "is_reduced": self.is_reduced,
             "is_scarce": is_scarce,
             "sampled": share,
         }
-
-    @property
-    def _debt_s(self) -> float:
-        return max(0.0, self._repaid_s - monotonic())
 
 
 def find_fair_share(demands: Sequence[float], capacity: float) -> float:

@@ -66,7 +66,6 @@ class Peek(NamedTuple):
     handle: int
     serves: bool
     may_collapse: bool
-    may_use_budget: bool
 
 
 class DryRun(NamedTuple):
@@ -121,8 +120,8 @@ def peek(engine: Engine, request: RequestInfo, headers: Headers) -> Peek | None:
     """Like `dry_run`, but return only the state of the cache, or None unless the site is open."""
     if (result := _run(engine, request, headers)) is None or result[-1] is None:
         return None
-    _, _, handle, _, (action, _, _, may_collapse), _, _, may_use_budget, _ = result[-1]
-    return Peek(handle or 0, action.startswith("serve"), may_collapse, may_use_budget)
+    _, _, handle, _, (action, _, _, may_collapse), *_ = result[-1]
+    return Peek(handle or 0, action.startswith("serve"), may_collapse)
 
 
 def _run(engine: Engine, request: RequestInfo, headers: Headers) -> Any:

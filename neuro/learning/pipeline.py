@@ -21,7 +21,7 @@ from neuro.learning.sessions.variants import BROWSER_HEADERS
 from neuro.learning.status.prediction import RequestCounts
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.util.service import Service, run_tasks
-from neuro.util.tasks import Watcher, run_in_slices
+from neuro.util.tasks import Watcher, run_in_slices, sleep_until_tick
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterator
@@ -43,11 +43,13 @@ if TYPE_CHECKING:
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
 """Shortest tick interval when a log is replayed at high speed."""
-BATCH_RECORDS: Final = 512
+REDUCED_TICKS: Final = 4
+"""Ticks that reduced learning combines, because the first items of a batch cost the most."""
+BATCH_RECORDS: Final = 2_048
 """Access records whose page views are predicted together."""
 BUSY_RECORDS: Final = 64
 """Access records in one batch from which the node is busy."""
-STEP_RECORDS: Final = 8
+STEP_RECORDS: Final = 16
 """Access records between two checks of the time slice. One takes at most about 1 ms."""
 PARSE_WAIT_S: Final = 0.05
 """How long a tick waits for the documents that its requests have passed to the parser."""
@@ -109,7 +111,12 @@ class Pipeline(Service):
         )
         self.speculation.view_listeners.append(self.checks.record_accesses)
         self.early_hints = EarlyHints(
-            store.slab, fetcher, parser, learned, settings.patterns.exclude or ()
+            store.slab,
+            fetcher,
+            parser,
+            learned,
+            settings.patterns.exclude or (),
+            self.predictor.is_skipped,
         )
         self._navigation = self.predictor.navigation
         self._feed = feed
@@ -130,8 +137,12 @@ class Pipeline(Service):
 
     def record_purge(self, purge: Purge) -> None:
         """Record a purge that has taken effect."""
-        self._navigation.prefetch.reconsider_all()
-        self.speculation.forget_pages()
+        for selector in purge.selectors:
+            if not (keys := selector.urls()):
+                self._navigation.prefetch.reconsider_all()
+            for url in filter(None, map(self.predictor.objects.find, keys)):
+                self._navigation.postpone(url, 0, 0, 0)
+        self.speculation.record_purge()
         self.checks.record_purge(purge)
 
     def describe(self) -> Prediction:
@@ -240,7 +251,11 @@ class Pipeline(Service):
         is_parsing = False
         while True:
             is_busy = is_parsing or self.scheduler.is_pending
-            await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
+            if is_reduced := self._cpu.is_reduced:
+                await sleep_until_tick(REDUCED_TICKS * self._tick_s)
+            else:
+                await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
+            self.expiring.policy.delay_s = REDUCED_TICKS * self._tick_s * is_reduced
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
@@ -291,8 +306,10 @@ class Pipeline(Service):
             yield
 
     def _finish_tick(self) -> Iterator[None]:
-        yield from self._offer_candidates()  # Those from the links that were just parsed.
+        if not self._cpu.is_reduced:
+            yield from self._offer_candidates()  # Those from the links that were just parsed.
         yield from self._offer_references(self._now_s())
+        self._cpu.is_cache_full = self._cpu.is_cache_full or self._slab.eviction()["has_been_full"]
         yield from self.predictor.maintain(self._now_s())
         yield from self.checks.use_views()
         self.scheduler.start_ready()
@@ -343,7 +360,8 @@ class Pipeline(Service):
     def _read_prefetched_page(self, key: bytes, handle: int) -> None:
         """Queue the subresources of a prefetched page, which its visitor will need too."""
         page: Url | None = self.predictor.objects.find(key)
-        if page is not None and page.is_document and self._cpu.get_allowance().has_spare:
+        has_spare = self._cpu.get_allowance().has_spare and not self._cpu.is_reduced
+        if page is not None and page.is_document and has_spare:
             self.predictor.documents.parse(page, handle, was_served=False)
 
     def _record_remote(self, request: RemoteRequest) -> None:

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 FAIRNESS_S: Final = 1.0
 """Interval at which the sites that are within their fair share are determined."""
+REDUCED_VISITS: Final = 2
+"""Earlier visits without which reduced learning does not parse a page."""
 _PROTECTED_SHARE: Final = 0.9
 
 
@@ -47,7 +49,7 @@ class Predictor:
         )
         navigation.with_cookies, navigation.seed = settings.patterns.cookies, secrets.randbits(64)
         self.objects = ObjectReader(slab, navigation.urls, excluded, name_site, on_read)
-        self.documents = PageReader(slab, navigation.urls, self.objects, parser, excluded)
+        self.documents = PageReader(slab, navigation, self.objects, parser, excluded)
         self.model = ActiveModel(ModelStore(directory) if directory else None)
         self.file = TableFile(directory if self.is_enabled else None, navigation.urls, self.objects)
         self._cpu = cpu
@@ -56,13 +58,18 @@ class Predictor:
     def read_records(self, records: bytes, *, is_busy: bool = False) -> None:
         """Update the sessions and counts, and collect the candidates of each request."""
         if self.is_enabled and records:
-            general, protected = (
-                self._cpu.get_allowance(is_protected=each) for each in (False, True)
-            )
-            self.navigation.is_busy = is_busy
-            self.navigation.set_allowances(general, protected)
-            self.navigation.read_records(records, self.objects.read, self._parse_served)
+            navigation, cpu = self.navigation, self._cpu
+            navigation.is_busy = is_busy
+            navigation.may_skip_miss = self.objects.is_image if cpu.is_reduced else None
+            navigation.set_allowances(cpu.get_allowance(), cpu.get_allowance(is_protected=True))
+            navigation.read_records(records, self.objects.read, self._parse_served)
             self.file.is_unsaved = True
+
+    def is_skipped(self, key: bytes) -> bool:
+        """Whether the CPU budget postpones the work on a page until more clients have viewed it."""
+        if not (self.is_enabled and self._cpu.is_reduced):
+            return False
+        return (url := self.objects.find(key)) is None or url.visits <= REDUCED_VISITS
 
     def predict_page_views(self) -> Iterator[None]:
         """Run GPT-2 on the new page views in steps, and collect their prefetch candidates."""
@@ -106,6 +113,8 @@ class Predictor:
         }
 
     def _parse_served(self, url: native.Url, handle: int, client: int) -> None:
+        if url.is_document and url.visits < REDUCED_VISITS and self._cpu.is_reduced:
+            return
         predict = partial(self.navigation.use_references, client, url, url.link_count > 0)
         self.documents.parse(url, handle, was_served=True)
         self.documents.call_when_parsed(handle, predict)

@@ -83,6 +83,13 @@ def test_every_view_gets_the_model_within_the_budget(node: Node) -> None:
     assert +node.run({"a": 20})["a"] == {"model": 600}
 
 
+def test_learning_is_reduced_only_while_it_is_busy_with_a_full_cache(node: Node) -> None:
+    for rate, is_cache_full, is_reduced in ((20, False, False), (20, True, True), (2, True, False)):
+        node.cpu.is_cache_full = is_cache_full
+        assert +node.run({"a": rate})["a"] == {"model": 30 * rate}
+        assert node.cpu.is_reduced == is_reduced
+
+
 def test_hand_rule_replaces_the_model_before_any_client_is_dropped(node: Node) -> None:
     counts = node.run({"a": 60})["a"]
     assert counts.total() == 60 * 30

@@ -35,7 +35,7 @@ _EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
     ("ineligible", "were not GET requests for a site, or had credentials or a signature"),
     ("not_stored", "had no complete cached response; `neurocache ctl explain URL` shows why"),
     ("private_url", "had a URL that may contain a secret or matches `patterns.exclude`"),
-    ("too_many", "were skipped to stay within the CPU budget"),
+    ("too_many", "were skipped to save CPU time"),
 )
 _BUDGETS: Final = (
     ("extra_requests", "extra origin requests"),
@@ -134,7 +134,9 @@ def _describe_training(tasks: "list[Training]") -> Iterator[str]:
 def _describe_load(cpu: "LearningCpu") -> str:
     if cpu["sampled"] < 1:
         return f"exceeded; {cpu['sampled']:.0%} of the clients are processed"
-    return "exceeded; the hand rule replaces GPT-2" if cpu["is_scarce"] else "sufficient"
+    if cpu["is_scarce"]:
+        return "exceeded; the hand rule replaces GPT-2"
+    return "sufficient" + "; rarely requested pages and images are skipped" * cpu["is_reduced"]
 
 
 def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:

@@ -8,6 +8,7 @@ and compared, never used as file names.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 from neuro import native
@@ -107,6 +108,7 @@ def object_key(path: bytes) -> bytes:
     return OBJECT_PREFIX + path.partition(b"?")[0]
 
 
+@lru_cache(64)  # The steps that handle one object call it repeatedly.
 def primary_of(key: bytes) -> bytes:
     """Extract the primary cache key from a variant key; return any other key unchanged.
 

@@ -25,6 +25,8 @@ from neuro.learning.candidates.page_reader import read_start
 from neuro.parsing.references import Document
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.engine.learned_values import LearnedValues
     from neuro.engine.queries import Query
     from neuro.learning.actions.fetcher import PrefetchFetcher
@@ -72,7 +74,10 @@ class EarlyHints:
         parser: Parser,
         learned: LearnedValues,
         excluded: tuple[str, ...],
+        is_skipped: Callable[[bytes], bool],
     ) -> None:
+        """Create the table. `is_skipped` says whether a cached page is not worth parsing yet."""
+        self._is_skipped = is_skipped
         self._slab = slab
         self._fetcher = fetcher
         self._parser = parser
@@ -84,7 +89,10 @@ class EarlyHints:
 
     def receive(self, query: Query) -> None:
         """Parse the page of a message with one of `TOPICS`, and then replace its links."""
-        if find_secret(query.request.key, self._excluded):
+        key = query.request.key
+        if query.topic == "page-stored" and key not in self._pages and self._is_skipped(key):
+            return
+        if find_secret(key, self._excluded):
             return
         agent = Headers(query.request.headers).get(b"user-agent") or b""
         if not (self._parser.has_started or agent.startswith(b"Mozilla/")):

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
     from neuro.engine.explain_query import ExplainQuery
     from neuro.engine.internal_request_info import RequestInfo
-    from neuro.native import Engine, Object, Slab
+    from neuro.native import Engine, Slab
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
     from neuro.util.clock import Clock
@@ -113,7 +113,7 @@ class PrefetchFetcher:
             return now_s + UNFETCHABLE_S
         if (found := peek(self._engine, request, headers)) is None:
             return now_s + STALE_HIT_S
-        if (pinned := self._pin_hit(found)) is None:
+        if not (found.serves and found.handle) or (pinned := self._slab.pin(found.handle)) is None:
             return 0 if found.may_collapse else now_s + STALE_HIT_S
         expires_s = pinned.expires
         pinned.release()
@@ -125,19 +125,13 @@ class PrefetchFetcher:
             return site if site.rules.config.prediction else None
         return self._find_site(make_anonymous_request(key))
 
-    def pin_public_hit(self, key: bytes, headers: Headers) -> Object | None:
-        """Pin the response that an anonymous client would get without waiting, if any."""
-        request = make_anonymous_request(key)
-        if self._find_site(request) is None or not (found := peek(self._engine, request, headers)):
-            return None
-        return self._pin_hit(found)
+    def peek_public(self, key: bytes, headers: Headers) -> Peek | None:
+        """Return the cache's state for an anonymous request, or None if the URL is not public.
 
-    def find_usable_handle(self, key: bytes, headers: Headers) -> int:
-        """Return the handle of a response that is fresh or that a budget applies to, or else 0."""
+        The staleness budget does not apply to such a request.
+        """
         request = make_anonymous_request(key)
-        if self._find_site(request) is None or not (found := peek(self._engine, request, headers)):
-            return 0
-        return found.handle if found.serves or found.may_use_budget else 0
+        return None if self._find_site(request) is None else peek(self._engine, request, headers)
 
     def has_keyed_variants(self, authority: bytes) -> bool:
         """Whether a site's cache key includes cookies or headers. True for an unknown site."""
@@ -231,18 +225,6 @@ class PrefetchFetcher:
                 self._slab.delete(pinned.key)
                 pinned.release()
         return chosen
-
-    def _pin_hit(self, found: Peek) -> Object | None:
-        """Pin the cached response if it would be served without waiting."""
-        if not (found.serves or found.may_use_budget) or not found.handle:
-            return None
-        pinned = self._slab.pin(found.handle)
-        if pinned is None or found.serves:
-            return pinned
-        if self._may_serve_stale(pinned.key, self._clock.wall_ms() / 1_000):
-            return pinned
-        pinned.release()
-        return None
 
     def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
         request = make_anonymous_request(primary_of(key))

@@ -111,12 +111,8 @@ class _TokenBucket:
         return self.share * max(HORIZON, self.recent)
 
     @property
-    def full(self) -> float:
-        return min(self.capacity, STARTING_TOKENS + RESERVE_SHARE * self.income)
-
-    @property
     def fill(self) -> float:
-        full = self.full
+        full = min(self.capacity, STARTING_TOKENS + RESERVE_SHARE * self.income)
         return max(0.0, min(1.0, self.level / full)) if full else 0.0
 
     def refill(self, amount: float) -> None:

@@ -154,7 +154,8 @@ class PrefetchScheduler(Service):
         """Count the requests in a block of access records, for refresh-ahead and the budgets."""
         has_spare, _, share = self._cpu.get_allowance()
         # In overload, only the most requested objects are tracked.
-        self.hit_counters.requests_min = min(round(1 / share), 1 << 16)
+        requests_min = max(round(1 / share), 1 + self._cpu.is_reduced)
+        self.hit_counters.requests_min = min(requests_min, 1 << 16)
         objects_max = CLIENT_OBJECTS_MAX if has_spare else SCARCE_CLIENT_OBJECTS_MAX
         self.hit_counters.count(block, native.ClientQuota(objects_max))
         self.relay.record_accesses(block)

@@ -31,13 +31,11 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
-from json.encoder import encode_basestring_ascii
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote_to_bytes
 
 from neuro import native
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
-from neuro.engine.cache.key import to_reference
 from neuro.learning.actions.cached_pages import CachedPages
 from neuro.learning.actions.fetcher import name_of
 from neuro.learning.candidates.page_reader import KNOWN_VISITS
@@ -51,11 +49,13 @@ if TYPE_CHECKING:
     from neuro.engine.cpu_budget import CpuBudget
     from neuro.engine.http.headers import Headers
     from neuro.engine.queries import Query
+    from neuro.learning.actions.cached_pages import CachedPage
     from neuro.learning.actions.fetcher import PrefetchFetcher
     from neuro.learning.candidates.page_reader import Links
     from neuro.learning.predictor import Predictor
     from neuro.learning.status.prediction import SpeculationHints
     from neuro.native import NextPages, Slab, Url
+    from neuro.sites.site import Site
     from neuro.util.clock import Clock
 
 TOPIC: Final = "speculation-rules"
@@ -67,7 +67,8 @@ browser without support for tags then drops the rule, instead of sending unmarke
 PROBABILITIES_MIN: Final = (0.05, 0.05, 0.05, 0.05)
 DELTA_PROBABILITIES_MIN: Final = (0.02, 0.031, 0.031, 0.031)
 """For each place in the list, the probability of being the next view that a page needs. A wrong
-guess costs less if it is sent as a delta, and if it does not delay a likelier page.
+guess costs less if it is sent as a delta, and if it does not delay a likelier page. It costs the
+same CPU time, so reduced learning uses the higher values.
 """
 HOVER_LINKS_MAX: Final = 256
 """The links of a page that are examined for the hover rule."""
@@ -87,6 +88,10 @@ VISITOR_BYTES: Final = 8_192
 """Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
 BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
+BATCH_WAIT_S: Final = 0.15
+"""A little more than the interval of those batches."""
+REDUCED_INTERVAL_S: Final = 0.25
+"""Reduced learning handles two of them at a time."""
 BUSY_BATCH: Final = 8
 BUSY_MS: Final = 1_000
 """How long the node counts as busy after `BUSY_BATCH` queries at once, or scarce CPU time."""
@@ -102,6 +107,9 @@ MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
 
 _SPECULATIVE: Final = re.compile(b"\x02")  # The flags are exactly NC_ACCESS_SPECULATIVE.
+_ARRIVAL_S: Final = 0.005
+"""The engine sends its batches at multiples of their interval, and they arrive within this time."""
+_HASH_OFFSET: Final = 8
 _FLAGS_OFFSET: Final = 55
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _QUERY: Final = struct.Struct("=QQ")
@@ -137,17 +145,19 @@ class _View:
 
     query: Query
     page: Url
-    handle: int
-    """The cached object that the visitor gets for the page, or 0."""
+    cached: CachedPage | None
+    """The response that the visitor gets for the page."""
     history: list[int]
     """Key hashes of the visitor's pages up to this one."""
     host: bytes
     headers: Headers
-    probabilities_min: tuple[float, ...]
+    site: Site
     left_bytes: float
     is_scarce: bool
     rules: _PageRules | None
     next_pages: NextPages | None = None
+    links: Links | None = None
+    other_links: list[Links] | None = None
 
 
 class SpeculationRules(Service):
@@ -172,12 +182,17 @@ class SpeculationRules(Service):
         self._cpu = cpu
         self._clock = clock
         self._cached = CachedPages(slab, fetcher)
+        self._session_gap_us = native.SESSION_GAP_S * 1_000_000
         self._visitors_max = predictor.navigation.urls.bytes_max // VISITOR_BYTES * 4
         self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
-        self._prefetches: OrderedDict[int, dict[bytes, bytes]] = OrderedDict()
-        """Access records by address and by the hash of their URL, oldest first."""
+        self._prefetches: OrderedDict[int, bytearray] = OrderedDict()
+        """The access records of each address, oldest first and one per URL."""
         self._reused: OrderedDict[tuple[bytes, int], _PageRules] = OrderedDict()
         """By cache key and by the identity of their `headers`, oldest first."""
+        self._viewed_records: list[bytes] = []
+        """Access records for the views of prefetched pages in this batch."""
+        self._used_records: list[bytes] = []
+        """Those whose prefetch the browser cannot have discarded."""
         self._queries: deque[Query] = deque()
         self._parsed: deque[_View] = deque()
         """Views whose page has been parsed since their query arrived."""
@@ -211,10 +226,9 @@ class SpeculationRules(Service):
             if (visitor := self._visitors.get(visitor_id)) is not None:
                 visitor.spent_bytes += size_bytes
             if (records := self._prefetches.get(visitor_id >> 32)) is not None:
-                records.pop(url_hash, None)
-                records[url_hash] = record
-                if len(records) > PREFETCHES_MAX:
-                    del records[next(iter(records))]
+                _pop_record(records, url_hash)
+                records += record
+                del records[: -PREFETCHES_MAX * RECORD_BYTES]
 
     def serve(self, query: Query) -> None:
         """Reply to a query with the rules of its page, together with those that arrive with it."""
@@ -230,8 +244,13 @@ class SpeculationRules(Service):
         for visitor_id in [each for each in self._visitors if each >> 32 == client >> 32]:
             del self._visitors[visitor_id]
 
+    def record_purge(self) -> None:
+        """Stop reusing rules, which may name a purged page."""
+        self._reused.clear()
+        self._cached.record_purge()
+
     def forget_pages(self) -> None:
-        """Stop reusing rules, which may name a page that was purged, erased or made private."""
+        """Stop reusing anything about pages, which may have been erased or made private."""
         self._reused.clear()
         self._cached.forget()
 
@@ -250,10 +269,19 @@ class SpeculationRules(Service):
     def _resume(self, view: _View) -> None:
         self._waiting.remove(view.query)
         self._parsed.append(view)
-        self._wake()
+        # A run of the model costs as much as 20 views in it, so a busy node awaits its next batch.
+        asyncio.get_running_loop().call_later(
+            BATCH_WAIT_S * self._is_busy, self._wake_if_parsed, view
+        )
+
+    def _wake_if_parsed(self, view: _View) -> None:
+        if self._parsed and self._parsed[0] is view:
+            self._wake()
 
     async def _run(self) -> None:
-        while self._queries or self._parsed:
+        while True:
+            if self._cpu.is_reduced and len(self._queries) < BATCH_MAX:
+                await asyncio.sleep((_ARRIVAL_S - time.monotonic()) % REDUCED_INTERVAL_S)
             queries = [self._queries.popleft() for _ in range(min(BATCH_MAX, len(self._queries)))]
             views = [self._parsed.popleft() for _ in range(min(BATCH_MAX, len(self._parsed)))]
             try:
@@ -265,23 +293,49 @@ class SpeculationRules(Service):
                 pending = self._waiting.union(each.query for each in self._parsed)
                 for query in {*queries, *(each.query for each in views)} - pending:
                     query.reply(_NO_RULES)  # This has no effect after another reply.
+            if not (self._queries or self._parsed):
+                return
             await asyncio.sleep(0)
 
     def _prepare(self, queries: list[Query], views: list[_View]) -> Iterator[None]:
         """Add the views of the queries to `views`, and find the candidates of all, in steps."""
         now_ms = self._clock.wall_ms()
-        if len(queries) >= BUSY_BATCH or self._cpu.get_allowance().is_scarce:
+        if (
+            len(queries) >= BUSY_BATCH
+            or self._cpu.is_reduced
+            or self._cpu.get_allowance().is_scarce
+        ):
             self._busy_ms = now_ms
         self._is_busy = abs(now_ms - self._busy_ms) < BUSY_MS
         if queries and not self._is_busy:
             yield from self._catch_up()
+        self._begin_lookups()
         for query in queries:
             if (view := self._admit(query, now_ms)) and not self._wait_for_links(view):
                 views.append(view)
             yield
+        self._report_used_prefetches()
         for view in views:
-            self._find_candidates(view, now_ms / 1_000)
+            self._find_links(view, now_ms / 1_000)
             yield
+        for view in views if self._predictor.is_enabled else ():
+            view.next_pages = self._predictor.navigation.predict_pages(
+                view.history, not view.is_scarce
+            )
+            yield
+
+    def _begin_lookups(self) -> None:
+        if (sites := self._fetcher.get_sites()) is not self._sites:
+            self._sites = sites
+            self.forget_pages()
+        self._cached.begin_batch(self._clock.wall_ms() / 1_000, is_busy=self._is_busy)
+
+    def _report_used_prefetches(self) -> None:
+        block, self._viewed_records = b"".join(self._viewed_records), []
+        self._predictor.read_records(block, is_busy=self._is_busy)
+        block, self._used_records = b"".join(self._used_records), []
+        for listener in self.view_listeners if block else ():
+            listener(block)
 
     async def _wait_for_model(self, predictions: list[NextPages]) -> None:
         while self._predictor.model.is_pending(predictions):
@@ -293,8 +347,9 @@ class SpeculationRules(Service):
     def _complete(self, views: list[_View], predictions: list[NextPages]) -> Iterator[None]:
         """Run the model and send the rules, in steps."""
         yield from self._predictor.model.predict_in_steps(predictions)
+        self._begin_lookups()
         for view in views:
-            self._send(view, self._clock.wall_ms() / 1_000)
+            self._send(view)
             yield
 
     def _admit(self, query: Query, now_ms: int) -> _View | None:
@@ -313,6 +368,8 @@ class SpeculationRules(Service):
         ):
             return None
         visitor = self._record_view(client, visitor_id, key, now_ms * 1_000)
+        if not link_count and predictor.is_skipped(key):
+            return None
         site, left_bytes = self._fetcher.find_public_site(key), BUDGET_BYTES - visitor.spent_bytes
         if site is None or left_bytes <= 0:
             return None
@@ -320,27 +377,30 @@ class SpeculationRules(Service):
         headers = variants.predict_navigation(name_of(site), variant, request.headers)
         if headers is None:
             return None
-        handle = self._cached.find(key, headers, now_s)
-        if handle and (page is None or predictor.documents.get_links(handle) is None):
-            page = self._read_page(page, handle, is_scarce=allowance.is_scarce)
+        links = self._get_links(cached := self._cached.find(key, headers))
+        if cached and (page is None or links is None):
+            page = self._read_page(page, cached.handle, is_scarce=allowance.is_scarce)
         if page is None:
             return None
         if visitor_id == client:
             visitor.history = [page.key_hash]
         elif page.key_hash not in visitor.history[-1:]:
             visitor.history = [*visitor.history[1 - HISTORY_MAX :], page.key_hash]
-        rules = self._find_reusable(key, headers, now_s) if handle else None
+        rules = self._find_reusable(key, headers, now_s) if cached else None
         is_first = len(visitor.history) == 1
         if rules and is_first and rules.first_body and rules.first_bytes <= left_bytes:
             self.counts["rules"] += rules.first_bytes > 0
             query.reply(rules.first_body)
             return None
-        takes_deltas = site.rules.config.predictive_delivery
-        minimums = DELTA_PROBABILITIES_MIN if takes_deltas else PROBABILITIES_MIN
         history, is_scarce = visitor.history.copy(), allowance.is_scarce
-        return _View(
-            query, page, handle, history, host, headers, minimums, left_bytes, is_scarce, rules
+        view = _View(
+            query, page, cached, history, host, headers, site, left_bytes, is_scarce, rules
         )
+        view.links = links
+        return view
+
+    def _get_links(self, page: CachedPage | None) -> Links | None:
+        return self._predictor.documents.get_links(page.handle, page.stored_key) if page else None
 
     def _read_page(self, page: Url | None, handle: int, *, is_scarce: bool) -> Url | None:
         """Return the page of a cached object, and start to read its links."""
@@ -354,29 +414,23 @@ class SpeculationRules(Service):
 
     def _wait_for_links(self, view: _View) -> bool:
         """Let a view wait if its page is being parsed, and return whether it does."""
-        documents = self._predictor.documents
-        if len(self._waiting) >= WAITING_MAX or documents.get_links(view.handle) is not None:
+        if view.links or not view.cached or len(self._waiting) >= WAITING_MAX:
             return False
-        if documents.call_when_parsed(view.handle, partial(self._resume, view)):
+        resume = partial(self._resume, view)
+        if self._predictor.documents.call_when_parsed(view.cached.handle, resume):
             self._waiting.add(view.query)
         return view.query in self._waiting
 
-    def _find_candidates(self, view: _View, now_s: float) -> None:
-        predictor = self._predictor
+    def _find_links(self, view: _View, now_s: float) -> None:
+        links = view.links = view.links or self._get_links(view.cached)
         if view.rules is None:
-            links = predictor.documents.get_links(view.handle)
-            references = self._find_hover_links(links, view.headers, now_s) if links else []
+            references = self._find_hover_links(links, view) if links else []
             hover_rule = _encode_rule(references, "moderate")
             view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
             if self._is_busy and links:
                 self._remember(view.page.key, view.rules, now_s)
-        if predictor.is_enabled:
-            view.next_pages = predictor.navigation.predict_pages(view.history, not view.is_scarce)
 
     def _find_reusable(self, key: bytes, headers: Headers, now_s: float) -> _PageRules | None:
-        if (sites := self._fetcher.get_sites()) is not self._sites:
-            self._sites = sites
-            self.forget_pages()
         rules = self._reused.get((key, id(headers))) if self._is_busy else None
         return rules if rules and 0 < rules.until_s - now_s <= REUSE_S else None
 
@@ -391,7 +445,7 @@ class SpeculationRules(Service):
         """Update a visitor's budget, and learn the view of a page that was prefetched."""
         if (visitor := self._visitors.get(visitor_id)) is None:
             visitor = self._visitors[visitor_id] = _Visitor()
-        records = self._prefetches.setdefault(client >> 32, {})
+        records = self._prefetches.setdefault(client >> 32, bytearray())
         for table, newest in ((self._visitors, visitor_id), (self._prefetches, client >> 32)):
             table.move_to_end(newest)
             if len(table) > self._visitors_max:
@@ -400,76 +454,97 @@ class SpeculationRules(Service):
             self._use_prefetch(records, client, visitor_id, key, now_us)
         refill_bytes = BUDGET_BYTES * abs(now_us - visitor.viewed_us) / BUDGET_REFILL_US
         visitor.spent_bytes = max(0.0, visitor.spent_bytes - refill_bytes)
-        if abs(now_us - visitor.viewed_us) > native.SESSION_GAP_S * 1_000_000:
+        if abs(now_us - visitor.viewed_us) > self._session_gap_us:
             visitor.history.clear()
         visitor.viewed_us = now_us
+        self._drop_idle_visitors(now_us)
         return visitor
 
+    def _drop_idle_visitors(self, now_us: int) -> None:
+        """Forget a few visitors whose session has ended, and whose budget is full again."""
+        for _ in range(2):
+            if abs(now_us - next(iter(self._visitors.values())).viewed_us) <= self._session_gap_us:
+                return
+            self._visitors.popitem(last=False)
+            if len(self._prefetches) > len(self._visitors):
+                self._prefetches.popitem(last=False)
+
     def _use_prefetch(
-        self, records: dict[bytes, bytes], client: int, visitor_id: int, key: bytes, now_us: int
+        self, records: bytearray, client: int, visitor_id: int, key: bytes, now_us: int
     ) -> None:
         # Unless a prefetch was a fresh hit, its record has the separate key of prefetches.
         # That key ends in "#"; see zig/src/rules/implicit_vary.zig.
         hashes = [struct.pack("=QQ", *self._slab.hash(each)) for each in (key, key + b"#")]
-        if not (found := [RECORD.unpack(records.pop(each)) for each in hashes if each in records]):
+        if not (
+            found := [RECORD.unpack(old) for each in hashes if (old := _pop_record(records, each))]
+        ):
             return
         at_us, _, prefetcher_id, size_bytes, *response, _, serial = max(found)
         if now_us - at_us > PREFETCH_TTL_US:
             return
         view = RECORD.pack(now_us, hashes[0], client, size_bytes, *response, OPEN_FLAG, serial)
-        self._predictor.read_records(view)
+        self._viewed_records.append(view)
         # Leaving a page discards its prefetches. An older one was at best used in another tab.
         if at_us >= (visitor := self._visitors[visitor_id]).viewed_us:
             # A refund to a shared budget would let others test which pages were prefetched.
             visitor.spent_bytes -= size_bytes * (prefetcher_id == visitor_id != client)
             self.counts["used"] += 1
             self.counts["used_bytes"] += size_bytes
-            for listener in self.view_listeners:
-                listener(view)
+            self._used_records.append(view)
 
-    def _find_hover_links(self, links: Links, headers: Headers, now_s: float) -> list[str]:
+    def _find_hover_links(self, links: Links, view: _View) -> list[str]:
         """Return the references of the links to cached pages, in document order.
 
-        The table of counts gets to know these pages, even if only bots have requested them.
+        The table of counts gets to know these pages, even if only bots have requested them. With a
+        staleness budget, they may have expired: the engine declines a prefetch that the budget does
+        not cover.
         """
+        may_be_stale = view.site.has_staleness_budget
         objects, references, size_bytes = self._predictor.objects, [], 0
         for link in links.list_first(HOVER_LINKS_MAX):
-            if handle := self._cached.find(link, headers, now_s):
-                reference = to_reference(link.decode("latin-1"))
-                if (size_bytes := size_bytes + len(reference)) > LINK_BYTES_MAX:
+            if page := self._cached.find(link, view.headers, may_be_stale=may_be_stale):
+                if (size_bytes := size_bytes + len(page.reference) - len('""')) > LINK_BYTES_MAX:
                     break
-                references.append(reference)
+                references.append(page.reference)
                 if objects.find(link) is None:
-                    objects.read(handle)
+                    objects.read(page.handle)
         return references
 
-    def _list_findable(self, view: _View, now_s: float) -> list[Links]:
-        """Return the links that a visitor would get now in its last pages and the home page."""
-        predictor = self._predictor
-        visited = map(predictor.navigation.urls.find, view.history[::-1][:LINKING_PAGES_MAX])
-        keys = {*(page.key for page in visited if page is not None), view.host + b"/"}
-        handles = (self._cached.find(key, view.headers, now_s) for key in keys)
-        return list(filter(None, map(predictor.documents.get_links, handles)))
+    def _is_linked(self, view: _View, key: bytes) -> bool:
+        """Whether a visitor would now get a link to a key in its last pages or the home page."""
+        if view.links and key in view.links:
+            return True
+        if view.other_links is None:
+            visited = map(self._predictor.navigation.urls.find, view.history[-LINKING_PAGES_MAX:-1])
+            keys = [page.key for page in visited if page is not None] + [view.host + b"/"]
+            found = [self._get_links(self._cached.find(each, view.headers)) for each in keys]
+            view.other_links = [links for links in found if links]
+        return any(key in links for links in view.other_links)
 
-    def _send(self, view: _View, now_s: float) -> None:
+    def _send(self, view: _View) -> None:
         """Reply with the likely next pages that are linked, cached and together within the budget.
 
-        They count with their full size, because the browser may not accept a delta.
+        They count with their full size, because the browser may not accept a delta. A page that the
+        visitor has viewed and that its browser caches needs no prefetch.
         """
         assert view.rules is not None
-        minimums, predicted, size_bytes = view.probabilities_min, list[str](), 0
+        is_cheap = view.site.rules.config.predictive_delivery and not self._cpu.is_reduced
+        minimums = DELTA_PROBABILITIES_MIN if is_cheap else PROBABILITIES_MIN
+        predicted, size_bytes = list[str](), 0
+        # The page may have been replaced while the view waited.
+        view.links = self._get_links(self._cached.find(view.page.key, view.headers))
         ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
-        findable = self._list_findable(view, now_s) if ranked else []
         for url, p in ranked:
             if len(predicted) == len(minimums) or p < minimums[len(predicted)]:
                 break
             if (
                 size_bytes + url.size_bytes <= view.left_bytes
                 and url.key.startswith(view.host + b"/")
-                and any(url.key in links for links in findable)
-                and self._cached.find(url.key, view.headers, now_s)
+                and self._is_linked(view, url.key)
+                and (page := self._cached.find(url.key, view.headers))
+                and not (page.is_cached_by_browsers and url.key_hash in view.history)
             ):
-                predicted.append(to_reference(url.key.decode("latin-1")))
+                predicted.append(page.reference)
                 size_bytes += max(1, url.size_bytes)
         self.counts["rules"] += bool(predicted)
         lists = filter(None, (_encode_rule(predicted, "immediate"), view.rules.hover_rule))
@@ -479,9 +554,17 @@ class SpeculationRules(Service):
         view.query.reply(body)
 
 
-def _encode_rule(urls: list[str], eagerness: str) -> str:
+def _pop_record(records: bytearray, url_hash: bytes) -> bytearray | None:
+    """Remove and return the access record of a URL."""
+    if (start := records.find(url_hash) - _HASH_OFFSET) % RECORD_BYTES:
+        return None
+    record, records[start : start + RECORD_BYTES] = records[start : start + RECORD_BYTES], b""
+    return record
+
+
+def _encode_rule(references: list[str], eagerness: str) -> str:
     """Return a rule as JSON, or "" if it has no URLs."""
-    texts = ",".join(map(encode_basestring_ascii, urls))
+    texts = ",".join(references)
     return texts and f'{{"tag":"{TAG}","urls":[{texts}],"eagerness":"{eagerness}"}}'
 
 

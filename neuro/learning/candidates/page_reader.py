@@ -7,6 +7,7 @@ document that names it.
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from functools import partial
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.learning.sessions.object_reader import ObjectReader
-    from neuro.native import Object, Slab, Url, UrlTable
+    from neuro.native import Navigation, Object, Slab, Url
     from neuro.parsing.parser import Parser
     from neuro.parsing.references import References
 
@@ -44,6 +45,7 @@ COUNTED_LINKS_MAX: Final = 128
 LINK_MEMORY_SHARE: Final = 1 / 6
 """Memory for the links of recent pages as text, relative to that of the counts."""
 _PAGE_OVERHEAD_BYTES: Final = 400
+_PARSED_HEADERS: Final = re.compile(rb"\n(content-encoding|link):[ \t]*([^\r]*)", re.IGNORECASE)
 
 
 @dataclass(slots=True)
@@ -98,14 +100,15 @@ class PageReader:
     def __init__(
         self,
         slab: Slab,
-        urls: UrlTable,
+        navigation: Navigation,
         objects: ObjectReader,
         parser: Parser,
         excluded: tuple[str, ...],
     ) -> None:
         self.sequences = SequencePredictor()
         self._slab = slab
-        self._urls = urls
+        self._urls = navigation.urls
+        self._is_cached = navigation.prefetch.is_postponed
         self._objects = objects
         self._parser = parser
         self._excluded = excluded
@@ -131,11 +134,20 @@ class PageReader:
                 clients have requested are queued.
             may_queue: If false, the known links are only confirmed if the page is unchanged.
         """
-        if (document := self._read(url, handle)) is None:
+        key = self._find_key(handle)
+        links, previous = self._links.get(key), self._jobs.get(key)
+        if not (may_queue or links or previous):
+            return
+        document, known = None, previous or links
+        if known and known.version.handle == handle:
+            digest = known.version.digest
+        elif document := self._read(url, handle):
+            digest = hash(document)
+        else:
             return
         url.needs_parsing &= not was_served
-        key, version = self._find_key(handle), _Version(hash(document), handle, was_served)
-        if (links := self._links.get(key)) and links.version.digest == version.digest:
+        version = _Version(digest, handle, was_served)
+        if links and links.version.digest == version.digest:
             links.version.handle = handle
             if not url.link_count:  # The table of counts may have evicted the URL in between.
                 self._count_links(url, links)
@@ -144,11 +156,10 @@ class PageReader:
                 links.version.was_served |= was_served
                 self._use_references(url, *msgpack.unpackb(links.others), was_served=was_served)
             return
-        previous = self._jobs.get(key)
         if previous is not None and previous.version.digest == version.digest:
             previous.version.handle = handle
             previous.version.was_served |= was_served
-        elif may_queue:
+        elif may_queue and document:
             job = self._jobs[key] = _Job(key, version, previous.callbacks if previous else [])
             finish = partial(self._finish, url, job, is_html=document.is_html)
             self._parser.submit(self._objects.name_site(url.key), document, finish)
@@ -159,12 +170,15 @@ class PageReader:
             job.callbacks.append(callback)
         return job is not None
 
-    def get_links(self, handle: int) -> Links | None:
+    def get_links(self, handle: int, stored_key: bytes = b"") -> Links | None:
         """Return the links of exactly this cached object, or None if they are not known.
 
         Those of another variant or of an earlier version could name an unlisted page.
+
+        Args:
+            stored_key: The object's key in the slab, if the caller knows it.
         """
-        links = self._links.get(key := self._find_key(handle))
+        links = self._links.get(key := stored_key or self._find_key(handle))
         if links is None or links.version.handle != handle:
             return None
         self._links.move_to_end(key)
@@ -198,7 +212,7 @@ class PageReader:
             if not is_public_variant(EntryMeta.from_bytes(pinned.meta)):
                 url.needs_parsing = False
                 return None
-            headers = Headers.from_bytes(pinned.headers)
+            headers = Headers(_PARSED_HEADERS.findall(b"\n" + pinned.headers))
             return Document(
                 url.key.decode("latin-1"),
                 is_html(pinned.headers),
@@ -233,7 +247,9 @@ class PageReader:
             page.has_successor = True
         for subresource in subresources[: NEW_SUBRESOURCES_MAX - len(self._new_subresources)]:
             key = subresource.encode("latin-1")
-            is_known = (known := self._objects.find(key)) is not None and known.is_shared
+            if (known := self._objects.find(key)) is not None and self._is_cached(known):
+                continue
+            is_known = known is not None and known.is_shared
             is_allowed = is_known or (was_served and not find_secret(key, self._excluded))
             if is_allowed and key != page.key:
                 self._new_subresources.append(subresource)

@@ -28,9 +28,7 @@ _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 _SEGMENT: Final = re.compile(
     rb"\.(?:ts|m4[sav]|mp[34]|cmf[vat]|aac|[ae]c3|webm|(?:web)?vtt)$", re.IGNORECASE
 )
-_MANIFEST_TYPE: Final = re.compile(
-    rb"^content-type:.*(?:mpegurl|dash\+xml)", re.IGNORECASE | re.MULTILINE
-)
+_MANIFEST_TYPE: Final = re.compile(rb"\ncontent-type:.*(?:mpegurl|dash\+xml)")
 _PAGE: Final = re.compile(r"/page[/-]?([0-9]+)(?:/|\.html)?(?=\?|\Z)|[?&]paged?=([0-9]+)(?=&|\Z)")
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
@@ -106,7 +104,7 @@ def is_segment(url: bytes) -> bool:
 def is_manifest(url: bytes, header_lines: bytes) -> bool:
     """Whether a response is an HLS or DASH manifest, by its URL or its stored headers."""
     is_named = url.partition(b"?")[0].endswith((b".m3u8", b".mpd"))
-    return is_named or _MANIFEST_TYPE.search(header_lines) is not None
+    return is_named or _MANIFEST_TYPE.search(b"\n" + header_lines.lower()) is not None
 
 
 def _find_numbers(url: str) -> list[re.Match[str]]:

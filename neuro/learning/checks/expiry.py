@@ -180,6 +180,8 @@ class ExpiryPolicy:
         """Under load, the hits in a lifetime that the baseline requires for a refresh. Objects that
         expire without one are then dropped, so that the tracked set cannot keep growing.
         """
+        self.delay_s = 0.0
+        """How much later than usual `examine_next` may be called. It adds to the lead time."""
         self._is_covered, self._on_hit_count = is_covered, on_hit_count
         self._objects = objects
         self._budget = budget
@@ -517,7 +519,8 @@ class ExpiryPolicy:
         jitter = crc32(state.key) % 256 / 256
         least_s = max(LEAD_S_LEAST, LEAD_S_MIN / self._time_scale)
         lead_s = min(LEAD_S_MAX / self._time_scale, (state.expires_s - now_s) * LEAD_SHARE)
-        return least_s if lead_s <= least_s else lead_s * (1 + jitter)
+        lead_s = least_s if lead_s <= least_s else lead_s * (1 + jitter)
+        return max(lead_s, least_s + min(self.delay_s, state.ttl_s / 4))
 
     def _pop_hits(self, tracked: TrackedObject) -> int:
         hits = tracked.hits + self._objects.pop_hits(tracked.handle)

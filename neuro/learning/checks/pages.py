@@ -58,8 +58,9 @@ class PageIndex:
         return add_user_agent(headers)  # Lookups must select the variant that a check stores.
 
     def find_handle(self, key: bytes) -> int:
-        """Return the handle of that variant if it is fresh or may be served stale, or else 0."""
-        return self._fetcher.find_usable_handle(key, self.get_headers(key))
+        """Return the handle of that variant if it is served without revalidation, or else 0."""
+        found = self._fetcher.peek_public(key, self.get_headers(key))
+        return found.handle if found and found.serves else 0
 
     def read_copy(self, handle: int) -> Copy | None:
         """Describe a cached response, or return None if it is gone, invalidated or an error.

@@ -52,7 +52,8 @@ if TYPE_CHECKING:
     from neuro.parsing.parser import Parser
     from neuro.sites.site import Site
 
-TICK_S: Final = 1.0
+TICK_S: Final = 0.8
+"""Least time between two visits of the sites, so that the pipeline's ticks cause one per second."""
 ROUND_SITES_MAX: Final = 128
 """Sites without a recent event that one tick visits. They take turns."""
 EVENT_S: Final = 30.0
@@ -64,6 +65,7 @@ SELECTORS_MAX: Final = 1_024
 """Selectors matched at once. Those of further purges within `PURGE_DELAY_S` are ignored."""
 PURGE_DELAY_S: Final = 1.0
 """Time from a purge to the first fetch, because applications send several purges for one edit."""
+_SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
 _random = Random()
 
 
@@ -189,20 +191,25 @@ class CheckService(Service):
         count, now_s = len(block) // RECORD_BYTES, self._stale.now_s
         step = ceil(count / SAMPLED_MAX / self._parts.cpu.get_allowance().share)
         hashes = memoryview(block).cast("Q")[1 :: RECORD_BYTES // 8]
+        pages, find_url = self._index.by_hash, self._predictor.navigation.urls.find
+        skips_new = self._parts.cpu.is_reduced
         for index in range(_random.randrange(step), count, step):
+            found = pages.get(key_hash := hashes[index])
+            if found is None and (not url.is_page if (url := find_url(key_hash)) else skips_new):
+                continue
             *_, handle, _, status, _, flags, _ = RECORD.unpack_from(block, index * RECORD_BYTES)
             is_person = flags & (OPEN_FLAG | COOKIE_FLAG) == OPEN_FLAG
-            if status not in (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED):
+            if status not in _SERVED:
                 continue
-            if (found := self._index.by_hash.get(hashes[index])) is None:
+            if found is None:
                 if is_person and handle and len(self._unknown) < 4 * SAMPLED_MAX:
-                    self._unknown[hashes[index]] = handle
+                    self._unknown[key_hash] = handle
                 continue
             (checker, edits), page = self._sites[found[0]], found[1]
             checker.plan.record_view(page, step, is_bot=not is_person)
             if is_person:
                 checker.record_base(page.key)
-                self._links.record_view(checker, hashes[index], handle, now_s)
+                self._links.record_view(checker, key_hash, handle, now_s)
             elif flags & COOKIE_FLAG:
                 edits.record_opened(page, now_s)
                 self._record_event(checker.title)

@@ -24,15 +24,15 @@ if TYPE_CHECKING:
 TAGS_MAX: Final = 64
 """Tags that are remembered for each page, to fetch it again after a purge."""
 _SUBRESOURCE: Final = re.compile(
-    rb"\.(?:css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|xbm|woff2?|ttf|ts|m4[sav])$",
-    re.IGNORECASE,
+    rb"css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|xbm|woff2?|ttf|ts|m4[sav]", re.IGNORECASE
 )
 _HTML: Final = re.compile(rb"\ncontent-type:\s*text/html")
+_IMAGE: Final = re.compile(rb"\ncontent-type:\s*image/")
 
 
 def is_page(url: bytes) -> bool:
     """Whether a URL looks like a document rather than a subresource, by its file extension."""
-    return _SUBRESOURCE.search(url.partition(b"?")[0]) is None
+    return _SUBRESOURCE.fullmatch(url.partition(b"?")[0].rpartition(b".")[2]) is None
 
 
 def is_html(header_lines: bytes) -> bool:
@@ -83,6 +83,14 @@ class ObjectReader:
         return self._urls.add(
             key_hash, key, self.name_site(key), is_document=is_document, is_page=is_page(key)
         )
+
+    def is_image(self, handle: int) -> bool:
+        """Whether an object is cached, and has the media type of an image."""
+        if (pinned := self._slab.pin(handle)) is None:
+            return False
+        headers = pinned.headers
+        pinned.release()
+        return _IMAGE.search(b"\n" + headers.lower()) is not None
 
     def read(self, handle: int) -> Url | None:
         """Return the URL of a cached object and update it, or None if the object is gone."""

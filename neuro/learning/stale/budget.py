@@ -47,6 +47,7 @@ responses risk far less.
 RISK_MAX: Final = 0.25
 CAPACITY_MIN: Final = 10.0
 """Minimum bucket capacity in responses: one page with its subresources."""
+SPARE_TOKENS: Final = 32
 CAPACITY_WINDOW_S: Final = 600.0
 """The bucket holds this period's income, so that savings cannot pay for a later burst."""
 HISTORIES_MAX: Final = 32_768
@@ -237,6 +238,11 @@ class StalenessBudget:
     def can_pay(self) -> bool:
         """Whether this node itself holds the token for a stale response."""
         return self._level >= 1
+
+    @property
+    def has_spare_tokens(self) -> bool:
+        """Whether a late refund would hardly affect the next decisions."""
+        return self._level >= SPARE_TOKENS
 
     def get_balance(self) -> Balance:
         """Return this node's part of the bucket."""

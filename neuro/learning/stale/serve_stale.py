@@ -268,7 +268,7 @@ class StaleRegistry:
                 query.reply()
             elif covered[0].can_pay:
                 site.charge(key, *covered, is_for_peer=query.request.is_from_node)
-                query.reply(b"1")
+                query.reply(b"spare" if covered[0].has_spare_tokens else b"scarce")
             elif may_wait:
                 self.pool.request_tokens(covered[0], partial(self._decide, query, may_wait=False))
             else:

@@ -122,7 +122,7 @@ class RequestCounts(TypedDict):
     private_url: Annotated[
         int, "The URL appears to contain a secret, is excluded, or is no longer cached"
     ]
-    too_many: Annotated[int, "Skipped because learning exceeded its CPU budget"]
+    too_many: Annotated[int, "Skipped to save CPU time"]
 
 
 class PrefetchOrigin(TypedDict):

@@ -196,6 +196,11 @@ class LearningCpu(TypedDict):
         "CPU time used since the node started",
         Counter("learning_cpu_seconds", "CPU time that learning has used"),
     ]
+    is_reduced: Annotated[
+        bool,
+        "Whether a busy node with a full cache skips rarely requested pages and images",
+        Gauge("learning_cpu_reduced", "1 while learning skips rarely requested pages and images"),
+    ]
     is_scarce: Annotated[
         bool,
         "Whether the hand rule replaces GPT-2 on the busiest sites",

@@ -374,11 +374,11 @@ async def test_links_of_another_variant_or_of_an_expired_page_are_not_used(
         assert await view(edge, 11, "/a", Accept_Language="staff") == ["/draft"]
         assert await view(edge, 12, "/a", Accept_Language="en") == []
         speculation = edge.service.prediction.speculation
-        home = speculation._cached.find(b"http://site.test/", STAFF, time.time())
+        home = speculation._cached.find(b"http://site.test/", STAFF).handle
         pinned = edge.slab.pin(home)
         pinned.refresh(1, 2, 0, 0)
         pinned.release()
-        speculation.forget_pages()
+        speculation.record_purge()
         assert await view(edge, 13, "/a", Accept_Language="staff") == []
 
 
@@ -399,3 +399,49 @@ async def test_parser_worker_starts_with_the_first_page_view(origin: Any, start_
 def test_prefetch_never_repeats_a_credential(name: bytes) -> None:
     meta: Any = SimpleNamespace(vary_names=(name,), vary_values=(b"secret",))
     assert find_selecting_headers(meta) is None
+
+
+async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cache_it(
+    origin: Any, start_edge: Any
+) -> None:
+    origin.gives(b"/kept", b"page", *PAGE)
+    origin.gives(b"/shared", b"page", PAGE[0], b"Cache-Control: max-age=0, s-maxage=600")
+    for name in (b"kept", b"shared"):
+        origin.gives(b"/to-" + name, b"<a href=/%b>" % name, *PAGE)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        for address in range(1, 17):
+            name = "kept" if address % 2 else "shared"
+            await view(edge, address, f"/{name}", f"/to-{name}", f"/{name}")
+        assert await view(edge, 20, "/to-kept") == ["/kept"]
+        assert await view(edge, 21, "/kept", "/to-kept") == []
+        assert await view(edge, 22, "/shared", "/to-shared") == ["/shared"]
+
+
+async def test_reduced_learning_begins_with_repeated_requests(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(CpuBudget, "is_reduced", True)
+    monkeypatch.setattr("neuro.learning.pipeline.REDUCED_TICKS", 1)
+    origin.gives(b"/a", b"<a href=/b>", *PAGE)
+    origin.gives(b"/b", b"page", *PAGE)
+    origin.gives(b"/a.png", b"image", b"Content-Type: image/png", PAGE[1])
+    origin.gives(b"/1.ts", b"segment", b"Content-Type: video/mp2t", PAGE[1])
+    async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
+        pipeline = edge.service.prediction
+        find = pipeline.predictor.objects.find
+
+        async def visit(address: int) -> None:
+            async with open_browser(edge, address) as browser:
+                for path in ("/a", "/a.png", "/b", "/1.ts"):
+                    await browser.client.get(path)
+            await poll_until(
+                lambda: getattr(find(b"http://site.test/1.ts"), "visits", 0) == address
+            )
+
+        await visit(1)
+        assert find(b"http://site.test/a.png") is None
+        await visit(2)
+        assert find(b"http://site.test/a.png") is not None
+        assert not pipeline.parser.has_started
+        await visit(3)
+        assert await view(edge, 4, "/a") == ["/b"]

@@ -355,6 +355,32 @@ async def test_busy_node_reuses_the_links_of_a_page(
     assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
 
 
+def set_lifetime(edge: Any, key: bytes, born_s: float, expires_s: float) -> None:
+    stored = edge.slab.acquire(key)
+    stored.refresh(int(born_s), int(expires_s), 0, 0)
+    stored.release()
+
+
+@pytest.mark.parametrize("budget", ["", 'stale = [{ outdated_max = "1/1000" }]'])
+async def test_rules_follow_the_state_of_a_linked_page_with_one_dry_run(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch, budget: str
+) -> None:
+    monkeypatch.setattr(CpuBudget, "get_allowance", lambda *_, **__: Allowance())
+    site, key = read_site(f"predictive_delivery = true\n{budget}"), b"http://site.test/b"
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        fetcher = edge.service.prediction.fetcher
+        monkeypatch.setattr(fetcher, "fetch", lambda *_: None)
+        await cache_linked_pages(origin, edge)
+        assert (await get_rules(edge, 1, b"/"))["moderate"] == ["/b"]
+        monkeypatch.setattr(fetcher, "peek_public", lambda *_: None)
+        set_lifetime(edge, key, time.time() - 700, time.time() - 100)
+        assert await get_rules(edge, 2, b"/") == ({"moderate": ["/b"]} if budget else {})
+        set_lifetime(edge, key, time.time(), time.time() + 600)
+        assert (await get_rules(edge, 3, b"/"))["moderate"] == ["/b"]
+        edge.slab.delete(key)
+        assert await get_rules(edge, 4, b"/") == {}
+
+
 @given(st.text(), st.binary())
 def test_anchors_stay_on_the_host_of_their_page(target: str, rest: bytes) -> None:
     for url in parse_page("https://site.test/", f'<a href="{target}">'.encode() + rest).links:

@@ -713,6 +713,8 @@ export interface LearningCpu {
   cores: number;
   /** CPU time used since the node started */
   spent_s: number;
+  /** Whether a busy node with a full cache skips rarely requested pages and images */
+  is_reduced: boolean;
   /** Whether the hand rule replaces GPT-2 on the busiest sites */
   is_scarce: boolean;
   /** Share of the clients of those sites that is processed, 0 to 1 */
@@ -1432,7 +1434,7 @@ export interface RequestCounts {
   not_stored: number;
   /** The URL appears to contain a secret, is excluded, or is no longer cached */
   private_url: number;
-  /** Skipped because learning exceeded its CPU budget */
+  /** Skipped to save CPU time */
   too_many: number;
 }
 
