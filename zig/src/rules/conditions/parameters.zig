@@ -115,7 +115,6 @@ pub fn Condition(comptime kind: Kind) type {
             return false;
         }
 
-        /// Searching for the names costs much less than parsing all cookies for each rule.
         fn mayMatchCookies(self: Self, all_lines: anytype) bool {
             var lines = all_lines;
             while (lines.next()) |line| {
@@ -175,6 +174,7 @@ pub fn Condition(comptime kind: Kind) type {
 
 /// False if no parser finds the name in a Cookie header. Parsers do not decode names, so the header
 /// must have all of the pattern's text, except for `_` and `[`, where `phpVariable` changes a name.
+/// This search costs much less than parsing all cookies for each rule.
 fn mayContainCookie(name: Pattern, line: []const u8) bool {
     for (name.parts) |part| {
         var pieces = std.mem.tokenizeAny(u8, part, "_[");
