@@ -100,7 +100,7 @@ pub fn Condition(comptime kind: Kind) type {
 
         /// `all` is a `Query` or the result of `cookiesIn`. `scratch` is space for a decoded value.
         pub fn matches(self: Self, mode: Mode, all: anytype, scratch: []u8) bool {
-            if (kind == .cookie and !self.mayMatchCookies(all.lines)) return false;
+            if (kind == .cookie and !mayMatchCookies(self.pairs, all.lines)) return false;
             var items = all;
             while (items.next()) |item| {
                 if (self.matchesItem(mode, item, scratch)) {
@@ -110,16 +110,6 @@ pub fn Condition(comptime kind: Kind) type {
                 var parts = splitFurther(kind, item);
                 while (parts.next()) |part| {
                     if (self.matchesItem(mode, .split(part), scratch)) return true;
-                }
-            }
-            return false;
-        }
-
-        fn mayMatchCookies(self: Self, all_lines: anytype) bool {
-            var lines = all_lines;
-            while (lines.next()) |line| {
-                for (self.pairs) |pair| {
-                    if (mayContainCookie(pair.name.pattern, line)) return true;
                 }
             }
             return false;
@@ -170,6 +160,16 @@ pub fn Condition(comptime kind: Kind) type {
             return false;
         }
     };
+}
+
+fn mayMatchCookies(pairs: anytype, all_lines: anytype) bool {
+    var lines = all_lines;
+    while (lines.next()) |line| {
+        for (pairs) |pair| {
+            if (mayContainCookie(pair.name.pattern, line)) return true;
+        }
+    }
+    return false;
 }
 
 /// False if no parser finds the name in a Cookie header. Parsers do not decode names, so the header
