@@ -96,3 +96,8 @@ def test_status_adds_up_the_nodes_and_shows_the_slowest() -> None:
         "    sitemap: found. It lists 20 pages.",
         "  node 3 is missing: unreachable",
     ]
+
+
+def test_status_uses_the_singular_for_one_view() -> None:
+    lines = describe({"sites": [PAGE_VIEWS | {"views": 1, "without_wait": 1}], "gaps": []})
+    assert "  site blog: 1 view, 100.0% without a wait" in lines

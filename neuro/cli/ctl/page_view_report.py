@@ -16,7 +16,7 @@ def describe(report: "PageViewReport") -> Iterator[str]:
     for row in report["sites"][:_SHOWN_MAX]:
         views, outdated = row["views"], row["outdated"]
         share = f", {row['without_wait'] / views:.1%} without a wait" if views else ""
-        yield f"  site {row['site']}: {views:,} views{share}"
+        yield f"  site {row['site']}: {_count(views, 'view')}{share}"
         if outdated is None:
             yield "    outdated: not measured without background checks or a staleness budget"
         elif views:
@@ -31,11 +31,16 @@ def describe(report: "PageViewReport") -> Iterator[str]:
 
 def _describe_checks(checks: "SiteChecks") -> Iterator[str]:
     state, delay_s = checks["state"].replace("_", " "), checks["edit_delay_s"]
-    yield f"    background checks: {state}, {checks['pages']:,} pages, {checks['due']:,} due"
+    pages = _count(checks["pages"], "page")
+    yield f"    background checks: {state}, {pages}, {checks['due']:,} due"
     yield (
-        f"    origin time: {checks['origin_s']:,.1f} s in {checks['checks']:,} requests, "
+        f"    origin time: {checks['origin_s']:,.1f} s in {_count(checks['checks'], 'request')}, "
         f"{max(0, checks['budget_s']):,.0f} s left"
     )
     delay = "" if delay_s is None else f"; pages were current {delay_s:,.1f} s after the last one"
     yield f"    edits: {checks['edits']:,}{delay}"
     yield f"    sitemap: {checks['sitemap']}. {checks['sitemap_detail']}".rstrip()
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

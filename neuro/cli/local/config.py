@@ -86,7 +86,8 @@ def init(
     if recipe is not None and render_sites(read_flags(args)[0]):
         fail("`--for` cannot be combined with `--site`", "use `--origin URL`, then edit `hosts`")
     try:
-        running = load_running(args)
+        # The saved revision says nothing about a file that does not exist yet.
+        running = load_running(args, checks_revision=False)
     except ConfigError as error:
         _fail_invalid(error)
     sites = render_sites(running.flags)

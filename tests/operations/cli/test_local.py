@@ -20,6 +20,7 @@ from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
+from neuro.config.revision import DIRECTORY_NAME, SAVED_FILE_NAME, Revision, pack_saved_revision
 from neuro.config.sites.recipes import RECIPES
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import served
@@ -264,6 +265,19 @@ def test_config_init_keeps_the_sites_of_the_running_node(
         assert run(capsys, "config", "init", "mine.toml", "--admin", str(node.admin))[0] == 0
     sites = tomllib.loads(Path("mine.toml").read_text())["site"]
     assert sites == [{"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"]}]
+
+
+def test_config_init_does_not_warn_about_the_saved_revision(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    site = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:9"]\nrecipe = "website"\n'
+    (saved := tmp_path / DIRECTORY_NAME / SAVED_FILE_NAME).parent.mkdir()
+    saved.write_bytes(pack_saved_revision(1, Revision(site).to_bytes()))
+    args = ("--data", str(tmp_path), "--origin", "http://127.0.0.1:9", *free_ports())
+    main(["config", "show", *args])
+    assert "saved revision" in capsys.readouterr().err
+    assert main(["config", "init", "-", "--for", "ghost", *args]) == exit_codes.OK
+    assert not capsys.readouterr().err
 
 
 def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
