@@ -223,7 +223,11 @@ class Prediction(TypedDict):
         ]
     ]
     hits_lost: NotRequired[
-        Annotated[int, "Misses because an object was fetched, and expired, early"]
+        Annotated[
+            int,
+            "Misses because an object was fetched, and expired, early",
+            Counter("prediction_hits_lost"),
+        ]
     ]
     budgets: NotRequired[
         Annotated[

@@ -166,6 +166,7 @@ def prediction_stats() -> Any:
     """What a node that has just begun says of prediction."""
     return {
         "threshold": 3.87,
+        "hits_lost": 1,
         "budgets": {"extra_requests": 0.5, "origin_growth": 0.5, "wasted_bytes": 0.5},
         "refresh": Outcomes(fetched=7, confirmed=5, used=4, wasted=1).describe(),
         "next": {**Outcomes().describe(), "clicks": 20, "recall": 0.4, "rule_recall": 0.35},

@@ -1,33 +1,41 @@
 // The misses that prediction and the staleness budget have avoided, and their cost in origin requests.
 
-import type { SavingsTotal } from "../logic/api_types.ts";
-import { bytes, count, latency, percent } from "../logic/format.ts";
+import type { Analytics, SavingsTotal } from "../logic/api_types.ts";
+import { bytes, count, latency, NONE, percent, plural } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
-import { summarizeSavings } from "../logic/learning_report.ts";
+import { compareWaiting, summarizeSavings, sumOf } from "../logic/learning_report.ts";
 import { offloadRatio, ratio } from "../logic/time_series.ts";
-import { makeOutdatedTile, usePageViews } from "./sites/page_views.tsx";
+import { makeViewTiles, usePageViews } from "./sites/page_views.tsx";
 import { RatioBar, Table } from "./table.tsx";
 import { Tiles } from "./tiles.tsx";
 
-/** The waiting time saved, followed by its costs. */
-export function SavingsTiles({ savings, node }: { savings: SavingsTotal; node: number }) {
-  const pageViews = usePageViews(node).data;
+/** The waiting time with and without learning, what people have experienced, and the costs. */
+export function SavingsTiles({ data, node }: { data: Analytics; node: number }) {
+  const { savings } = data;
+  const sites = usePageViews(node).data?.sites ?? [];
+  const checks = sites.flatMap((site) => site.checks ?? []);
   const { avoided, extra } = summarizeSavings(savings).total;
+  const { measuredS, missS, withoutLearningS } = compareWaiting(data);
   const extraBytes = Math.max(0, savings.background_bytes - savings.background_used_bytes);
-  const meanWaitS = (ratio(savings.origin_wait_ms, savings.origin_responses) ?? 0) / 1_000;
-  const formatTime = (seconds: number) => (seconds >= 60 && seconds < 3_600 ? `${(seconds / 60).toFixed(1)} min` : seconds > 0 ? latency(seconds) : "0 s");
-  const formatShare = (part: number, all: number, noun: string) => (all ? `${percent(Math.min(1, part / all))} of ${noun}` : `no ${noun} yet`);
+  const formatTime = (seconds: number) => (seconds >= 3_600 ? `${(seconds / 3_600).toFixed(1)} h` : seconds >= 60 ? `${(seconds / 60).toFixed(1)} min` : seconds > 0 ? latency(seconds) : "0 s");
   return (
     <div className="savings">
       <Tiles
         tiles={[
-          ["Waiting time saved, estimated", formatTime(avoided * meanWaitS), avoided ? `${count(avoided)} misses avoided, at about ${latency(meanWaitS)} each` : "no misses avoided yet"],
-          ["Extra origin requests", count(extra), formatShare(extra, savings.origin_requests, "origin requests")],
-          ["Extra origin bytes", bytes(extraBytes), formatShare(extraBytes, savings.origin_bytes, "origin bytes")],
-          makeOutdatedTile(pageViews?.sites ?? []),
-          ["CPU time of learning", formatTime(savings.learning_cpu_ms / 1_000), "without training jobs"],
+          ["Waiting time with learning", formatTime(measuredS), "measured, all visits together"],
+          ["Without learning", formatTime(withoutLearningS), "estimated, for the same visits"],
+          ...makeViewTiles(sites),
+          checks.length > 0
+            ? ["Background checks", count(sumOf(checks, (each) => each.checks)), `${plural(sumOf(checks, (each) => each.edits), "edit")} detected since the start`]
+            : ["Background checks", NONE, "off on all sites"],
         ]}
       />
+      <p className="muted">
+        The waiting time is the sum of all response times. The estimate adds the misses that learning has avoided ({count(avoided)}),
+        each at the origins' mean time to first byte ({formatTime(missS)}).
+        Learning has cost {plural(extra, "extra origin request")} of {count(savings.origin_requests)},{" "}
+        {bytes(extraBytes)} of unused prefetches, and {formatTime(savings.learning_cpu_ms / 1_000)} of CPU time without training jobs.
+      </p>
     </div>
   );
 }

@@ -1,6 +1,6 @@
 // Combines the members' reports for the Learning page.
 
-import type { DecisionSavings, NavigationLink, NodeLearning, SavingsTotal } from "./api_types.ts";
+import type { Analytics, DecisionSavings, NavigationLink, NodeLearning, SavingsTotal } from "./api_types.ts";
 
 const DEPTH_MAX = 4;
 const PAGES_PER_DEPTH_MAX = 4;
@@ -17,6 +17,13 @@ export function summarizeSavings(savings: SavingsTotal) {
     describe("Staleness budget", savings.stale_avoided, 0),
   ];
   return { rows, total: { name: "Total", avoided: sumOf(rows, (row) => row.avoided), extra: sumOf(rows, (row) => row.extra) } };
+}
+
+/** The measured response time of all requests, and an estimate in which each avoided miss waits for an origin. */
+export function compareWaiting({ total, savings }: Pick<Analytics, "total" | "savings">) {
+  const measuredS = total.requests * (total.mean_s ?? 0);
+  const missS = savings.origin_wait_ms / Math.max(1, savings.origin_responses) / 1_000;
+  return { measuredS, missS, withoutLearningS: measuredS + summarizeSavings(savings).total.avoided * missS };
 }
 
 /** Add up each kind of decision. `activeCount` is the number of nodes on which PPO makes it. */

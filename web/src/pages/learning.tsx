@@ -42,7 +42,7 @@ export function Learning({ live, query, scope }: PageProps) {
     <>
       {notices}
       {gaps?.map(({ node, error }) => <p key={node} className="muted" role="status"><Prose text={`The models of node ${node} are missing: ${error}`} /></p>)}
-      {data && <SavingsTiles savings={data.savings} node={scope.node} />}
+      {data && <SavingsTiles data={data} node={scope.node} />}
       <ErrorNotice text={errorText} />
       {report && report.nodes.length > 0 && (
         <>

@@ -41,7 +41,10 @@ interface Summary {
 export function Overview({ live, history, scope }: PageProps) {
   const { site, node, range } = scope;
   const { data, notices, hasFineCharts } = useAnalytics(scope);
-  const summary = data && { ...summarizeAnalytics(data), ...(hasFineCharts && summarizeHistory(history)) };
+  // A cluster's analytics have one point per minute, and a line needs two.
+  const showsOwnNode = !scope.isOwnTraffic && !site && !node && (range === "5m" || range === "hour") && data !== null && listEndedPeriods(data).length < 2;
+  const usesHistory = hasFineCharts || showsOwnNode;
+  const summary = data && { ...summarizeAnalytics(data), ...(usesHistory && summarizeHistory(history)) };
   const exact = usePoll<Latency>(`latency?${new URLSearchParams({ span: range, site, node: String(node) })}`, 10_000).data;
   // Without a complete request history, the coarser percentiles of the summary remain.
   const percentiles = exact?.p50_s != null && exact.gaps.length === 0 && { p50: latency(exact.p50_s), p99: latency(exact.p99_s!) };
@@ -54,7 +57,8 @@ export function Overview({ live, history, scope }: PageProps) {
       {summary && <SummaryTiles summary={{ ...summary, ...percentiles }} members={members} />}
       <CachingAdvice site={site} />
       {data && !site && <SavingsTables savings={data.savings} />}
-      {summary && <Charts summary={summary} isByDay={range === "month" || range === "year"} isLog={hasFineCharts} />}
+      {showsOwnNode && <p className="muted">The charts show only node {live.status.id} until the cluster has 2 minutes of traffic.</p>}
+      {summary && <Charts summary={summary} isByDay={range === "month" || range === "year"} isLog={usesHistory} />}
       {data && (
         <div className="columns">
           <Breakdown
