@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import time
+from string import ascii_letters
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.demo_mode import DEMO_CLUSTER_PREFIX
@@ -49,15 +51,14 @@ history_age = "1h"
 name = "demo"
 hosts = ["*"]
 origins = ["{origin}"]
-predictive_delivery = true
+recipe = "website"
 
-# The site has no logins, and browsers also send it the cookies of other ports on localhost.
+# Browsers also send this site the cookies of other ports on localhost, which look like logins.
+# These patterns do not match the editor's cookie, `~session`.
 [site.key]
-ignored_cookies = ["*"]
+ignored_cookies = {cookies}
 
-[[site.stale]]
-outdated_max = "1/1000"
-
+# The simulated visitors cannot decode Brotli.
 [site.compression]
 encodings = ["zstd", "gzip"]
 """
@@ -101,7 +102,9 @@ class Demo(NamedTuple):
             nodes=nodes,
         )
         config = location.directory / "neurocache.toml"
-        config.write_text(_CONFIG.format(origin=state.origin_url), encoding="utf-8")
+        cookies = json.dumps([f"{first}*" for first in f"_{ascii_letters}"])
+        text = _CONFIG.format(origin=state.origin_url, cookies=cookies)
+        config.write_text(text, encoding="utf-8")
         cluster = LocalCluster(location, state)
         cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{port}", ("--config", str(config)))
         return cls(cluster, choose(SITE_PORT), choose(DASHBOARD_PORT))

@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,17 @@ from tests.support.programs import environment_program
 pytestmark = pytest.mark.slow
 
 POSITIVE = re.compile(r"^[1-9]")
+
+
+def wait_until_all_cache(demo: RunningDemo, headline: bytes) -> None:
+    """The front page's TTL is an hour, so a new headline cannot appear through expiry."""
+
+    def is_cached() -> bool:
+        headers = {"Host": f"localhost:{demo.site}", "User-Agent": "Mozilla/5.0"}
+        responses = [fetch(port, "/", headers=headers, timeout_s=DEADLINE_S) for port in demo.edges]
+        return sum(each.is_hit and headline in each.body for each in responses) == 3
+
+    wait_until(is_cached, f"all nodes have cached {headline!r}", poll_s=SLOW_POLL_S)
 
 
 def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
@@ -55,6 +67,11 @@ def test_the_demo_predicts_survives_its_leader_and_ends_with_its_command(tmp_pat
             return leader
 
         wait_until(has_learned, "a correct prediction", poll_s=SLOW_POLL_S)
+        wait_until_all_cache(demo, b"Where will you")
+        post = partial(fetch, demo.site, method="POST", timeout_s=DEADLINE_S)
+        cookie = post("/login", body=b"password=demo").headers["set-cookie"].partition(";")[0]
+        post("/admin/", body=b"headline=Edited", headers={"Cookie": cookie})
+        wait_until_all_cache(demo, b"Edited")
         # A busy host can cause an election at any time, so the leader is looked up only once.
         wait_until(find_leader, "a leader", poll_s=SLOW_POLL_S)
         demo.paste(demo.stop_leader.replace("--node leader", f"--node {leader}"))
@@ -88,6 +105,7 @@ async def see_learning(page: Page) -> None:
     await expect(counts).to_have_text([POSITIVE] * 3)
     await expect(page.get_by_text("until the cache is full")).to_have_count(0)
     await expect(page.locator(".savings dd").first).to_have_text(POSITIVE)
+    await page.get_by_text(re.compile(r"learning has avoided \([1-9]")).wait_for()
 
 
 async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
@@ -101,6 +119,30 @@ async def feel_a_predicted_click(browser: Browser, demo: RunningDemo) -> None:
             async with page.expect_navigation():
                 await page.locator("nav a").first.dispatch_event("click")
     await page.close()
+
+
+async def see_chart_lines(page: Page) -> None:
+    await web.navigate(page, "Overview")
+    await expect(page.locator(".chart tbody tr:nth-child(2)")).to_have_count(5)
+    await web.navigate(page, "Learning")
+
+
+async def see_an_edit(browser: Browser, demo: RunningDemo) -> float:
+    """Return the time from a save until all nodes serve the new front page from their caches."""
+    page = await browser.new_page()
+    for port in demo.edges:
+        await page.goto(f"http://localhost:{port}/")
+    await demo.type_headline(page, "The pass is open")
+    wait_until_all_cache(demo, b"Where will you")
+    saved_s = time.monotonic()
+    await web.press(page, "Save")
+    wait_until_all_cache(demo, b"The pass is open")
+    for port in demo.edges:
+        await page.goto(f"http://localhost:{port}/")
+        assert await page.inner_text("h1") == "The pass is open"
+    delay_s = time.monotonic() - saved_s
+    await page.close()
+    return delay_s
 
 
 async def see_an_election(page: Page, demo: RunningDemo) -> None:
@@ -128,6 +170,8 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
         with running_demo([str(find_single_binary())], tmp_path, "--auto-ports") as demo:
             page = await web.open_page(browser, f"http://localhost:{demo.dashboard}/#/learning")
             errors = web.collect_errors(page)
+            await see_chart_lines(page)
+            print(f"charts were lines after {time.monotonic() - started_s:.0f} s")
             await see_learning(page)
             learned_s, cpu_s = time.monotonic(), demo.read_cpu_s()
             assert not await web.find_accessibility_violations(page)
@@ -135,6 +179,10 @@ async def test_a_newcomer_sees_the_single_binary_learn_within_a_minute(tmp_path:
             await asyncio.sleep(20)
             cores = (demo.read_cpu_s() - cpu_s) / (time.monotonic() - learned_s)
             print(f"learned after {learned_s - started_s:.0f} s, with {cores:.2f} cores")
+            edit_s = await see_an_edit(browser, demo)
+            print(f"every node served the edit after {edit_s:.1f} s")
+            await page.get_by_text(re.compile(r"^[1-9]\d* edits? detected")).wait_for()
+            assert edit_s <= 10
             assert learned_s - started_s <= 60
             assert cores <= 0.5
             await see_an_election(page, demo)

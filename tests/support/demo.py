@@ -16,6 +16,8 @@ from tests.support.node_process import DEADLINE_S, clean_environment
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from playwright.async_api import Page
+
 
 class RunningDemo:
     """The foreground process of a demo that has printed its banner."""
@@ -27,7 +29,10 @@ class RunningDemo:
             line = process.stdout.readline()
             assert line, f"the demo ended with status {process.wait()}: {self.banner}"
             self.banner += line
-        self.site, self.dashboard = map(int, re.findall(r"localhost:(\d+)", self.banner))
+        self.site, self.dashboard, _, *self.edges = map(
+            int, re.findall(r"localhost:(\d+)", self.banner)
+        )
+        (self.editor,) = re.findall(r"Editor +(\S+)", self.banner)
         self.stop_leader, self.restart = re.findall(r".* --node .*", self.banner)
 
     def paste(self, command: str) -> str:
@@ -40,6 +45,12 @@ class RunningDemo:
         headers = {"X-NeuroCache-Action": "1"}
         response = fetch(self.dashboard, f"/api/v1/{path}", headers=headers, timeout_s=DEADLINE_S)
         return json.loads(response.body)
+
+    async def type_headline(self, page: Page, text: str) -> None:
+        """Log in to the site's editor and fill in its form, without saving."""
+        await page.goto(self.editor)
+        await page.get_by_role("button", name="Log in").click()
+        await page.get_by_label("Headline").fill(text)
 
     def list_processes(self) -> list[Path]:
         """Return the /proc directories of all processes that have inherited the environment."""

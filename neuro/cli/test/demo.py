@@ -6,6 +6,7 @@ import contextlib
 import signal
 from typing import TYPE_CHECKING, Final
 
+from neuro.testbed.demo.editor import EDITOR_PATH, PASSWORD
 from neuro.testbed.demo.site import count_picture_bytes
 from neuro.testbed.demo.visitors import VISITOR_COUNT
 from neuro.testbed.demo_cluster import CACHE_MIB, NODE_COUNT, Demo
@@ -35,6 +36,7 @@ def stopping_at_exit(demo: Demo) -> Iterator[None]:
 def format_banner(demo: Demo, name_option: str) -> str:
     """Return the demo's addresses, and commands that work in any directory."""
     program, site_mib = format_program(), count_picture_bytes() >> 20
+    nodes = "  ".join(f"http://localhost:{node.edge}/" for node in demo.cluster.state.nodes)
     return f"""
 The NeuroCache demo is running.
 
@@ -44,6 +46,11 @@ The NeuroCache demo is running.
 {NODE_COUNT} nodes with {CACHE_MIB} MiB of cache each serve a slow site of {site_mib} MiB.
 {VISITOR_COUNT} simulated visitors browse it. Watch the nodes learn for a minute, then
 browse it yourself: Chrome and Edge get predicted pages before you click.
+
+Change the front page's headline. Every node shows it at once, without a purge:
+
+  Editor      http://localhost:{demo.site_port}{EDITOR_PATH}  (password: {PASSWORD})
+  Each node   {nodes}
 
 To see an election, stop the leader in another terminal, and start it again:
 

@@ -25,15 +25,19 @@ from functools import lru_cache
 from typing import Final, cast
 from urllib.parse import parse_qs, urlsplit
 
+from neuro.testbed.demo.editor import EDITOR_PATH, LOGIN_PATH, Editor
 from neuro.testbed.demo.site import Resource, find_resource
 
 STATS_PATH: Final = "/_stats"
 _TTL_S: Final = 3_600
 _BYTES_MAX: Final = 256 << 20
 _DELAY_MS_MAX: Final = 60_000
-_HEAD_BYTES_MAX: Final = 64 << 10
+_REQUEST_BYTES_MAX: Final = 64 << 10
 _SIZE_STEP: Final = 256
-_IF_NONE_MATCH: Final = re.compile(rb"\r\nif-none-match: *([^\r]+)", re.IGNORECASE)
+_HEADER: Final = re.compile(
+    r"\r\n(content-length|cookie|host|if-none-match): *([^\r]+)", re.IGNORECASE
+)
+_FORM_PATHS: Final = (EDITOR_PATH, LOGIN_PATH)
 _CACHED_RESPONSES: Final = 4_096
 
 
@@ -68,7 +72,8 @@ def make_response(target: str) -> tuple[bytes, bytes, int]:
 def _encode(resource: Resource, tags: list[str]) -> tuple[bytes, bytes, int]:
     body = resource.body
     lines = [
-        "HTTP/1.1 200 OK",
+        f"HTTP/1.1 {resource.status} {resource.status.phrase}",
+        *resource.headers,
         f"Content-Type: {resource.media_type}",
         f"Content-Length: {len(body)}",
         f"Cache-Control: {resource.cache_control}",
@@ -91,7 +96,7 @@ def _read_number(text: str | None, default: int) -> int:
 
 
 class _Connection(asyncio.Protocol):
-    """One client connection. It handles requests without bodies sequentially."""
+    """One client connection. It handles requests sequentially."""
 
     def __init__(self, origin: Origin) -> None:
         self._origin = origin
@@ -112,33 +117,44 @@ class _Connection(asyncio.Protocol):
 
     def _process_requests(self) -> None:
         while self._transport is not None and not self._is_waiting:
-            head, found, rest = self._data.partition(b"\r\n\r\n")
-            if not found:
-                if len(self._data) > _HEAD_BYTES_MAX:
+            data, found, rest = self._data.partition(b"\r\n\r\n")
+            head = data.decode("latin-1")
+            headers = {name.lower(): value for name, value in _HEADER.findall(head)}
+            length = _read_number(headers.get("content-length"), 0)
+            if not found or len(rest) < length:
+                if len(self._data) > _REQUEST_BYTES_MAX:
                     self._transport.close()
                 return
-            self._data = rest
-            tokens = head.split(b"\r\n", 1)[0].split(b" ")
-            if len(tokens) != 3 or tokens[0] not in (b"GET", b"HEAD"):
-                self._transport.write(
-                    b"HTTP/1.1 405 Method Not Allowed\r\nContent-Length: 0\r\n\r\n"
-                )
-                continue
-            etag = _IF_NONE_MATCH.search(head)
-            self._respond(
-                tokens[1].decode("latin-1"),
-                is_head=tokens[0] == b"HEAD",
-                etag=b"" if etag is None else etag[1].removeprefix(b"W/"),
-            )
+            self._data = rest[length:]
+            match head.partition("\r\n")[0].split(" "):
+                case ["GET" | "HEAD" as method, target, _]:
+                    self._respond(target, headers, is_head=method == "HEAD")
+                case ["POST", target, _] if target in _FORM_PATHS:
+                    self._respond(target, headers, form=rest[:length].decode("latin-1"))
+                case _:
+                    self._send(b"HTTP/1.1 405 Method Not Allowed\r\nContent-Length: 0\r\n\r\n")
 
-    def _respond(self, target: str, *, is_head: bool, etag: bytes) -> None:
+    def _respond(
+        self,
+        target: str,
+        headers: dict[str, str],
+        *,
+        is_head: bool = False,
+        form: str | None = None,
+    ) -> None:
         if target == STATS_PATH:
             text = json.dumps(self._origin.stats()).encode()
             head = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: %d\r\n\r\n"
             self._send(head % len(text) + text)
             return
         self._origin.request_count += 1
-        resource = find_resource(target, time.time())
+        editor = self._origin.editor
+        resource = (
+            editor.respond(target, headers.get("cookie", ""), form, time.time())
+            if target in _FORM_PATHS
+            else find_resource(target, time.time(), headers.get("host", ""), editor.headline)
+        )
+        etag = headers.get("if-none-match", "").removeprefix("W/").encode("latin-1")
         head, body, delay_ms = _encode(resource, ["site"]) if resource else make_response(target)
         if etag and b"\r\nETag: " + etag + b"\r\n" in head:
             head, is_head = _make_not_modified(head), True
@@ -166,6 +182,7 @@ class Origin:
     def __init__(self) -> None:
         self.request_count = 0
         self.body_bytes = 0
+        self.editor = Editor()
 
     def stats(self) -> dict[str, int]:
         """Return the numbers of requests received and body bytes sent since startup."""

@@ -2,12 +2,16 @@
 
 It behaves like a slow content management system, but its TTLs are seconds instead of minutes, so
 that pages expire while a person watches. The weather on a trail's page changes every 10 minutes.
+The front page has a TTL of an hour, so an edit of it cannot appear through expiry.
 """
 
 from __future__ import annotations
 
 import zlib
+from datetime import UTC, datetime
 from functools import cache
+from html import escape
+from http import HTTPStatus
 from importlib import resources
 from random import Random
 from typing import Final, NamedTuple
@@ -26,8 +30,10 @@ _PLACES: Final = ("the old mill", "a stone bridge", "the high hut", "a cold lake
 _WEATHER: Final = ("clear", "windy", "foggy", "showery", "mild")
 _WEATHER_S: Final = 600
 _PAGE_POLICY: Final = "public, max-age=10"
+_FRONT_PAGE_POLICY: Final = "public, max-age=0, s-maxage=3600"
 _FILE_POLICY: Final = "public, max-age=3600"
 _FILES: Final = {"/demo.css": "text/css", "/demo.js": "text/javascript"}
+HTML: Final = "text/html; charset=utf-8"
 
 
 class Resource(NamedTuple):
@@ -37,6 +43,15 @@ class Resource(NamedTuple):
     media_type: str
     cache_control: str
     delay_ms: int
+    status: HTTPStatus = HTTPStatus.OK
+    headers: tuple[str, ...] = ()
+
+
+class Headline(NamedTuple):
+    """The title of the front page, and the Unix time of its last edit."""
+
+    text: str = "Where will you walk next?"
+    saved_s: float = 0.0
 
 
 class _Page(NamedTuple):
@@ -52,10 +67,14 @@ def count_picture_bytes() -> int:
     return len(_list_pages()) * WIDTH * HEIGHT
 
 
-def find_resource(target: str, now_s: float) -> Resource | None:
+def find_resource(target: str, now_s: float, host: str, headline: Headline) -> Resource | None:
     """Generate the response for a request target, or return None if it is not part of the site."""
     if target in _FILES:
-        return Resource(_read_file(target[1:]).encode(), _FILES[target], _FILE_POLICY, 50)
+        return Resource(read_file(target[1:]).encode(), _FILES[target], _FILE_POLICY, 50)
+    if target == "/robots.txt":
+        return Resource(b"User-agent: *\nDisallow: /admin/\n", "text/plain", "no-cache", 0)
+    if target == "/sitemap.xml":
+        return Resource(_render_sitemap(host, headline).encode(), "application/xml", "no-cache", 50)
     path = target.removesuffix("view.png")
     if (page := _list_pages().get(path)) is None:
         return None
@@ -67,14 +86,28 @@ def find_resource(target: str, now_s: float) -> Resource | None:
     if page.has_weather:
         text += f" It is {_WEATHER[int(now_s + number) // _WEATHER_S % len(_WEATHER)]} there now."
     links = "\n".join(f'<a href="{each}">{_list_pages()[each].title}</a>' for each in page.links)
-    html = _read_file("demo.html").format(
-        title=page.title, text=text, hue=page.hue, path=path, links=links, delay_ms=delay_ms
+    title, policy = (
+        (headline.text, _FRONT_PAGE_POLICY) if path == "/" else (page.title, _PAGE_POLICY)
     )
-    return Resource(html.encode(), "text/html; charset=utf-8", _PAGE_POLICY, delay_ms)
+    html = read_file("demo.html").format(
+        title=escape(title), text=text, hue=page.hue, path=path, links=links, delay_ms=delay_ms
+    )
+    return Resource(html.encode(), HTML, policy, delay_ms)
+
+
+def _render_sitemap(host: str, headline: Headline) -> str:
+    saved = datetime.fromtimestamp(headline.saved_s, UTC).isoformat()
+    dates = {"/": f"<lastmod>{saved}</lastmod>"}
+    urls = "".join(
+        f"<url><loc>http://{escape(host)}{path}</loc>{dates.get(path, '')}</url>\n"
+        for path in _list_pages()
+    )
+    return f'<urlset xmlns="http://www.sitemaps.org/schemas/sitemap/0.9">\n{urls}</urlset>\n'
 
 
 @cache
-def _read_file(name: str) -> str:
+def read_file(name: str) -> str:
+    """Return a template or a static file of the site."""
     return (resources.files("neuro.testbed") / "data" / name).read_text(encoding="utf-8")
 
 
@@ -82,7 +115,7 @@ def _read_file(name: str) -> str:
 def _list_pages() -> dict[str, _Page]:
     rng = Random(0)
     intro = "This fictional guide has a slow server. Follow a trail, and see how each page arrives."
-    pages = {"/": _Page("Where will you walk next?", intro, 235, [])}
+    pages = {"/": _Page("", intro, 235, [])}
     for region, hue in _REGION_HUES.items():
         home = f"/{region.lower()}/"
         trails = {f"{home}{name.lower()}/": name for name in rng.sample(_TRAILS, len(_TRAILS))}

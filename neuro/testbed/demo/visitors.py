@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gzip
 import json
 import re
 from http import HTTPStatus
@@ -137,4 +138,6 @@ class _Visitor:
                 http.receive_data(await reader.read(1 << 18))
         if received.get(b"content-encoding") == b"zstd":
             body = zstandard.ZstdDecompressor().decompressobj().decompress(body)
+        elif received.get(b"content-encoding") == b"gzip":
+            body = gzip.decompress(body)
         return _Response(received, body) if status == HTTPStatus.OK else None

@@ -20,6 +20,7 @@ from tests.support.repository import ROOT
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
+EDIT_S = 10
 TRAFFIC_S = 180
 """The charts have one point per minute."""
 SHOW_DEFAULT_DIRECTORY = """(temporary) => {
@@ -43,10 +44,16 @@ async def save(page: Page, name: str, last: str = "main > :last-child") -> None:
 
 
 async def take_pictures(demo: RunningDemo) -> None:
-    await asyncio.sleep(TRAFFIC_S)
-    status = demo.read("status")
-    link = demo.paste(f"{shlex.join(SOURCES)} ctl dashboard --admin {status['admin']['address']}")
     async with web.open_browser() as browser:
+        editor = await browser.new_page()
+        await demo.type_headline(editor, "The pass is open")
+        await asyncio.sleep(EDIT_S)
+        await web.press(editor, "Save")
+        await asyncio.sleep(TRAFFIC_S - EDIT_S)
+        status = demo.read("status")
+        link = demo.paste(
+            f"{shlex.join(SOURCES)} ctl dashboard --admin {status['admin']['address']}"
+        )
         page = await web.open_page(browser, link.strip())
         await save(page, "overview", ".charts")
         await web.navigate(page, "Learning")
