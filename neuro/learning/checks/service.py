@@ -192,10 +192,9 @@ class CheckService(Service):
         step = ceil(count / SAMPLED_MAX / self._parts.cpu.get_allowance().share)
         hashes = memoryview(block).cast("Q")[1 :: RECORD_BYTES // 8]
         pages, find_url = self._index.by_hash, self._predictor.navigation.urls.find
-        skips_new = self._parts.cpu.is_reduced
         for index in range(_random.randrange(step), count, step):
             found = pages.get(key_hash := hashes[index])
-            if found is None and (not url.is_page if (url := find_url(key_hash)) else skips_new):
+            if found is None and (url := find_url(key_hash)) and not url.is_page:
                 continue
             *_, handle, _, status, _, flags, _ = RECORD.unpack_from(block, index * RECORD_BYTES)
             is_person = flags & (OPEN_FLAG | COOKIE_FLAG) == OPEN_FLAG
