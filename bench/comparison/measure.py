@@ -45,7 +45,7 @@ RUN_ERRORS: Final = (
     subprocess.SubprocessError,
 )
 """What a failing server or load generator can raise."""
-SATURATION_SHARE: Final = 0.1
+SATURATION_SHARE: Final = 1 / 15
 """Duration of a run at saturation, relative to one at a fixed rate."""
 _FILL_RATE: Final = 2_500
 _FILL_REQUESTS_PER_MIB: Final = 250

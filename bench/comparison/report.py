@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from bench.comparison.measure import Run
 
 OURS, PLAIN, NGINX = "neurocache", "neurocache-plain", "nginx-tuned"
-RUNS_MIN, SECONDS_MIN = 3, 120
+RUNS_MIN, SECONDS_MIN = 3, 180
 WAIT_RATIO_MAX: Final = 0.75
 ORIGIN_RATIO_MAX, ORIGIN_TIME_RATIO_MAX = 1.2, 1.3
 LEARNING_CPU_RATIO_MAX: Final = 1.5

@@ -17,10 +17,10 @@ from bench.comparison.servers import CACHES, Nginx
 from bench.cpu_time import cpu_time_us
 
 NGINX = measure.Run(
-    server="nginx-tuned", rate=0, date="2026-01-01", seconds=120, requests=100_000,
+    server="nginx-tuned", rate=0, date="2026-01-01", seconds=180, requests=100_000,
     views=10_000, prefetched_views=0, waited_s=1_000, lock_wait_s=0, round_trips=1, outdated=100,
     errors=0, sent_bytes=10**10, connections=100, http3_connections=50, resumed=50, p50_ms=1,
-    p99_ms=10, cpu_us=120_000_000, native_us=108_000_000, load_us=1, origin_requests=10_000,
+    p99_ms=10, cpu_us=180_000_000, native_us=162_000_000, load_us=1, origin_requests=10_000,
     origin_ms=1_000, speculative_requests=0, training_us=0, training_bytes=0, purges=30,
     failed_purges=0, log_bytes=1, cache_bytes=100 << 20, memory_bytes=300 << 20,
 )  # fmt: skip
@@ -33,16 +33,16 @@ PLAIN = replace(NGINX, server="neurocache-plain", requests=101_000)
     [
         (replace(OURS, rate=1_000), {"waited_s": 760}, "waiting time is 0.76 times"),
         (replace(OURS, rate=1_000), {"origin_ms": 1_310}, "origin time is 1.31 times"),
-        (replace(OURS, rate=1_000), {"cpu_us": 180_000_000}, "learning takes 1.5"),
+        (replace(OURS, rate=1_000), {"cpu_us": 270_000_000}, "learning takes 1.5"),
         (OURS, {"origin_requests": 12_100}, "origin requests are 1.21 times"),
         (OURS, {"outdated": 101}, "0.101% of the responses"),
         (OURS, {"memory_bytes": 301 << 20}, "201 MiB beyond"),
         (OURS, {"p99_ms": 12.6}, "p99 is 1.26 times"),
         (OURS, {"cache_bytes": 200 << 20}, "cache size is 2.00 times"),
-        (OURS, {"seconds": 240}, "only 50% of its core"),
+        (OURS, {"seconds": 360}, "only 50% of its core"),
         (OURS, {"seconds": 11}, "fewer than 3 runs"),
         (PLAIN, {"requests": 100_000}, "without learning is 1.00 times"),
-        (PLAIN, {"native_us": 106_000_000}, "Python uses 11.7%"),
+        (PLAIN, {"native_us": 159_000_000}, "Python uses 11.7%"),
     ],
 )
 def test_each_missed_target_is_listed(
@@ -59,7 +59,7 @@ def test_readme_table_has_only_the_fixed_rate() -> None:
     runs = [replace(NGINX, server=name, rate=1_000) for name in CACHES]
     lines = report.render_readme_table([OURS, *runs]).splitlines()
     assert len(lines) == 6
-    assert lines[2] == "| NeuroCache | 100 | 0.100 | 10.0 | 1,200 | 200 |"
+    assert lines[2] == "| NeuroCache | 100 | 0.100 | 10.0 | 1,800 | 200 |"
     assert not report.render_readme_table(runs[1:])
 
 
