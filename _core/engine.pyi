@@ -236,6 +236,8 @@ class ClientQuota:
 class RequestCountTable:
     """Request counts of stored objects, in a table of fixed size with 24 bytes per slot."""
 
+    growth_slots_max: int
+    """The size from which the table stops growing, if that is below `slot_count`."""
     requests_min: int
     """Requests from which an object is new."""
 

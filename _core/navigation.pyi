@@ -239,6 +239,8 @@ class Navigation:
     @property
     def rule_hits(self) -> int:
         """Clicks on one of the hand rule's 4 likeliest pages."""
+    def limit_growth(self, bytes_max: int) -> None:
+        """Change the limit on memory. Counts that exceed it shrink by up to 64 KiB per call."""
     def set_allowances(self, general: _Allowance, protected: _Allowance) -> None:
         """Set how much work is allowed; the second applies to sites with `is_protected`."""
     def read_records(

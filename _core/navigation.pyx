@@ -26,6 +26,7 @@ cdef extern from "neurocache.h" nogil:
         NC_ACCESS_OPEN
         NC_ACCESS_COOKIE
         NC_ACCESS_BOT
+        NC_ACCESS_SYNTHETIC
         NC_ACCESS_ABORTED
         NC_OUTCOME_BYPASS
         NC_OUTCOME_ERROR
@@ -60,9 +61,11 @@ cdef enum:
     VIEW_WORK = 4
     PARSE_WORK = 30
     CLIENT_WORK_MAX = 1200  # per minute, without spare budget
+    SHRINK_BYTES_MAX = 64 << 10
     ENDED_MAX = 4096
     ENDED_AT_ONCE = 1024
     RECENT_CLICKS = 32
+    RULES_REASON = 1  # `empty_rules.reason` in zig/src/proxy/browser_prefetch.zig
     SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
 cdef double RECHECK_S = 120  # how long an object that was just served counts as cached
@@ -115,8 +118,8 @@ cdef class Navigation:
     cdef uint64_t decisions[<int>DECISION_COUNT]
 
     def __cinit__(self, int64_t bytes_max, double horizon_s=300, double time_scale=1):
-        self.urls = UrlTable(bytes_max * 2 // 3)
-        self.sessions, self.sessions_max = OrderedDict(), max(1, bytes_max // 3 // SESSION_BYTES)
+        self.urls, self.sessions = UrlTable(0), OrderedDict()
+        self.limit_growth(bytes_max)
         self.prefetch, self.page_candidates = PrefetchCandidates(self.urls), PageCandidates()
         self.page_candidates.urls = self.urls
         self.prefetch.horizon_s = self.horizon_s_max = horizon_s
@@ -131,6 +134,11 @@ cdef class Navigation:
     @property
     def session_count(self):
         return len(self.sessions)
+
+    def limit_growth(self, int64_t bytes_max):
+        # Evicting many URLs at once would stall the caller.
+        self.urls.set_limit(max(bytes_max * 2 // 3, self.urls.size_bytes - SHRINK_BYTES_MAX))
+        self.sessions_max = max(1, bytes_max // 3 // SESSION_BYTES)
 
     def set_allowances(self, general, protected):
         self.general = Allowance(general.has_spare, general.is_scarce, general.share)
@@ -149,6 +157,8 @@ cdef class Navigation:
         cdef Decision decision
         cdef Py_ssize_t i, count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
         for i in range(count):
+            if record[i].flags & NC_ACCESS_SYNTHETIC and record[i].hash[1] == RULES_REASON:
+                continue
             decision = classify_record(&record[i], self.with_cookies)
             if decision == LEARNED:
                 decision = self.read_record(&record[i], read_object, parse_object)

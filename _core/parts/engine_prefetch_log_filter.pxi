@@ -53,6 +53,7 @@ cdef class RequestCountTable:
     cdef uint32_t fresh_count
     cdef uint64_t requests, sent_bytes
     cdef public uint32_t requests_min
+    cdef public size_t growth_slots_max
 
     def __cinit__(self, Py_ssize_t slot_count=65536):
         self.bucket_count = self.bucket_count_max = max(1, slot_count // BUCKET_SLOTS)
@@ -62,7 +63,7 @@ cdef class RequestCountTable:
         while self.bucket_count > FIRST_BUCKETS_MAX:  # Untouched buckets use no memory.
             self.bucket_count //= 2
         self.fresh_count = 0
-        self.requests_min = 1
+        self.requests_min, self.growth_slots_max = 1, slot_count
         self.requests = self.sent_bytes = 0
 
     def __dealloc__(self):
@@ -171,6 +172,7 @@ cdef class RequestCountTable:
     cdef CounterSlot *insert(self, nc_object handle) noexcept:
         """Insert an object into a free slot, or evict the least requested untracked one."""
         if (2 * self.used_count > self.bucket_count * BUCKET_SLOTS
+                and self.bucket_count * BUCKET_SLOTS < self.growth_slots_max
                 and 2 * self.bucket_count <= self.bucket_count_max):
             self.grow()
         cdef CounterSlot *slot = self.bucket(handle)

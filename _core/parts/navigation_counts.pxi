@@ -377,13 +377,16 @@ cdef class UrlTable:
     cdef double now_s
 
     def __cinit__(self, int64_t bytes_max):
-        self.bytes_max = min(bytes_max, <int64_t>SLOT_MASK * URL_BYTES // 2)
+        self.set_limit(bytes_max)
         self.by_hash, self.groups, self.sites = {}, {}, {}
         self.slots, self.free_slots = [0], []  # No URL has the ID 0.
         self.sorted_urls, self.sorted_pages = [], []
 
     def __len__(self):
         return len(self.by_hash)
+
+    cdef void set_limit(self, int64_t bytes_max) noexcept:
+        self.bytes_max = min(bytes_max, <int64_t>SLOT_MASK * URL_BYTES // 2)
 
     cpdef Url find(self, uint64_t key_hash):
         return <Url>self.by_hash.get(key_hash)

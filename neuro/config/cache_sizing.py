@@ -129,6 +129,11 @@ def choose_table_bytes(host_bytes: int) -> int:
     return min(1 << 30, max(32 << 20, host_bytes // 128))
 
 
+def fit_table_bytes(table_bytes: int, object_count: int) -> int:
+    """Lower that limit for a full cache, which gains little from counts for many more objects."""
+    return min(table_bytes, max(24 * _MIB, 2_048 * object_count))
+
+
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
     """Return a human-readable summary of the cache's size on disk and in memory."""
     part = "all" if memory_bytes >= size_bytes else f"up to {format_size_rounded(memory_bytes)}"

@@ -6,6 +6,7 @@ import asyncio
 import ipaddress
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.cache_sizing import fit_table_bytes
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
@@ -119,6 +120,7 @@ class Pipeline(Service):
             self.predictor.is_skipped,
         )
         self._navigation = self.predictor.navigation
+        self._table_bytes, self._object_count_max = settings.table_bytes, 0
         self._feed = feed
         self._cpu = feed.cpu
         self._slab = store.slab
@@ -309,10 +311,21 @@ class Pipeline(Service):
         if not self._cpu.is_reduced:
             yield from self._offer_candidates()  # Those from the links that were just parsed.
         yield from self._offer_references(self._now_s())
-        self._cpu.is_cache_full = self._cpu.is_cache_full or self._slab.eviction()["has_been_full"]
+        self._fit_to_cache()
         yield from self.predictor.maintain(self._now_s())
         yield from self.checks.use_views()
         self.scheduler.start_ready()
+
+    def _fit_to_cache(self) -> None:
+        """Once the cache has been full, keep the tables in proportion to its objects."""
+        eviction = self._slab.eviction()
+        self._cpu.is_cache_full = bool(eviction["has_been_full"])
+        # A purge must not shrink the tables.
+        self._object_count_max = max(self._object_count_max, eviction["object_count"])
+        if self._cpu.is_cache_full:
+            table_bytes = fit_table_bytes(self._table_bytes, self._object_count_max)
+            self._navigation.limit_growth(table_bytes)
+            self.scheduler.limit_growth(table_bytes)
 
     def _offer_candidates(self) -> Iterator[None]:
         yield from self.predictor.predict_page_views()

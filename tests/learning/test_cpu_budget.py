@@ -123,3 +123,15 @@ def test_nested_blocks_are_charged_once(monkeypatch: pytest.MonkeyPatch) -> None
     with (cpu := CpuBudget()), cpu:
         pass
     assert cpu.spent_s == 2
+
+
+def test_counts_shrink_gradually_to_a_lower_limit(node: Node) -> None:
+    navigation, sizes = node.predictor.navigation, []
+    for number in range(4_000):
+        node.predictor.objects.add(b"http://a.test/%d.png" % number, is_document=False)
+        if number >= 3_000:
+            navigation.limit_growth(3 << 19)
+            sizes.append(navigation.urls.size_bytes)
+    assert sizes[5] > 1.5 * 2**20
+    assert sizes[-1] == pytest.approx(2**20, rel=0.01)
+    assert node.predictor.objects.find(b"http://a.test/0") is not None

@@ -58,6 +58,7 @@ PURGED_DEADLINE_S: Final = 120.0
 SUBRESOURCE_PRIOR: Final = 0.9
 SUBRESOURCE_PRIOR_WEIGHT: Final = 20
 """Weight, in observations, of the prior that browsers load a page's subresources."""
+_COUNTERS_PER_OBJECT: Final = 4
 _CHANGED_START: Final = 0.25
 _CHANGED_WEIGHT: Final = 0.02
 _MS_PER_S: Final = 1_000
@@ -97,7 +98,7 @@ class PrefetchScheduler(Service):
         self._fetcher = fetcher
         self._cpu = cpu
         self._clock = clock
-        self.hit_counters = native.RequestCountTable(4 * objects_max)
+        self.hit_counters = native.RequestCountTable(_COUNTERS_PER_OBJECT * objects_max)
         self._demand_fetches = 0
         self.relay = OwnerRelay(store.slab, self.hit_counters, cpu, peers, on_remote_request)
         self.budget = PrefetchBudget()
@@ -110,6 +111,11 @@ class PrefetchScheduler(Service):
         """Apply new prefetch budgets and rate limits."""
         self.budget.configure(limits)
         self.queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
+
+    def limit_growth(self, table_bytes: int) -> None:
+        """Let the hit counters grow only as far as a smaller size of the tables requires."""
+        objects_max = table_bytes // TRACKED_OBJECT_BYTES
+        self.hit_counters.growth_slots_max = _COUNTERS_PER_OBJECT * objects_max
 
     async def _lifespan(self) -> AsyncIterator[None]:
         async with self.relay:

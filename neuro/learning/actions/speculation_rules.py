@@ -84,7 +84,7 @@ LINKING_PAGES_MAX: Final = 8
 """A visitor's last pages, whose links may be named."""
 PREFETCHES_MAX: Final = 16
 """Prefetches that are remembered per address."""
-VISITOR_BYTES: Final = 8_192
+VISITOR_BYTES: Final = 4_096
 """Bytes of the table of counts for each visitor that is remembered. A visitor takes about 1 KiB."""
 BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
@@ -183,7 +183,6 @@ class SpeculationRules(Service):
         self._clock = clock
         self._cached = CachedPages(slab, fetcher)
         self._session_gap_us = native.SESSION_GAP_S * 1_000_000
-        self._visitors_max = predictor.navigation.urls.bytes_max // VISITOR_BYTES * 4
         self._visitors: OrderedDict[int, _Visitor] = OrderedDict()
         self._prefetches: OrderedDict[int, bytearray] = OrderedDict()
         """The access records of each address, oldest first and one per URL."""
@@ -448,7 +447,7 @@ class SpeculationRules(Service):
         records = self._prefetches.setdefault(client >> 32, bytearray())
         for table, newest in ((self._visitors, visitor_id), (self._prefetches, client >> 32)):
             table.move_to_end(newest)
-            if len(table) > self._visitors_max:
+            if len(table) > self._predictor.navigation.urls.bytes_max // VISITOR_BYTES:
                 table.popitem(last=False)
         if records:
             self._use_prefetch(records, client, visitor_id, key, now_us)

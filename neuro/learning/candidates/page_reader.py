@@ -116,7 +116,7 @@ class PageReader:
         self._jobs: dict[bytes, _Job] = {}  # The newest one, by the cache key of its variant.
         self._links: OrderedDict[bytes, Links] = OrderedDict()
         """By the cache key of the variant, least recently used first."""
-        self._link_bytes = 0
+        self._link_bytes, self._link_bytes_max = 0, LINK_MEMORY_SHARE * self._urls.bytes_max
         self._packer = msgpack.Packer(buf_size=URL_LENGTH_MAX)
 
     def classify(self, url: Url, header_lines: bytes) -> None:
@@ -262,7 +262,7 @@ class PageReader:
         self._links[job.key] = links = Links(page.key, keys, job.version, others)
         self._count_links(page, links)
         self._link_bytes += len(job.key) + links.size_bytes
-        while self._link_bytes > LINK_MEMORY_SHARE * self._urls.bytes_max:
+        while self._link_bytes > self._link_bytes_max:
             self._drop_links(next(iter(self._links)))
 
     def _count_links(self, page: Url, links: Links) -> None:

@@ -8,7 +8,7 @@ from neuro import native
 from neuro.learning.gpt.model_file import GRAPH_FILE, WEIGHTS_LOCATION, Model, ModelInvalid
 from neuro.learning.gpt.onnx_runtime import OnnxError, Session
 
-BATCH_MAX: Final = 64
+BATCH_MAX: Final = 32
 """Page views per run, which bounds the working memory."""
 _ERROR_CHARS_MAX: Final = 200
 

@@ -406,8 +406,8 @@ async def test_viewed_page_is_prefetched_again_only_if_the_browser_does_not_cach
 ) -> None:
     origin.gives(b"/kept", b"page", *PAGE)
     origin.gives(b"/shared", b"page", PAGE[0], b"Cache-Control: max-age=0, s-maxage=600")
-    for name in (b"kept", b"shared"):
-        origin.gives(b"/to-" + name, b"<a href=/%b>" % name, *PAGE)
+    for target in (b"kept", b"shared"):
+        origin.gives(b"/to-" + target, b"<a href=/%b>" % target, *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS, rules=read_site(SITE)) as edge:
         for address in range(1, 17):
             name = "kept" if address % 2 else "shared"
