@@ -26,7 +26,6 @@ cdef extern from "neurocache.h" nogil:
         NC_ACCESS_OPEN
         NC_ACCESS_COOKIE
         NC_ACCESS_BOT
-        NC_ACCESS_SYNTHETIC
         NC_ACCESS_ABORTED
         NC_OUTCOME_BYPASS
         NC_OUTCOME_ERROR
@@ -65,7 +64,6 @@ cdef enum:
     ENDED_MAX = 4096
     ENDED_AT_ONCE = 1024
     RECENT_CLICKS = 32
-    RULES_REASON = 1  # `empty_rules.reason` in zig/src/proxy/browser_prefetch.zig
     SCORED_MIN = 8  # page views of a batch that are predicted even if nothing could be prefetched
 
 cdef double RECHECK_S = 120  # how long an object that was just served counts as cached
@@ -157,8 +155,6 @@ cdef class Navigation:
         cdef Decision decision
         cdef Py_ssize_t i, count = PyBytes_GET_SIZE(records) // sizeof(nc_access)
         for i in range(count):
-            if record[i].flags & NC_ACCESS_SYNTHETIC and record[i].hash[1] == RULES_REASON:
-                continue
             decision = classify_record(&record[i], self.with_cookies)
             if decision == LEARNED:
                 decision = self.read_record(&record[i], read_object, parse_object)

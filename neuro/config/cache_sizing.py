@@ -131,7 +131,7 @@ def choose_table_bytes(host_bytes: int) -> int:
 
 def fit_table_bytes(table_bytes: int, object_count: int) -> int:
     """Lower that limit for a full cache, which gains little from counts for many more objects."""
-    return min(table_bytes, max(24 * _MIB, 2_048 * object_count))
+    return min(table_bytes, max(24 * _MIB, 1_024 * object_count))
 
 
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:

@@ -10,7 +10,7 @@ debt, and work is given up in this order until spending equals income:
 A node with a full cache saves work earlier, because most of its new objects are never requested
 again. Once learning uses `BUSY_SHARE` of the budget, it is *reduced*: it ignores the first request
 for an image, parses only pages that several clients have viewed, and works in larger
-batches.
+batches. This applies to all sites.
 
 A site that needs less than its fair share is *protected*: it reaches steps 2 and 3 only after the
 other sites have been reduced to less than 1% of their clients. Staleness budgets are protected too.

@@ -253,17 +253,22 @@ class Pipeline(Service):
         is_parsing = False
         while True:
             is_busy = is_parsing or self.scheduler.is_pending
-            if is_reduced := self._cpu.is_reduced:
+            if combines_ticks := self._combines_ticks:
                 await sleep_until_tick(REDUCED_TICKS * self._tick_s)
             else:
                 await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
-            self.expiring.policy.delay_s = REDUCED_TICKS * self._tick_s * is_reduced
+            self.expiring.policy.delay_s = REDUCED_TICKS * self._tick_s * combines_ticks
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()
             await run_in_slices(self.checks.tick(), self._cpu)
             is_parsing = not await self.parser.wait_until_idle(PARSE_WAIT_S)
             await run_in_slices(self._finish_tick(), self._cpu)
+
+    @property
+    def _combines_ticks(self) -> bool:
+        # In a cluster, a candidate takes one tick here and another one at its owner.
+        return self._cpu.is_reduced and not self.scheduler.relay.has_peers
 
     async def _load_counts(self) -> None:
         await self._has_sites.wait()  # Each URL is assigned to its site once, when it is restored.
@@ -308,7 +313,7 @@ class Pipeline(Service):
             yield
 
     def _finish_tick(self) -> Iterator[None]:
-        if not self._cpu.is_reduced:
+        if not self._combines_ticks:
             yield from self._offer_candidates()  # Those from the links that were just parsed.
         yield from self._offer_references(self._now_s())
         self._fit_to_cache()

@@ -2,6 +2,7 @@
 
 The rules list predicted pages to prefetch at once, and linked pages to prefetch on hover. All of
 them are public and cached, so a request for one is harmless even if it loses its tag on the way.
+At most, it then revalidates a page that has expired.
 
 The rules must not reveal an unlisted URL. They name only pages that the current page, the visitor's
 earlier pages or the home page link to. Counts and GPT-2 rank these pages, but cannot add any.
@@ -401,6 +402,10 @@ class SpeculationRules(Service):
     def _get_links(self, page: CachedPage | None) -> Links | None:
         return self._predictor.documents.get_links(page.handle, page.stored_key) if page else None
 
+    def _find_current_links(self, view: _View) -> Links | None:
+        """Look the page up again, because it may have been purged while the view waited."""
+        return self._get_links(self._cached.find(view.page.key, view.headers))
+
     def _read_page(self, page: Url | None, handle: int, *, is_scarce: bool) -> Url | None:
         """Return the page of a cached object, and start to read its links."""
         if page is None and not is_scarce:
@@ -421,8 +426,8 @@ class SpeculationRules(Service):
         return view.query in self._waiting
 
     def _find_links(self, view: _View, now_s: float) -> None:
-        links = view.links = view.links or self._get_links(view.cached)
         if view.rules is None:
+            links = self._find_current_links(view)
             references = self._find_hover_links(links, view) if links else []
             hover_rule = _encode_rule(references, "moderate")
             view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
@@ -530,8 +535,7 @@ class SpeculationRules(Service):
         is_cheap = view.site.rules.config.predictive_delivery and not self._cpu.is_reduced
         minimums = DELTA_PROBABILITIES_MIN if is_cheap else PROBABILITIES_MIN
         predicted, size_bytes = list[str](), 0
-        # The page may have been replaced while the view waited.
-        view.links = self._get_links(self._cached.find(view.page.key, view.headers))
+        view.links = self._find_current_links(view)
         ranked = view.next_pages.rank(minimums[0]) if view.next_pages else []
         for url, p in ranked:
             if len(predicted) == len(minimums) or p < minimums[len(predicted)]:

@@ -43,7 +43,7 @@ KNOWN_VISITS: Final = 4
 COUNTED_LINKS_MAX: Final = 128
 """The links of a page that `UrlTable.set_links` uses."""
 LINK_MEMORY_SHARE: Final = 1 / 6
-"""Memory for the links of recent pages as text, relative to that of the counts."""
+"""Memory for the links of recent pages as text, relative to the initial limit of the counts."""
 _PAGE_OVERHEAD_BYTES: Final = 400
 _PARSED_HEADERS: Final = re.compile(rb"\n(content-encoding|link):[ \t]*([^\r]*)", re.IGNORECASE)
 

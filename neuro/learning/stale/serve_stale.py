@@ -67,6 +67,7 @@ SAMPLED_MAX: Final = 32
 ENTRIES_MAX: Final = 16_384
 """Entries in the table of pending stale responses (4 MB)."""
 SHOWN_MAX: Final = 20
+_SHORT_TTL_S: Final = 3
 _HASH_RANGE: Final = 1 << 16
 _KINDS: Final = (
     (PAGE, (b"text/html", b"application/xhtml")),
@@ -268,7 +269,9 @@ class StaleRegistry:
                 query.reply()
             elif covered[0].can_pay:
                 site.charge(key, *covered, is_for_peer=query.request.is_from_node)
-                query.reply(b"spare" if covered[0].has_spare_tokens else b"scarce")
+                # A late refund could miss a response that has expired again by then.
+                may_batch = covered[0].has_spare_tokens and now_s - covered[1] > _SHORT_TTL_S
+                query.reply(b"spare" if may_batch else b"scarce")
             elif may_wait:
                 self.pool.request_tokens(covered[0], partial(self._decide, query, may_wait=False))
             else:
