@@ -15,6 +15,7 @@ from neuro.learning.actions.owner_relay import Offer, RemoteRequest
 from neuro.learning.actions.scheduler import PrefetchScheduler
 from neuro.learning.actions.speculation_rules import SpeculationRules
 from neuro.learning.checks.expiring_objects import ExpiringObjects
+from neuro.learning.checks.expiry import LIFETIME_S_MAX, REDUCED_LIFETIME_S_MAX
 from neuro.learning.checks.request_history import REFRESH
 from neuro.learning.checks.service import CheckService
 from neuro.learning.predictor import Predictor
@@ -257,7 +258,11 @@ class Pipeline(Service):
                 await sleep_until_tick(REDUCED_TICKS * self._tick_s)
             else:
                 await watcher.wait(is_busy=is_busy, due_in_s=self.checks.due_in_s)
-            self.expiring.policy.delay_s = REDUCED_TICKS * self._tick_s * combines_ticks
+            policy = self.expiring.policy
+            policy.lifetime_s_max = (
+                REDUCED_LIFETIME_S_MAX if self._cpu.is_reduced else LIFETIME_S_MAX
+            )
+            policy.delay_s = REDUCED_TICKS * self._tick_s * combines_ticks
             self._feed.drain()
             await run_in_slices(self._read_backlog(), self._cpu)
             await self.scheduler.tick()

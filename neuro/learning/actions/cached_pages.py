@@ -29,7 +29,7 @@ REUSE_S: Final = 1.0
 """How long a busy node does not look a page up again. A prefetch of a page that has left the cache
 in between is declined. A page that was replaced without a purge keeps its old links for that time.
 """
-RESULTS_MAX: Final = 8_192
+RESULTS_MAX: Final = 4_096
 _BROWSER_TTL: Final = re.compile(rb"\ncache-control:(?![^\r]*no-)[^\r]*\bmax-age=[1-9]")
 
 

@@ -67,7 +67,7 @@ class PrefetchFetcher:
         self.get_sites = get_sites
         self._fetches = fetches
         self._engine = engine
-        self._may_serve_stale = may_serve_stale
+        self.may_serve_stale = may_serve_stale
         self._excluded = excluded
         self._slab = slab
         self._clock = clock
@@ -148,7 +148,7 @@ class PrefetchFetcher:
             return False
         at_s = 2 * pinned.expires - pinned.born
         pinned.release()
-        return self._may_serve_stale(key, at_s)
+        return self.may_serve_stale(key, at_s)
 
     def fetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> Future[FetchResult] | None:
         """Start prefetching a missing or stale object. Returns None if that is not allowed."""

@@ -91,8 +91,6 @@ BATCH_MAX: Final = 128
 """Queries that share one run of the model. On a busy node, the engine sends them in batches."""
 BATCH_WAIT_S: Final = 0.15
 """A little more than the interval of those batches."""
-REDUCED_INTERVAL_S: Final = 0.25
-"""Reduced learning handles two of them at a time."""
 BUSY_BATCH: Final = 8
 BUSY_MS: Final = 1_000
 """How long the node counts as busy after `BUSY_BATCH` queries at once, or scarce CPU time."""
@@ -108,8 +106,6 @@ MODEL_WAIT_S: Final = 3.0
 """How long replies wait while the model is loaded. The engine waits for 5 s."""
 
 _SPECULATIVE: Final = re.compile(b"\x02")  # The flags are exactly NC_ACCESS_SPECULATIVE.
-_ARRIVAL_S: Final = 0.005
-"""The engine sends its batches at multiples of their interval, and they arrive within this time."""
 _HASH_OFFSET: Final = 8
 _FLAGS_OFFSET: Final = 55
 _SERVED: Final = (HTTPStatus.OK, HTTPStatus.NOT_MODIFIED)
@@ -280,8 +276,6 @@ class SpeculationRules(Service):
 
     async def _run(self) -> None:
         while True:
-            if self._cpu.is_reduced and len(self._queries) < BATCH_MAX:
-                await asyncio.sleep((_ARRIVAL_S - time.monotonic()) % REDUCED_INTERVAL_S)
             queries = [self._queries.popleft() for _ in range(min(BATCH_MAX, len(self._queries)))]
             views = [self._parsed.popleft() for _ in range(min(BATCH_MAX, len(self._parsed)))]
             try:
@@ -406,6 +400,16 @@ class SpeculationRules(Service):
         """Look the page up again, because it may have been purged while the view waited."""
         return self._get_links(self._cached.find(view.page.key, view.headers))
 
+    def _find_stale_links(self, view: _View, now_s: float) -> Links | None:
+        """Return the links of an expired page, if the staleness budget would serve it to anyone."""
+        page = self._cached.find(view.page.key, view.headers, may_be_stale=True)
+        links = self._get_links(page)
+        return (
+            links
+            if page and links and self._fetcher.may_serve_stale(page.stored_key, now_s)
+            else None
+        )
+
     def _read_page(self, page: Url | None, handle: int, *, is_scarce: bool) -> Url | None:
         """Return the page of a cached object, and start to read its links."""
         if page is None and not is_scarce:
@@ -427,11 +431,11 @@ class SpeculationRules(Service):
 
     def _find_links(self, view: _View, now_s: float) -> None:
         if view.rules is None:
-            links = self._find_current_links(view)
+            links = self._find_current_links(view) or self._find_stale_links(view, now_s)
             references = self._find_hover_links(links, view) if links else []
             hover_rule = _encode_rule(references, "moderate")
             view.rules = _PageRules(view.headers, hover_rule, now_s + REUSE_S)
-            if self._is_busy and links:
+            if self._is_busy and links and view.cached:
                 self._remember(view.page.key, view.rules, now_s)
 
     def _find_reusable(self, key: bytes, headers: Headers, now_s: float) -> _PageRules | None:

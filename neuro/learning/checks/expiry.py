@@ -38,6 +38,8 @@ LIFETIME_S_MIN: Final = 1.5
 """Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
 LIFETIME_S_MAX: Final = 86_400.0
 """Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
+REDUCED_LIFETIME_S_MAX: Final = 3_600.0
+"""The same for reduced learning. A full cache evicts most such objects before they expire."""
 USAGE_CHECK_S: Final = 5.0
 """A prefetched object is checked for use after this time, then at growing intervals. Until its
 use is known, it counts as wasted and ties up budget.
@@ -180,6 +182,7 @@ class ExpiryPolicy:
         """Under load, the hits in a lifetime that the baseline requires for a refresh. Objects that
         expire without one are then dropped, so that the tracked set cannot keep growing.
         """
+        self.lifetime_s_max = LIFETIME_S_MAX
         self.delay_s = 0.0
         """How much later than usual `examine_next` may be called. It adds to the lead time."""
         self._is_covered, self._on_hit_count = is_covered, on_hit_count
@@ -204,7 +207,7 @@ class ExpiryPolicy:
         very short or very long remaining TTL are ignored.
         """
         state = self._objects.inspect(handle)
-        if state is None or state.expires_s - now_s > LIFETIME_S_MAX:
+        if state is None or state.expires_s - now_s > self.lifetime_s_max:
             return
         known = self._tracked.get(state.key)
         if state.expires_s - now_s < LIFETIME_S_MIN:

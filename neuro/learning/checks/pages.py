@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from array import array
+from functools import lru_cache
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
@@ -85,7 +86,7 @@ class PageIndex:
             tags = EntryMeta.from_bytes(pinned.meta).tags if pinned.flags & TAGGED else ()
             if make_pages_tag(site.title) not in tags and is_html(pinned.headers):
                 return None  # It predates the checks, so edits would not invalidate it.
-            hashes = array("I", map(crc32, tags[:TAGS_MAX])) if tags else ()
+            hashes = _hash_tags(tags[:TAGS_MAX]) if tags else ()
             return Copy(pinned.born, pinned.expires, site.applies_to(pinned), handle, hashes)
         except EntryMalformed:
             return None
@@ -103,3 +104,8 @@ class PageIndex:
     def has_been_full(self) -> bool:
         """Whether the cache has had to evict or reject objects."""
         return self._slab.eviction()["has_been_full"]
+
+
+@lru_cache(16)  # Most pages have only the tag of their site.
+def _hash_tags(tags: tuple[bytes, ...]) -> array[int]:
+    return array("I", map(crc32, tags))

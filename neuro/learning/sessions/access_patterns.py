@@ -45,6 +45,7 @@ EARLY_AGE_S: Final = 20
 """Once this many page views of open sessions are waiting, those sessions are published in parts, so
 that training need not wait until they end. The age gives the bot filters time to apply.
 """
+_KEPT_SHARE_MIN: Final = 0.25
 _DAY_S: Final = 86_400
 _SAMPLE_STEPS: Final = 1 << 16
 
@@ -81,6 +82,7 @@ class PatternPublisher(Service):
         self._time_scale = time_scale
         self._pseudonyms = Pseudonyms()
         self._share = 1.0
+        self._kept_share = 1.0  # Of the last batch's sample, after the privacy filters.
         self._published_count = 0
         self._excluded = {"bot": 0, "rare": 0, "short": 0}
         navigation.keeps_ended = True
@@ -118,14 +120,23 @@ class PatternPublisher(Service):
             yield
         if waiting_views >= EARLY_VIEWS_MIN:
             due, due_views = due + waiting, due_views + waiting_views
-        self._share = min(1.0, VIEWS_MAX / max(1, due_views))
+        self._share = min(1.0, VIEWS_MAX / max(1, due_views * self._kept_share))
+        sampled_views = kept_views = 0
         for session in due:
             if not session.is_human:
                 self._excluded["bot"] += 1
-            elif session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS:
-                patterns += filter(None, [self._describe(session)])
+            elif (
+                kept_views < VIEWS_MAX
+                and session.client % _SAMPLE_STEPS < self._share * _SAMPLE_STEPS
+            ):
+                sampled_views += _count_waiting(session)
+                if (pattern := self._describe(session)) is not None:
+                    patterns.append(pattern)
+                    kept_views += len(pattern.urls)
             session.published_count = session.view_count
             yield
+        if sampled_views:
+            self._kept_share = max(_KEPT_SHARE_MIN, kept_views / sampled_views)
 
     async def _run(self) -> None:
         while True:

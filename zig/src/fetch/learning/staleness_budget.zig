@@ -31,8 +31,7 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A larger page is compared only by its bytes. Mirrored in neuro/parsing/page_regions.py.
 const compared_bytes_max = 1 << 20;
-/// How long refunds are reported at once after a grant that has left few tokens.
-const scarce_period_ms = 5000;
+const urgent_period_ms = 2000;
 
 pub const State = struct {
     /// The expired response that Python has been queried about.
@@ -178,9 +177,14 @@ pub fn decide(
 /// Record Python's reply: "spare" or "scarce" for the tokens that a grant has left, or nothing.
 pub fn recordReply(state: *State, input: *const Input, reply: []const u8) void {
     state.is_granted = reply.len > 0;
-    if (state.is_granted and !std.mem.eql(u8, reply, "spare")) {
-        input.context.scarce_tokens_until_ms = input.loop().now_ms + scarce_period_ms;
-    }
+    if (!std.mem.eql(u8, reply, "spare")) suspendBatching(input);
+}
+
+/// Report results at once for a while. The budget needs them to refund scarce tokens, or to confirm
+/// that a change has not affected other pages.
+fn suspendBatching(input: *const Input) void {
+    input.context.urgent_results_until_ms = input.loop().now_ms + urgent_period_ms;
+    input.context.learning_batch.flush(input.loop());
 }
 
 /// Whether the site has a budget that applies to this request and this expired response.
@@ -318,9 +322,10 @@ fn sendReport(state: *const State, ending: Ending) void {
         previous.body_bytes,
     };
     // A change affects the next decisions, and so does the refund of a scarce token.
+    if (is_used and finding == .changed) suspendBatching(ending.input);
     const may_wait = finding == .unchanged and !ending.is_check and !ending.is_from_peer and
         !previous.is_purged and
-        ending.input.loop().now_ms >= ending.input.context.scarce_tokens_until_ms;
+        ending.input.loop().now_ms >= ending.input.context.urgent_results_until_ms;
     const is_urgent = is_used and ((is_required and !may_wait) or finding == .changed);
     const body = if (is_used and is_page and finding == .changed) copyPage(ending) else null;
     defer if (body) |bytes| ending.input.loop().memory.allocator().free(bytes);

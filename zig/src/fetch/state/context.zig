@@ -29,8 +29,8 @@ pub const Context = struct {
     } = .{},
     /// Until this time, fetches are reported at a higher rate because one was slow.
     slow_until_ms: u64 = 0,
-    /// Until this time, results that refund a staleness budget are not batched.
-    scarce_tokens_until_ms: u64 = 0,
+    /// Until this time, the results of revalidations after a stale query are not batched.
+    urgent_results_until_ms: u64 = 0,
     /// Each slow or failed fetch sends the first batch early, so learning has its own.
     report_batch: ReportBatch = .{},
     learning_batch: ReportBatch = .{},
