@@ -34,6 +34,7 @@ _FUNCTIONS: Final = {
     "Run": (9, "ppppnpnp"),
     "CreateSessionOptions": (10, "p"),
     "DisableMemPattern": (17, "p"),
+    "DisableCpuMemArena": (19, "p"),
     "SetSessionLogSeverityLevel": (22, "pi"),
     "SetIntraOpNumThreads": (24, "pi"),
     "SetInterOpNumThreads": (25, "pi"),
@@ -107,6 +108,7 @@ class Session:
             api.call("SetIntraOpNumThreads", options, 1)
             api.call("SetInterOpNumThreads", options, 1)
             api.call("DisableMemPattern", options)  # It would be planned for each batch size.
+            api.call("DisableCpuMemArena", options)  # It would keep the largest batch's memory.
             api.call("SetSessionLogSeverityLevel", options, _LOG_FATAL)
             api.call(
                 "AddExternalInitializersFromFilesInMemory",
