@@ -372,7 +372,7 @@ cdef class UrlTable:
     cdef list slots  # a Url, or the next ID of a free slot
     cdef list free_slots
     cdef list sorted_urls, sorted_pages  # those that are shared
-    cdef Py_ssize_t hand
+    cdef uint64_t draw_count
     cdef uint64_t stamp
     cdef double now_s
 
@@ -561,9 +561,11 @@ cdef class UrlTable:
         while self.size_bytes > self.bytes_max and len(self.by_hash) > EVICTION_SAMPLE:
             least, least_rank, sampled = None, INFINITY, 0
             while sampled < EVICTION_SAMPLE:
-                self.hand = (self.hand + 1) % len(self.slots)
-                if type(self.slots[self.hand]) is Url:
-                    url = self.slots[self.hand]
+                # Adjacent slots would not be a fair sample, because popular URLs are added first.
+                self.draw_count += 1
+                drawn = self.slots[mix(self.draw_count) % <uint64_t>len(self.slots)]
+                if type(drawn) is Url:
+                    url = drawn
                     rank = (url.visits + 0.5) * exp2(-fabs(self.now_s - url.requested_s) / 604800)
                     if rank < least_rank:
                         least, least_rank = url, rank
