@@ -126,6 +126,7 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: Cluster) ->
             check_inherited(nodes[node], rare)
             purge(cluster, HOT[node])
             assert all(is_hit(nodes[node], page) for page in HOT[4:]), "it has what it had"
+            wait_until_used(cluster, node)
             check_sharing(list(nodes.values()), f"/shared/{node}")
             writer.wait_until_compared()
             assert find_alarms(cluster) == []
@@ -181,6 +182,18 @@ def count_live(cluster: Cluster, node: int) -> int:
     """Return the number of live peers as this node sees it."""
     shared = cluster.read_status(node)["shared"]
     return len(shared["nodes"]) if shared and shared["epoch"] else 0
+
+
+def wait_until_used(cluster: Cluster, node: int) -> None:
+    """Wait until the others fetch from a node again. They avoid it after failed connections."""
+    ids, pages = list(cluster.ids), (f"/used/{number}?bytes=700" for number in itertools.count())
+    own = (page for page in pages if rank_nodes(f"http://{HOST}{page}".encode(), ids)[0] == node)
+
+    def is_used_by(other: int) -> bool:
+        response = fetch(cluster.nodes[other].edge.port, next(own), headers={"Host": HOST})
+        return f"detail=peer-{node}" in response.headers["cache-status"]
+
+    wait_until(lambda: all(map(is_used_by, {*ids} - {node})), "it is used", poll_s=SLOW_POLL_S)
 
 
 def check_sharing(nodes: list[ServedNode], path: str) -> None:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import http.client
 import random
 import re
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -106,14 +109,23 @@ async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
 @pytest.mark.slow
 def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path: Path) -> None:
     released_s: list[float] = []
+    has_begun = threading.Event()
 
     def respond_slowly(received: RecordedRequest) -> None:
         received.send(
             b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 2\r\n\r\na"
         )
+        has_begun.wait(60)  # The node does not count the time until it reads the head.
         time.sleep(1)
         released_s.append(time.monotonic())
         received.send(b"b")
+
+    def get_slow() -> bytes:
+        with contextlib.closing(http.client.HTTPConnection(str(node.edge), timeout=90)) as client:
+            client.request("GET", "/slow")
+            response = client.getresponse()
+            has_begun.set()
+            return response.read()
 
     def explain(path: str) -> tuple[int, float]:
         text, _ = start_ctl(node, "explain", f"http://{node.edge}{path}").communicate()
@@ -126,12 +138,12 @@ def test_explain_shows_the_fetch_time_without_the_wait_for_a_connection(tmp_path
         origin.responses[b"/queued"] = lambda each: each.respond(b"", b"Cache-Control: max-age=600")
         limit = ("--set", "origin.connections_max=1", "--set", "prediction.enabled=false")
         with served(tmp_path, "--origin", origin.url, *limit) as node:
-            slow = pool.submit(request, node.edge, "GET", "/slow")
+            slow = pool.submit(get_slow)
             wait_until(lambda: origin.count(b"/slow"), "the origin has the first request")
             for _ in range(2):
                 assert node.get("/queued")[0] == 200
             since_release_ms = 1_000 * (time.monotonic() - released_s[0])
-            assert slow.result()[2] == b"ab"
+            assert slow.result() == b"ab"
             (_, slow_ms), (count, queued_ms) = explain("/slow"), explain("/queued")
     assert count == 2
     assert slow_ms > 950
