@@ -29,13 +29,13 @@ def load_results(name: str, folder: Path = RESULTS_DIRECTORY) -> Any:
     return json.loads(file.read_text(encoding="utf-8")) if file.exists() else None
 
 
-def write_section(page: str, name: str, text: str, folder: Path = PAGES) -> None:
+def write_section(page: str, name: str, text: str) -> None:
     """Replace the text between `<!-- NAME -->` and `<!-- /NAME -->` in a page.
 
     Raises:
         ValueError: The page lacks one of the markers.
     """
-    file, start, end = folder / page, f"<!-- {name} -->", f"<!-- /{name} -->"
+    file, start, end = PAGES / page, f"<!-- {name} -->", f"<!-- /{name} -->"
     before, _, rest = file.read_text(encoding="utf-8").partition(start)
     _, found, after = rest.partition(end)
     if not found:

@@ -27,13 +27,6 @@ BUSY_PERCENT_MIN: Final = 85
 """Kernel threads take about 5% of a saturated core."""
 CACHE_SIZE_RATIO_MAX: Final = 1.15
 LOG_LINE_BYTES_MIN: Final = 200
-_README_RATE: Final = 1_000
-_README_ROWS: Final = {
-    OURS: "NeuroCache",
-    PLAIN: "The same without learning",
-    "nginx": "nginx",
-    NGINX: "nginx with stale serving, a hover rule and a crawler",
-}
 _COLORS: Final = dict(
     zip(CACHES, ("#4f46e5", "#a5b4fc", "#0d9488", "#5eead4", "#d97706"), strict=True)
 )
@@ -216,20 +209,6 @@ def render_tables(runs: Sequence[Run]) -> str:
     """Render a section for each rate, with the lowest cost in bold and a list of the losses."""
     groups = _group_by_rate(runs).items()
     return "\n\n".join(f"## {title}\n\n{_render_table(group)}" for title, group in groups)
-
-
-def render_readme_table(runs: Sequence[Run]) -> str:
-    """Render the main results at 1,000 requests/s, or nothing if a server has no such run."""
-    runs = [run for run in runs if run.rate == _README_RATE]
-    if _README_ROWS.keys() - {run.server for run in runs}:
-        return ""
-    metrics = (WAIT, OUTDATED, ORIGIN, CPU, MEMORY)
-    rows = [[_name_rate(_README_RATE), *(each.title for each in metrics)]]
-    rows.append(["---", *["---:"] * len(metrics)])
-    for name, title in _README_ROWS.items():
-        cells = (f"{each.compute_medians(runs)[name]:,.{each.digits}f}" for each in metrics)
-        rows.append([title, *cells])
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 
 def render_chart(runs: Sequence[Run]) -> str:

@@ -25,7 +25,7 @@ from bench.comparison import report
 from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
 from bench.comparison.servers import CACHES, NeuroCache, Origin
 from bench.comparison.site import VISIT_COUNT, Site
-from bench.results import PAGES, RESULTS_DIRECTORY, ROOT, print_progress, write_section
+from bench.results import PAGES, RESULTS_DIRECTORY, print_progress, write_section
 from bench.servers import start
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
     add("--results", type=Path, default=RESULTS_DIRECTORY / "comparison.jsonl")
     add("--append", action="store_true", help="also report the runs that --results already has")
-    add("--write", action="store_true", help="update the page, its chart and the README")
+    add("--write", action="store_true", help="update the page and its chart")
     add("--check", action="store_true", help="exit with status 1 if a target is missed")
     options = parser.parse_args(arguments)
     if options.purges_per_s is not None:
@@ -137,8 +137,6 @@ def main(arguments: list[str] | None = None) -> int:
     if options.write and runs:
         write_section("comparison.md", "results", f"Measured on {runs[-1].date}.\n\n{text}")
         (PAGES.parent / "pictures" / "comparison.svg").write_text(report.render_chart(runs))
-        if table := report.render_readme_table(runs):
-            write_section("README.md", "comparison", table, ROOT)
     return int(bool(errors or (options.check and missed)))
 
 

@@ -55,14 +55,6 @@ def test_each_missed_target_is_listed(
     assert missed in text
 
 
-def test_readme_table_has_only_the_fixed_rate() -> None:
-    runs = [replace(NGINX, server=name, rate=1_000) for name in CACHES]
-    lines = report.render_readme_table([OURS, *runs]).splitlines()
-    assert len(lines) == 6
-    assert lines[2] == "| NeuroCache | 100 | 0.100 | 10.0 | 1,800 | 200 |"
-    assert not report.render_readme_table(runs[1:])
-
-
 def test_another_purge_rate_cannot_replace_the_results(tmp_path: Path) -> None:
     (file := tmp_path / "runs").write_text("saved")
     arguments = [
