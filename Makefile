@@ -269,7 +269,7 @@ soak: tools ## run the soak test NAME, by default that of the KV store; NAME=lis
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)
 
 # The previous compatible build. After a release, set this to the commit of that release.
-UPGRADE_FROM ?= 8a1f573db34cc46b9ac7179398590a9209e685e8
+UPGRADE_FROM ?= 829b0ed5b81e59649bd6434f425504a16982ebec
 
 # Without micromamba, this copies system libraries, so it must not run while apt upgrades them.
 freeze: tools | $(filter test-programs,$(MAKECMDGOALS)) ## build the unpacked (one-directory) program in build/out/freeze/neurocache

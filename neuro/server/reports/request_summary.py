@@ -170,10 +170,10 @@ def _estimate(counts: Counter[str], rows: Iterable[Sequence[Any]]) -> list[tuple
     """Rank sums of sample weights, and replace each unreliable one by its number of samples.
 
     Args:
-        rows: Value, requests, samples and variance. Members of version 0.4 omit the last two.
+        rows: Value, requests, samples and variance.
     """
     samples, variances = Counter[str](), Counter[str]()
-    for value, _, sample_count, variance in (row for row in rows if len(row) == 4):
+    for value, _, sample_count, variance in rows:
         samples[str(value)] += sample_count
         variances[str(value)] += variance
     found: dict[str, Estimate] = {
