@@ -32,8 +32,17 @@ _Exclusion = Literal["cookie", "bot", "ineligible", "not_stored", "private_url",
 _EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
     ("cookie", "had a session cookie; list other cookies in `site.key.ignored_cookies`"),
     ("bot", "came from bots or had no `User-Agent`"),
-    ("ineligible", "were not GET requests for a site, or had credentials or a signature"),
-    ("not_stored", "had no complete cached response; `neurocache ctl explain URL` shows why"),
+    (
+        "ineligible",
+        "were browser prefetches, not GET requests for a site, or had credentials or a signature",
+    ),
+    (
+        "not_stored",
+        (
+            "were for speculation rules, or had no complete cached response; "
+            "`neurocache ctl explain URL` shows why"
+        ),
+    ),
     ("private_url", "had a URL that may contain a secret or matches `patterns.exclude`"),
     ("too_many", "were skipped to save CPU time"),
 )
