@@ -151,16 +151,18 @@ def restore(
     node, data_dir = config.node.id, config.node.data_dir
     directory, address = data_dir / DIRECTORY_NAME, format_own_address(config)
     try:
-        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _create_data_directory(data_dir, config.node.user)
         with closing(_open_disk(directory, must_exist=False)) as disk:
-            index = offline_recovery.restore(disk, file, config.cluster.name, node, address)
+            try:
+                index = offline_recovery.restore(disk, file, config.cluster.name, node, address)
+            finally:
+                _give_to_owner(directory)  # Even a failure leaves the lock file.
             _purge_all(directory)
     except offline_recovery.NotUsable:
         fix = f"move `{data_dir}` away, or choose another directory with `--data DIR`"
         fail(f"`{data_dir}` already has a Raft log", fix, exit_codes.FAILED)
     except OSError as error:
         raise NeuroCacheError(f"cannot restore `{file}`: {error}") from error
-    _give_to_owner(directory)
     if output in ("json", "jsonl"):
         print_one(output, (), {"index": index, "node": node, "data_dir": str(data_dir)})
     else:
@@ -246,9 +248,26 @@ def _purge_all(directory: Path) -> None:
             log.purge_all("the cluster lost its log")
 
 
+def _create_data_directory(data_dir: Path, user_name: str | None) -> None:
+    """Create the data directory. If it is empty and belongs to root, give it to the node's user."""
+    from neuro.config.sections.node import default_data_home
+    from neuro.server.supervisor.privileges import find_user
+
+    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    is_used = any(each.name != "lost+found" for each in data_dir.iterdir())
+    if is_used or os.geteuid() != 0 or data_dir.is_symlink() or data_dir.stat().st_uid != 0:
+        return
+    if user_name:
+        user = find_user(user_name)
+        os.lchown(data_dir, user.pw_uid, user.pw_gid)
+    elif data_dir.parent == default_data_home(os.environ):
+        state = data_dir.parent.stat()  # systemd gives it to the unit's user.
+        os.lchown(data_dir, state.st_uid, state.st_gid)
+
+
 def _give_to_owner(directory: Path) -> None:
     """If running as root, give the files to the owner of the data directory, who runs the node."""
     if os.geteuid() == 0:
         owner = directory.resolve().parent.stat()
         for path in (directory, *directory.iterdir()):
-            os.chown(path, owner.st_uid, owner.st_gid)
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

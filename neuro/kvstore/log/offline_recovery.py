@@ -1,7 +1,7 @@
 """Offline tools for a stopped member's data directory: verify, force-new and restore.
 
 The directory lock prevents them from running next to a live member. `force_new` and `restore`
-change the membership without consensus, so both use a new cluster ID that keeps the old members
+change the membership without consensus, so both use a new bootstrap ID that keeps the old members
 out.
 """
 

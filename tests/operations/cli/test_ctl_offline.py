@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import pwd
 from pathlib import Path
 
 import pytest
@@ -82,6 +84,22 @@ def test_a_saved_snapshot_begins_a_new_cluster(
     assert main([*args, "--set", "cluster.name=test"]) == exit_codes.OK
     assert asyncio.run(read_keys(fresh / "raft")) == ["a"]
     assert main([*args, "--set", "cluster.name=test"]) == exit_codes.FAILED
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("has_unit", [False, True])
+def test_restore_as_root_gives_a_new_data_directory_to_the_node_user(
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_unit: bool
+) -> None:
+    user, data = pwd.getpwnam("nobody"), tmp_path / "state" / "node-1"
+    monkeypatch.setenv("STATE_DIRECTORY", str(data.parent))
+    data.parent.mkdir()
+    if has_unit:
+        os.chown(data.parent, user.pw_uid, user.pw_gid)
+    options = [] if has_unit else ["--set", f"node.user={user.pw_name}"]
+    for name, code in (("missing", exit_codes.FAILED), ("backup", exit_codes.OK)):
+        assert main(["ctl", "cluster", "restore", str(directory.parent / name), *options]) == code
+        assert {path.stat().st_uid for path in (data, *data.rglob("*"))} == {user.pw_uid}
 
 
 @pytest.mark.parametrize(
