@@ -12,7 +12,7 @@ test("shares refer to the clicks of all nodes", () => {
 
 test("without learning, each avoided miss waits for the origin", () => {
   const savings = { prefetch_avoided: 4, refresh_avoided: 3, hits_lost: 1, stale_avoided: 2, origin_wait_ms: 5_000, origin_responses: 10 };
-  const data = { total: { requests: 8, mean_s: 0.25 }, savings } as Analytics;
+  const data = { total: { requests: 12, durations: [5, 3], mean_s: 0.25 }, savings } as Analytics;
   assert.deepEqual(compareWaiting(data), { measuredS: 2, missS: 0.5, withoutLearningS: 6 });
 });
 

@@ -21,7 +21,7 @@ export function summarizeSavings(savings: SavingsTotal) {
 
 /** The measured response time of all requests, and an estimate in which each avoided miss waits for an origin. */
 export function compareWaiting({ total, savings }: Pick<Analytics, "total" | "savings">) {
-  const measuredS = total.requests * (total.mean_s ?? 0);
+  const measuredS = sumOf(total.durations, (count) => count) * (total.mean_s ?? 0);
   const missS = savings.origin_wait_ms / Math.max(1, savings.origin_responses) / 1_000;
   return { measuredS, missS, withoutLearningS: measuredS + summarizeSavings(savings).total.avoided * missS };
 }

@@ -113,6 +113,8 @@ const empty_rules = failure.Synthetic{
 
 fn serveRules(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     const exchange = miss.client() orelse return miss.finish();
+    // A visitor does not wait for the rules, and a busy node delays them on purpose.
+    exchange.account.timed_as = .nothing;
     if (!speculation_rules.admitQuery(&miss.input, &exchange.account.access, headers)) {
         return sendRules(miss, scratch, null);
     }
