@@ -143,11 +143,14 @@ def test_extension_is_hardened_and_needs_only_an_old_glibc(name: str) -> None:
 @pytest.mark.release
 @pytest.mark.root
 @pytest.mark.parametrize("step", ["engine", "libraries"])
-def test_offline_build_without_host_programs_gives_equal_bytes(tmp_path: Path, step: str) -> None:
+def test_offline_build_with_only_git_gives_equal_bytes(tmp_path: Path, step: str) -> None:
     copy = Checkout.create(tmp_path)
     copy.remove_from_cache("source-*", "patched-*", "libraries")
     sources.save_archives(tmp_path / "sources")
-    offline = ("unshare", "--net", "env", "PATH=", f"NEUROCACHE_SOURCES={tmp_path}/sources")
+    (programs := tmp_path / "bin").mkdir()
+    (programs / "git").symlink_to(str(shutil.which("git")))  # It applies the libraries' patches.
+    variables = (f"PATH={programs}", f"NEUROCACHE_SOURCES={tmp_path}/sources")
+    offline = ("unshare", "--net", "env", *variables)
     command = (sys.executable, "build/zig_build.py", step)
     expected = subprocess.check_output(command, cwd=ROOT, text=True)
     result = copy.run(*offline, *command)
