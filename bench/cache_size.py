@@ -1,4 +1,4 @@
-"""Measures small, growing and very large caches. docs/benchmarks/cache-size.md has the results.
+"""Measures small, growing and very large caches, for docs/guides/operations/sizing.md.
 
 Run `python -m bench.cache_size PART`. `small` needs `--traces DIR`, `grow` needs 4 GiB of disk
 space, and `objects` and `pages` need root, to mount a sparse 9 TiB file system.

@@ -1,4 +1,4 @@
-"""Measures a node's memory and CPU time. docs/benchmarks/footprint.md has the results.
+"""Measures a node's memory and CPU time, for docs/guides/operations/sizing.md.
 
 `idle` compares programs side by side: new nodes, after some page views, and after a request to the
 admin API. `load` plays the traffic of the comparison against a node with default sizes. Its exit

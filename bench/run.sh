@@ -17,9 +17,6 @@ comparison) # compare waiting time and costs with nginx and Varnish, with and wi
 regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
     $python -m bench.regions.run --check ${BENCH_ARGS:-}
     ;;
-uploads) # compare a 20 MB upload at 100 ms RTT with nginx (1 minute); needs root
-    $python -m bench.uploads ${BENCH_ARGS:-}
-    ;;
 overload) # measure overload protection while crawlers flood a slow origin (8 minutes)
     $python -m bench.overload.run --check ${BENCH_ARGS:-}
     ;;
@@ -38,18 +35,8 @@ cluster-nodes) # count the log entries of 3, 9 and 21 real nodes on Raft and on 
 cluster-members) # purge with the control planes of 21 to 300 members on etcd, and kill a third (4 minutes)
     $python -m bench.cluster_size.members ${BENCH_ARGS:-}
     ;;
-live) # replay an access log against 1 node, 3 nodes and nginx (20 minutes); BENCH_ARGS="--log FILE"
-    make --no-print-directory program
-    $python -m bench.live.run --program dist/neurocache ${BENCH_ARGS:-}
-    ;;
 freshness) # simulate background checks and nginx with a crawler on access logs (5 minutes); BENCH_ARGS="--traces DIR"
     $python -m bench.freshness.run ${BENCH_ARGS:-}
-    ;;
-prediction) # simulate refresh-ahead, prefetch and both on public logs (4 minutes); BENCH_ARGS="--traces DIR"
-    $python -m bench.prediction.run ${BENCH_ARGS:-}
-    ;;
-refresh) # simulate refresh-ahead with PPO and with the baseline rule (3 minutes); BENCH_ARGS="--traces DIR"
-    $python -m bench.prediction.refresh ${BENCH_ARGS:-}
     ;;
 eviction) # compare PPO with the eviction formula on public logs, in the simulator and the slab (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.eviction.run ${BENCH_ARGS:-}
@@ -67,27 +54,14 @@ full-cache) # compare waiting times with a full cache with nginx and Varnish (5 
 next-page) # measure the share of clicks that GPT-2 and the hand rule predict (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.next_page ${BENCH_ARGS:-}
     ;;
-links) # measure what a page's links add to prediction, on WordPress with generated visitors (1 minute)
+links) # measure what a page's links add to prediction, on the clicks of Wikispeedia (1 minute); BENCH_ARGS="--traces DIR"
     $python -m bench.prediction.links ${BENCH_ARGS:-}
-    ;;
-busy-site) # measure the gain and cost of prediction at 36 and 1,457 requests/s (8 minutes); BENCH_ARGS="--traces DIR"
-    make --no-print-directory program
-    $python -m bench.prediction.busy_site --program dist/neurocache ${BENCH_ARGS:-}
-    ;;
-busy-staleness) # measure the gain of the staleness budget at 1,000 requests/s (90 seconds)
-    $python -m bench.prediction.busy_staleness ${BENCH_ARGS:-}
-    ;;
-browser) # measure predictive delivery in Chromium with WordPress (10 minutes); BENCH_ARGS="--log FILE"
-    $python -m bench.browser.run ${BENCH_ARGS:-}
     ;;
 sites) # measure a start, a reload and a push on 3 nodes with 10,000 sites and certificates (2 minutes)
     $python -m bench.many_sites --check ${BENCH_ARGS:-}
     ;;
 event-loop) # measure how long floods of anonymous requests keep the event loop busy (4 minutes)
     $python -m bench.event_loop ${BENCH_ARGS:-}
-    ;;
-advice) # measure the CPU time of the caching advice (1 minute)
-    $python -m bench.caching_advice ${BENCH_ARGS:-}
     ;;
 list)
     awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make bench NAME=%-12s %s\n", $1, $2 }' "$0"

@@ -1,1 +1,1 @@
-"""How the costs of the control plane grow with a cluster; see docs/benchmarks/cluster-size.md."""
+"""How the costs of the control plane grow with a cluster; see decision 0150."""

@@ -1,6 +1,6 @@
 """The workload of the comparison: its site, origin and visits, generated from fixed seeds.
 
-docs/benchmarks/comparison.md gives the reason for each value, and must list every change.
+docs/benchmarks/comparison.md gives the reason for each value.
 """
 
 from __future__ import annotations

@@ -1,17 +1,16 @@
 """Compares the PPO actor with the formula on public logs, in the simulator and in the real slab.
 
 Run `python -m bench.eviction.run --traces DIR`. The results do not depend on the load of the host.
-The reference is the policy of version 0.3, whose figures for the same workloads are in
-previous.json. The exit code is 1 if a target is missed. docs/benchmarks/eviction.md has the
-results.
+The reference is an exact LRU cache. The exit code is 1 if a target is missed.
+docs/benchmarks/eviction.md has the results.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import random
 import sys
+from collections import OrderedDict
 from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -44,11 +43,23 @@ SLAB_MIB: Final = {
     "youtube": (64,),
     "web07": (64,),
 }
-COST_CHANGES_MAX: Final = {"mean": -3.7, "nasa": -11, "wordpress-2016": -6}
-"""Targets for PPO in the simulator, in percent. No log may exceed `WORST_CHANGE_MAX`."""
-WORST_CHANGE_MAX: Final = 0.5
-MEAN_CHANGE_MAX: Final = -3
-"""The target for the formula in the simulator, and for PPO in the slab."""
+COST_CHANGES_MAX: Final = {
+    "nasa": -49.9,
+    "nasa-august": -34.3,
+    "wordpress-2016": -16.2,
+    "epa": -24.7,
+    "cran": -10.9,
+    "semicomplete": -22.2,
+    "scarab": -5.4,
+    "youtube": -7.5,
+    "web07": -6.6,
+    "mean": -21.4,
+}
+"""Regression limits for PPO in the simulator, as changes from LRU in percent."""
+FORMULA_CHANGE_MAX: Final = -20.8
+SLAB_CHANGE_MAX: Final = -23
+BYTES_CHANGE_MAX: Final = -6
+_FOREVER_S: Final = 1 << 30
 _OBJECT_HEADER_BYTES: Final = 128
 _COST, _BYTES = METRICS.index("cost"), METRICS.index("bytes")
 
@@ -56,14 +67,38 @@ Scores = list[list[float]]
 """The `METRICS` of each cell."""
 
 
-def simulate_cells(workload: Workload, goal: Goal, weights: bytes | None) -> Scores:
-    """Replay a workload in the simulator, once for each of `CELLS`."""
+def list_scenarios(workload: Workload, goal: Goal = "latency") -> list[Scenario]:
+    """Return a workload with the cache size and the TTLs of each of `CELLS`."""
     total_bytes = count_distinct_bytes(workload.requests)
-    scenarios = (
+    return [
         Scenario(workload.with_ttls(*ttls_s), int(share * total_bytes), goal)
         for share, ttls_s in CELLS
-    )
-    return [workload.score(simulate(scenario, weights)) for scenario in scenarios]
+    ]
+
+
+def simulate_cells(workload: Workload, goal: Goal, weights: bytes | None) -> Scores:
+    """Replay a workload in the simulator, once for each of `CELLS`."""
+    return [workload.score(simulate(each, weights)) for each in list_scenarios(workload, goal)]
+
+
+def simulate_lru_cells(workload: Workload) -> Scores:
+    """Replay a workload in an LRU cache, once for each of `CELLS`."""
+    return [workload.score(simulate_lru(each)) for each in list_scenarios(workload)]
+
+
+def simulate_lru(scenario: Scenario) -> NDArray[np.bool_]:
+    """Return for each request whether it is a hit in an LRU cache without unused space."""
+    cached: OrderedDict[int, tuple[int, int]] = OrderedDict()  # Sizes and expiry times.
+    used_bytes, hits = 0, []
+    for key, size, now_s, ttl_s, *_ in scenario.requests.tolist():
+        old_size, expires_s = cached.pop(key, (0, 0))
+        hits.append(is_hit := now_s < expires_s)
+        if size <= scenario.capacity_bytes:
+            cached[key] = size, expires_s if is_hit else now_s + ttl_s
+            used_bytes += size - old_size
+        while used_bytes > scenario.capacity_bytes:
+            used_bytes -= cached.popitem(last=False)[1][0]
+    return np.array(hits)
 
 
 def replay_in_slab(workload: Workload, mebibytes: int, weights: bytes | None) -> list[float]:
@@ -77,7 +112,7 @@ def replay_in_slab(workload: Workload, mebibytes: int, weights: bytes | None) ->
         if found is not None:
             found.release()
         elif length <= length_max and slab.admit(
-            key, size, fetch_time_us=fetch_time_us, lifetime_s=1 << 30, kind=kind
+            key, size, fetch_time_us=fetch_time_us, lifetime_s=_FOREVER_S, kind=kind
         ) in ("ordinary", "popular"):
             store_fetched(slab, key, length, fetch_time_us, kind)
     slab.close()
@@ -102,18 +137,20 @@ def format_table(title: str, rows: Mapping[str, NDArray[np.float64]]) -> str:
 
 def measure(directory: Path, actor: bytes) -> dict[str, dict[str, NDArray[np.float64]]]:
     """Return the changes [policy, metric] by table and row."""
-    previous = json.loads(Path(__file__).with_name("previous.json").read_text(encoding="utf-8"))
     tables: dict[str, dict[str, NDArray[np.float64]]] = {"latency": {}, "bytes": {}, "slab": {}}
     goals: tuple[Goal, ...] = ("latency", "bytes")
     for name in LOGS:
         workload = load_workload(name, directory)
+        lru = simulate_lru_cells(workload)
         for goal in goals:
             runs = (simulate_cells(workload, goal, weights) for weights in (None, actor))
-            tables[goal][name] = np.stack([compare(each, previous[goal][name]) for each in runs])
+            tables[goal][name] = np.stack([compare(each, lru) for each in runs])
         for size in SLAB_MIB.get(name, ()):
             row = f"{name}, {size} MiB"
+            scenario = Scenario(workload.with_ttls(_FOREVER_S, _FOREVER_S), size << 20)
+            lru = [workload.score(simulate_lru(scenario))]
             runs = ([replay_in_slab(workload, size, weights)] for weights in (None, actor))
-            tables["slab"][row] = np.stack([compare(each, previous["slab"][row]) for each in runs])
+            tables["slab"][row] = np.stack([compare(each, lru) for each in runs])
     for rows in tables.values():
         rows["mean"] = np.mean(list(rows.values()), 0)
     return tables
@@ -135,15 +172,18 @@ def measure_recovery(actor: bytes) -> tuple[str, float]:
 def check_targets(tables: dict[str, dict[str, NDArray[np.float64]]]) -> Iterator[tuple[str, bool]]:
     """Yield each target, and whether it is met."""
     for name, changes in tables["latency"].items():
-        limit = COST_CHANGES_MAX.get(name, WORST_CHANGE_MAX)
+        limit = COST_CHANGES_MAX[name]
         yield f"{name}: PPO changes the miss cost by at most {limit}%", changes[1, _COST] <= limit
     formula, actor = tables["latency"]["mean"][:, _COST]
-    yield "the formula meets its target in the simulator", formula <= MEAN_CHANGE_MAX
+    yield "the formula meets its target in the simulator", formula <= FORMULA_CHANGE_MAX
     yield "PPO beats the formula in the simulator", actor < formula
     formula, actor = tables["slab"]["mean"][:, _COST]
-    yield "PPO meets its target in the slab", actor <= MEAN_CHANGE_MAX
+    yield "PPO meets its target in the slab", actor <= SLAB_CHANGE_MAX
     yield "PPO is no worse than the formula in the slab", actor <= formula
-    yield "the goal `bytes` misses no more bytes", tables["bytes"]["mean"][1, _BYTES] <= 0
+    yield (
+        "the goal `bytes` meets its target",
+        tables["bytes"]["mean"][1, _BYTES] <= BYTES_CHANGE_MAX,
+    )
 
 
 def main(arguments: list[str] | None = None) -> int:

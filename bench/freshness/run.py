@@ -13,9 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bench.freshness.caches import Nginx, Result, replay_neurocache, skip_warm_up
-from bench.freshness.site import apply_edits, list_sitemap, load_public, make_site
+from bench.freshness.site import SITES, apply_edits, list_sitemap, load_public, make_site
 from bench.prediction.log_formats import read_log
-from bench.prediction.traces import SITES
 from bench.results import print_progress, write_section
 from neuro.learning.stale.change_history import PAGE_AGE_S_MAX
 

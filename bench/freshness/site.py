@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from neuro.learning.train.simulation.scenario_simulation import Scenario
 
+SITES: Final = ("epa", "nasa", "nasa-august", "semicomplete", "wordpress-2016")
+"""The public logs that have timestamps and response sizes."""
 DAY_S: Final = 86_400
 TTL_S: Final = 600
 RENDER_S: Final = 0.35

@@ -1,9 +1,8 @@
 """Loads access logs as traces with client, URL, time and size for each request.
 
 The public traces are not in this repository because of their licenses; `--traces DIR` names their
-directory. Only GET requests with status 200 or 304 are used. Each object has one size throughout a
-trace, the largest logged. Session logs without timestamps get one request per second and one day
-between sessions.
+directory. Only GET requests with status 200 or 304 are used. Session logs without timestamps get
+one request per second and one day between sessions.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
-from itertools import accumulate, groupby, islice, pairwise
+from itertools import accumulate, groupby, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -39,14 +38,6 @@ class Request(NamedTuple):
     url: str
     size_bytes: int
     is_page: bool
-
-
-class Trace(NamedTuple):
-    """Requests in time order. `has_clock` is true if the timestamps are real, so TTLs apply."""
-
-    name: str
-    requests: list[Request]
-    has_clock: bool
 
 
 def is_page(url: str) -> bool:
@@ -103,15 +94,6 @@ def _worldcup(folder: Path) -> Iterator[Request]:
             yield Request(session * _DAY_S + step, str(session), f"/{page}", 1, False)
 
 
-def _bms(folder: Path) -> Iterator[Request]:
-    step, before = 0, ""
-    for line in _lines(folder / "bms-webview1" / "BMS.dat.gz"):
-        session, page = line.split()
-        step = step + 1 if session == before else 0
-        before = session
-        yield Request(int(session) * _DAY_S + step, session, f"/{page}", 1, False)
-
-
 def _youtube(folder: Path) -> Iterator[Request]:
     """Read a campus YouTube trace, with uniform sizes. It is almost unpredictable."""
     for line in _lines(folder / "youtube-umass-2008" / "youtube.parsed.012908.S1.dat.gz"):
@@ -151,7 +133,6 @@ def _semicomplete(folder: Path) -> Iterator[Request]:
 class _Source(NamedTuple):
     read: Callable[[Path], Iterator[Request]]
     has_clock: bool
-    count_max: int | None = None
 
 
 SOURCES = {
@@ -162,32 +143,11 @@ SOURCES = {
     "epa": _Source(_epa, has_clock=True),
     "cran": _Source(_cran, has_clock=True),
     "youtube": _Source(_youtube, has_clock=True),
-    "worldcup98": _Source(_worldcup, has_clock=False, count_max=250_000),
-    "bms": _Source(_bms, has_clock=False),
+    "worldcup98": _Source(_worldcup, has_clock=False),
 }
 
 
-def load(name: str, folder: Path) -> Trace:
-    """Load the trace `name`, a key of `SOURCES`, from the trace directory.
-
-    Raises:
-        OSError: The file is missing.
-    """
-    source = SOURCES[name]
-    requests = list(islice(source.read(folder), source.count_max))
-    return assemble(name, requests, has_clock=source.has_clock)
-
-
-def assemble(name: str, requests: list[Request], *, has_clock: bool) -> Trace:
-    """Build a trace by sorting requests by time and giving each URL its largest size."""
-    sizes: dict[str, int] = {}
-    for request in requests:
-        sizes[request.url] = max(sizes.get(request.url, 1), request.size_bytes)
-    ordered = sorted(requests, key=lambda request: request.at_s)
-    return Trace(name, [r._replace(size_bytes=sizes[r.url]) for r in ordered], has_clock)
-
-
-def generated(visits: int = 250, seed: int = 1) -> Trace:
+def generated(visits: int = 250, seed: int = 1) -> list[Request]:
     """Generate a synthetic trace for a site of 60 pages with subresources.
 
     From each page, most clients continue to one of three others. Half of the subresources are
@@ -212,4 +172,4 @@ def generated(visits: int = 250, seed: int = 1) -> Trace:
                 at_s += rng.random() < 0.3
             at_s += rng.randint(5, 90)
             page = rng.choices([*ways[page], rng.choice(pages)], [6, 3, 1, 1])[0]
-    return assemble("generated", requests, has_clock=True)
+    return sorted(requests, key=lambda request: request.at_s)

@@ -16,8 +16,8 @@ from zlib import crc32
 
 import numpy as np
 
-from bench.browser.sessions import LogLine, PageView, find_page_views, read_page_views
 from bench.prediction import log_formats
+from bench.prediction.page_views import LogLine, PageView, find_page_views, read_page_views
 from bench.results import write_section
 from neuro.learning.actions.speculation_rules import DELTA_PROBABILITIES_MIN, HISTORY_MAX
 from neuro.learning.gpt.examples import View, hash_url, make_examples, replay
@@ -28,15 +28,7 @@ from neuro.native import NextPages
 
 NEXT_MAX: Final = len(DELTA_PROBABILITIES_MIN)
 REQUESTS_MAX: Final = 20_000
-PREVIOUS: Final = {
-    "nasa": (30.4, 1.585),
-    "nasa-august": (19.5, 1.303),
-    "epa": (17.0, 0.837),
-    "semicomplete": (11.2, 0.289),
-    "wordpress-2016": (21.5, 0.207),
-    "worldcup98": (23.4, 2.278),
-}
-"""Percentage of the clicks and pages per view of version 0.3, which used a table of successors."""
+LOGS: Final = ("nasa", "nasa-august", "epa", "semicomplete", "wordpress-2016", "worldcup98")
 TRAINING_SHARE: Final = 0.7
 
 
@@ -121,10 +113,6 @@ def describe_log(name: str, views: Sequence[PageView]) -> str:
 
     cells = [f"{clicks:,}", percent(model), f"{listed / len(views):.2f}"]
     cells += [percent(rule, listed), percent(alone)]
-    if name in PREVIOUS:
-        share, per_view = PREVIOUS[name]
-        equal = [percent(each, round(per_view * len(views))) for each in (model, rule)]
-        cells += [f"{share} ({per_view:.2f})", *equal]
     return f"| {name} | {' | '.join(cells)} |"
 
 
@@ -155,7 +143,7 @@ def _hide_number(url: str) -> str:
 
 
 def _load(options: argparse.Namespace) -> Iterator[tuple[str, list[PageView]]]:
-    for name in PREVIOUS if options.traces else ():
+    for name in LOGS if options.traces else ():
         yield name, load_views(name, options.traces)
     for log in options.log:
         yield log.name, read_page_views(log)
@@ -175,10 +163,7 @@ def main(arguments: list[str] | None = None) -> None:
         else (
             "pretrained",
             describe_log,
-            (
-                "Clicks | GPT-2 | Pages per view | Hand rule | No history | Version 0.3 (pages) "
-                "| GPT-2, equal pages | Hand rule, equal pages"
-            ),
+            "Clicks | GPT-2 | Pages per view | Hand rule | No history",
         )
     )
     lines = [f"| Log | {heading} |", "|---|" + "---:|" * len(heading.split("|"))]

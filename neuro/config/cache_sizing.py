@@ -27,7 +27,7 @@ MEMORY_BYTES_MIN: Final = 32 * _MIB
 PROCESS_BYTES: Final = 144 * _MIB
 """Memory of a node's processes with GPT-2, but without cache, tables and clients.
 
-Source: docs/benchmarks/footprint.md.
+Source: `make bench NAME=footprint`.
 """
 
 LEARNING_TABLE_FACTOR: Final = 2

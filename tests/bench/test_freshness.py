@@ -15,7 +15,7 @@ from neuro.learning.train.simulation.log_clients import LogClients
 
 def test_checks_avoid_first_waits_and_follow_edits_that_a_plugin_misses() -> None:
     recorded = json.loads(run.EDITS_FILE.read_text())["twentytwentyone"]
-    site = skip_warm_up(apply_edits(make_site(generated(60).requests, None), recorded, 30, 0))
+    site = skip_warm_up(apply_edits(make_site(generated(60), None), recorded, 30, 0))
     product, plugin = replay_neurocache(site, uses_ppo=True), Nginx(site, purges="related").replay()
     assert product.waits < 2 < plugin.waits
     assert product.outdated == Nginx(site, purges="all").replay().outdated == 0 < plugin.outdated

@@ -20,9 +20,6 @@ _LINE: Final = re.compile(
 )
 _BOT: Final = re.compile(r"bot|crawl|spider|slurp|http|feed", re.IGNORECASE)
 
-Session = list[int]
-"""The numbers of the pages of one visit. Each page after the first is a click."""
-
 
 class LogLine(NamedTuple):
     """A successful GET request of a browser."""
@@ -71,15 +68,6 @@ def read_page_views(file: Path) -> list[PageView]:
         )
 
 
-def read_sessions(file: Path) -> list[Session]:
-    """Return the sessions in the order of their start. Pages are numbered as they first appear."""
-    sessions: dict[int, Session] = {}
-    numbers: dict[str, int] = {}
-    for view in read_page_views(file):
-        sessions.setdefault(view.session, []).append(numbers.setdefault(view.url, len(numbers)))
-    return list(sessions.values())
-
-
 def _read_combined(lines: Iterable[str]) -> list[LogLine]:
     """Return the requests of the clients that load stylesheets or scripts and are not bots."""
     rows = [found.groups() for line in lines if (found := _LINE.match(line))]
@@ -105,20 +93,6 @@ def _read_tsv(lines: Iterable[str]) -> list[LogLine]:
         for row in csv.DictReader(lines, delimiter="\t", quoting=csv.QUOTE_NONE)
         if row["method"] == "GET" and row["response"] in ("200", "304")
     ]
-
-
-def take_clicks(sessions: list[Session], count: int) -> list[Session]:
-    """Return the first sessions that together have at least `count` clicks, or all of them."""
-    for index, session in enumerate(sessions, 1):
-        count -= len(session) - 1
-        if count <= 0:
-            return sessions[:index]
-    return sessions
-
-
-def path_of(page: int) -> str:
-    """Return the path of the WordPress post that stands for a page of the log."""
-    return f"/post-{page}/"
 
 
 def _host_of(url: str) -> str:
