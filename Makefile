@@ -230,9 +230,10 @@ test-python-extended: tools
 	@flock build/out/program.lock $(NICE) $(MAKE) --no-print-directory --assume-old=tools program & \
 		$(PYTEST) -m "extended and not release" $(PYTEST_ARGS) || failed=1; wait $$! && [[ ! -v failed ]]
 
+# Some of these tests compile all native code, which outlasts the default limit for a test.
 test-python-release: tools
 	@packaging/test_programs.sh release
-	@$(PYTEST) -m release $(PYTEST_ARGS)
+	@$(PYTEST) -m release -o faulthandler_timeout=1800 $(PYTEST_ARGS)
 
 check: check-python check-zig check-dashboard ## run linters, formatters, type checks, import layer checks, the C ABI check and dashboard unit tests
 	@echo "check: all green"
