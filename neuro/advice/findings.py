@@ -46,11 +46,17 @@ _SET_TTL: Final = (
 _ACTIONS: Final = {
     "private": "They cannot be shared. Only the application can change that, for anonymous users.",
     "unstable": "They cannot be shared, unless the application loads the changing part separately.",
-    "set-cookie": "They cannot be shared, unless the application sets cookies only when needed.",
+    "set-cookie": (
+        "Make the application set cookies only when needed. If that is impossible, "
+        "docs/guides/caching/cookies.md explains when it is safe to strip them."
+    ),
     "vary": "Make the origin list fewer headers, or use the application's recipe.",
     "other": "`neurocache ctl explain URL` has the details.",
 }
 """Actions for the causes that never get a rule."""
+_UNSTABLE_WITH_COOKIE: Final = (
+    f"They cannot be shared while the origin also sets a cookie on them. {_ACTIONS['set-cookie']}"
+)
 _USE_RECIPE: Final = (
     "Use the recipe `{name}`. In a dry run, it cached all {count} of these sampled responses. "
     "Requests with a session cookie bypass the cache. Confirm only if anonymous visitors get the "
@@ -150,6 +156,8 @@ def _find_causes(kind: str, evidence: Evidence) -> Iterator[_Finding]:
     for cause, group in groups.items():
         if cause == "no-ttl":
             yield from _advise_on_ttl(group, evidence)
+        elif cause == "unstable" and any(seen.cause == "set-cookie" for seen in group):
+            yield _Finding(cause, group, _UNSTABLE_WITH_COOKIE)
         elif cause != "cookie":
             yield _Finding(cause, group, _ACTIONS[cause])
         elif kind == "pages":

@@ -195,7 +195,8 @@ def test_oscar_pages_with_a_csrf_token_are_not_shared() -> None:
         start_django(site, "oscar")
         pages = ["/catalogue/", "/catalogue/book_1/", "/offers/", "/basket/"]
         assert not attack(site, pages, ["shop", "oscar_history", "oscar_open_basket"])
-        assert "cannot be shared" in wait_for_advice(site.node, "CSRF token")["action"]
+        action = wait_for_advice(site.node, "CSRF token")["action"]
+        assert "cannot be shared while the origin also sets a cookie" in action
         fields = {"login-username": "alice@example.org", "login-password": PASSWORD}
         fields["login_submit"] = "1"
         private = [*pages, "/accounts/profile/"]
