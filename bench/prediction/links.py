@@ -67,7 +67,7 @@ def measure(links: Links, views: list[PageView]) -> list[str]:
             is_named = (ranking.is_clicked & is_listed).any(1)
             shares = [f"{is_named[part].mean():.1%}" for part in (is_click, is_click & is_new)]
             cells = [title, name, *shares, f"{is_listed.sum(1).mean():.2f}"]
-            cells.append(f"{ranking.is_clicked.any(1)[is_click].mean():.1%}")
+            cells.append(f"{ranking.is_clicked[is_click].any(1).mean():.1%}")
             lines.append(f"| {' | '.join(cells)} |")
     summary = (
         f"Measured on {time.strftime('%F')}: {len(links):,} pages with a median of "
