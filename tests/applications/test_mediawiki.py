@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import re
 from typing import TYPE_CHECKING
 
@@ -9,7 +11,7 @@ import pytest
 
 from tests.applications.harness import Site, is_hit, read
 from tests.applications.mediawiki_site import LONG_PASSWORD, install_stock, maintain
-from tests.support.node_process import wait_until
+from tests.support.node_process import DEADLINE_S, wait_until
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -51,15 +53,32 @@ async def delete(page: Page, title: str) -> None:
 
 
 def is_cached_with(site: Site, path: str, text: str) -> bool:
-    """Whether every encoding contains `text`. They differ, because pages have a request ID."""
-    return all(text in body for body in site.cached(path))
+    """Wait until every encoding is a hit, and return whether all responses contained `text`.
+
+    The node compares a new response in the background, and then removes the page's other variants.
+    """
+    results = []
+
+    def is_cached() -> bool:
+        responses = site.visit(path)
+        results.extend(each.status_code == 200 and text in each.text for each in responses)
+        return all(map(is_hit, responses))
+
+    wait_until(is_cached, f"{path} is cached")
+    return all(results)
 
 
 def wait_for_purge(site: Site, path: str, text: str) -> None:
     """Wait until all clients get `text`. MediaWiki may purge after it has responded to an edit."""
     wait_until(lambda: text in site.fetch(path).text, f"{path} is purged")
-    wait_until(lambda: is_hit(site.fetch(path)), f"{path} is cached again")
     assert is_cached_with(site, path, text)
+
+
+async def gets_anonymous_copy(site: Site, page: Page) -> bool:
+    """Whether a browser gets the same rendering of the article as an anonymous client."""
+    request_id = site.fetch(ARTICLE).headers["x-request-id"]
+    response = await page.goto(ARTICLE)
+    return response is not None and response.headers["x-request-id"] == request_id
 
 
 async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser: Browser) -> None:
@@ -74,7 +93,8 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
     await edit(alice, TITLE, "first words {{Hours}}")
     wait_for_purge(site, ARTICLE, "first words")
     assert is_cached_with(site, HISTORY, "first words")
-    assert is_hit(site.fetch(f"{ARTICLE}?utm_source=mail"))
+    tracked = (f"{ARTICLE}?utm_source={number}" for number in itertools.count())
+    wait_until(lambda: is_hit(site.fetch(next(tracked))), "tracking parameters are ignored")
 
     for name, page in people.items():
         await page.goto(ARTICLE)
@@ -105,9 +125,10 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
     assert "my_wikiUserName" in cookies
     # With these cookies, MediaWiki makes a user bypass the cache for 10 s after an edit.
     await alice.context.clear_cookies(name=re.compile("^(UseDC|UseCDNCache)$"))
-    site.cached(ARTICLE)  # The logout form is at an edit path, so it has invalidated the pages.
-    response = await alice.goto(ARTICLE)
-    assert response is not None and "; hit" in response.headers["cache-status"]
+    # The logout form is at an edit path, so it has invalidated the pages.
+    async with asyncio.timeout(DEADLINE_S):
+        while not await gets_anonymous_copy(site, alice):
+            await asyncio.sleep(0.1)
     assert "Bob" in await read(bob, ARTICLE)
 
     site.purge_by_hand()
