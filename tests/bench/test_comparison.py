@@ -110,7 +110,7 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     monkeypatch.setattr(measure, "pick_page", lambda _: 0)
     # A busy host slows the origin, and a node would then rightly shed requests.
     for node in (NeuroCache, NeuroCacheWithoutLearning):
-        monkeypatch.setattr(node, "rules", f"{node.rules}\n[site.overload]\nenabled = false\n")
+        monkeypatch.setattr(node, "rules", f"{node.rules}\n[site.overload]\nmode = 'off'\n")
     for kind in (NginxThatDoesNotStart, NginxWithoutLogins, NginxWithOldVersions):
         monkeypatch.setitem(CACHES, kind.name, kind)
     file = tmp_path / "runs"
