@@ -48,7 +48,10 @@ def list_tests(
 @functools.cache
 def read_tests(file: Path) -> dict[str, list[pytest.Mark]]:
     name = ".".join(file.relative_to(ROOT).with_suffix("").parts)
-    return dict(list_tests(importlib.import_module(name), []))
+    tests = dict(list_tests(importlib.import_module(name), []))
+    if not tests:  # pytest keeps a module that has skipped itself before it defined any test.
+        pytest.importorskip("torch", reason="the extra `train` is not installed")
+    return tests
 
 
 def find_tests(reference: str) -> Iterator[tuple[str, list[pytest.Mark]]]:
