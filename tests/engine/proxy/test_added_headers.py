@@ -9,9 +9,9 @@ import pytest
 
 from tests.support.edge import Edge, Reply, poll_until
 from tests.support.http2_client import get_over_http2
+from tests.support.parsing import wait_for_parser
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import FRESH, read_site
-from tests.support.waiting import DEADLINE_S
 
 NGINX_BUFFER_BYTES = 4_096
 HTML = b"Content-Type: text/html"
@@ -38,7 +38,7 @@ async def learn_links(edge: Edge, target: bytes) -> None:
     await edge.request(b"POST", target)  # This invalidates the page.
     await poll_until(lambda: edge.begun_count == 0)  # This also delivers the sample.
     assert edge.service.prediction is not None
-    assert await edge.service.prediction.parser.wait_until_idle(DEADLINE_S)
+    await wait_for_parser(edge.service.prediction.parser)
 
 
 def measure_head(reply: Reply) -> int:

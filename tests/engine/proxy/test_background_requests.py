@@ -16,6 +16,7 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.background_fetches import FetchOutcome
 from tests.support.nginx import Nginx, wait_for
 from tests.support.node_process import read_nginx_log
+from tests.support.parsing import wait_for_parser
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import AGENT, GENEROUS, refresh
 from tests.support.programs import find_program
@@ -363,11 +364,11 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
         await edge.get(b"/a")  # A non-browser client, which does not count as a user.
         stored = edge.slab.acquire(KEY)
         pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=False)
-        assert await edge.service.prediction.parser.wait_until_idle(60)
+        await wait_for_parser(edge.service.prediction.parser)
         assert pages.get_links(stored.handle) is not None
         assert pop_new() == []
         pages.parse(predictor.objects.read(stored.handle), stored.handle, was_served=True)
-        assert await edge.service.prediction.parser.wait_until_idle(60)
+        await wait_for_parser(edge.service.prediction.parser)
         assert pop_new() == ["http://site.test/b.png"]
         assert edge.service.prediction.describe()["parsing"]["results"]["parsed"] == 1
         stored.release()

@@ -22,7 +22,7 @@ from neuro.peers.settings import LEARNED_BYTES_MAX
 from tests.engine.access.configured_edge import open_edge
 from tests.support.edge import poll_until
 from tests.support.http2_client import get_over_http2
-from tests.support.parsing import parse_page
+from tests.support.parsing import parse_page, wait_for_parser
 from tests.support.peer_cluster import PATIENT, run_cluster
 from tests.support.prefetch import AGENT, GENEROUS
 from tests.support.site_toml import read_site, reload_site
@@ -59,7 +59,7 @@ async def get(edge: Any, visitor: int, target: bytes, *lines: bytes) -> Any:
 async def get_hints(edge: Any, visitor: int, *lines: bytes) -> list[bytes]:
     """Navigate to /page, and return the targets of the 103 response."""
     await poll_until(lambda: edge.begun_count == 0)  # This also delivers the previous sample.
-    assert await edge.service.prediction.parser.wait_until_idle(60)
+    await wait_for_parser(edge.service.prediction.parser)
     head = (AGENT, b"Sec-Fetch-Mode: navigate", b"Accept-Encoding: gzip", *lines)
     hints, _ = await get_over_http2(edge, b"/page", *head, address=f"127.{visitor}.0.1")
     return [link[1 : link.index(b">")] for link in hints]
