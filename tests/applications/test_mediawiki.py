@@ -57,7 +57,7 @@ def is_cached_with(site: Site, path: str, text: str) -> bool:
 
     The node compares a new response in the background, and then removes the page's other variants.
     """
-    results = []
+    results: list[bool] = []
 
     def is_cached() -> bool:
         responses = site.visit(path)
