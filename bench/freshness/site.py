@@ -47,7 +47,7 @@ _LIST: Final = re.compile(r"/(tag|category|author|page)/|^[/\d]+$")
 
 
 def load_public(name: str, traces: Path) -> Scenario:
-    """Load one of `bench.prediction.traces.SITES` from the trace directory."""
+    """Load one of `SITES` from the trace directory."""
     file = traces / _COMBINED[name] / "access.log.gz" if name in _COMBINED else None
     return make_site(log_formats.SOURCES[name].read(traces), file)
 
