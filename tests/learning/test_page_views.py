@@ -98,6 +98,13 @@ def test_status_adds_up_the_nodes_and_shows_the_slowest() -> None:
     ]
 
 
+def test_status_suggests_edit_paths_until_an_edit_is_counted() -> None:
+    for edits in (0, 1):
+        sites = sum_by_site([PAGE_VIEWS | {"checks": CHECKS | {"edits": edits}}])
+        text = "\n".join(describe({"sites": sites, "gaps": []}))
+        assert ("checks.edit_paths" in text) == (edits == 0)
+
+
 def test_status_uses_the_singular_for_one_view() -> None:
     lines = describe({"sites": [PAGE_VIEWS | {"views": 1, "without_wait": 1}], "gaps": []})
     assert "  site blog: 1 view, 100.0% without a wait" in lines
