@@ -27,6 +27,8 @@ _ADVICE: Final = {
     ("stale",): "Raise `ttl` or set `stale_while_revalidate` in a `[[site.ttl]]` rule",
     ("private", "no-store"): "If the response is the same for all users, change the origin's "
     "`Cache-Control` header",
+    ("csp-nonce",): "If the page is the same for all users, allow its scripts by hashes instead of "
+    "a nonce",
     ("set-cookie",): "Make the origin set this cookie only on the pages that need it",
     ("vary-miss", "vary-names", "vary-values", "vary-star"): "Make the origin list fewer headers "
     "in `Vary`",

@@ -11,6 +11,7 @@ from neuro.config.sites.recipe_merge import is_recipe_rule
 from neuro.engine.cache.image_variant import RESULT_HEADER, parse_variant
 from neuro.engine.http.caching import RULE_FIELD
 from neuro.engine.internal_request_info import make_anonymous_request
+from neuro.native import call_caching_rule
 from neuro.sites.compiler import Row
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList
@@ -165,6 +166,8 @@ def _describe_ttl_rule(decision: Decision, path: bytes, index: int, stored: Stor
     position = decision.call("find_ttl_row", path, stored.status, stored.fields)
     applied = None if position is None else decision.table.rows[position]
     if applied is None or applied.index != index:
+        if call_caching_rule("has_csp_nonce", stored.fields):
+            return "not applied: the page has a CSP nonce, so only the origin can set its TTL"
         rows = decision.find("ttl", stored.status, stored.fields.get(b"content-type"))
         is_later = applied and applied.index < index and any(row.index == index for row in rows)
         other = "an earlier rule matches" if is_later else "the rule does not match"

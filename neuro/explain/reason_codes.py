@@ -43,6 +43,12 @@ _UNCACHEABLE: Final = (
     ),
     Rule("no-store", "RFC 9111 section 5.2.2.5", "the response has `no-store`"),
     Rule(
+        "csp-nonce",
+        "CSP Level 3 section 7.1",
+        "the page's Content-Security-Policy has a nonce, which clients must not share, so it gets "
+        "no TTL from a rule",
+    ),
+    Rule(
         "private",
         "RFC 9111 section 5.2.2.7",
         "the response is `private`: it is intended for one user",
@@ -238,7 +244,7 @@ _RESPONSE: Final = (
     ),
     Rule(
         "content-type",
-        "cache.check_content_type",
+        "docs/guides/caching/cookies.md; cache.check_content_type",
         "the Content-Type does not match the file extension of the path",
     ),
     Rule("too-large", "cache.object_bytes_max", "the response exceeds the maximum object size"),

@@ -11,6 +11,7 @@ import base64
 import enum
 import hashlib
 import mimetypes
+import re
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -78,6 +79,8 @@ _NO_STORE: Final = ("Cache-Control", "no-store")
 _NEVER_STORED: Final = (_NO_STORE, ("Vary", "*"))
 """The Cache API of service workers ignores `no-store`, but rejects `Vary: *`."""
 _NS_PER_MS: Final = 1_000_000
+_EXTENSION_PATTERN: Final = re.compile(r".*\*.*\.[^/]+")
+"""Matches a path pattern that selects files by their extension, such as `*.css`."""
 
 
 class Tag(enum.IntFlag):
@@ -131,6 +134,14 @@ class Row:
         """Whether the engine needs the row. Only Python reads the matches of the others."""
         return self.action is not _NONE or self.bypasses_cache or self.group is not Group.NONE
 
+    @property
+    def exempts_extensions(self) -> bool:
+        """Whether the row bypasses the cache, except for paths with certain file extensions."""
+        if not self.bypasses_cache:
+            return False
+        exceptions: tuple[Conditions, ...] = getattr(self.conditions, "unless", ())
+        return any(_EXTENSION_PATTERN.fullmatch(path) for each in exceptions for path in each.path)
+
     def to_bytes(self) -> bytes:
         """Encode the row as `Rule` in zig/src/rules/rule_table.zig."""
         clauses = encode_clauses(
@@ -140,8 +151,8 @@ class Row:
             is_shared=self.is_shared,
             exempts_robots_txt=self.exempts_robots_txt,
         )
-        options = (self.group, self.tags, self.is_for_misses, self.bypasses_cache)
-        return encode((clauses, options, self.action))
+        flags = (self.is_for_misses, self.bypasses_cache, self.exempts_extensions)
+        return encode((clauses, self.group, self.tags, flags, self.action))
 
 
 def compile_rules(

@@ -37,6 +37,7 @@ def make_rules(site: SiteSettings) -> SiteRules:
     return SiteRules(
         config,
         obeys_directives=not site.ignore_request_cache_control,
+        has_default_ttl=site.default_ttl_s > 0 or site.negative_ttl_s > 0,
         redirects_to_https=site.redirects_to_https,
         hsts_s=site.hsts_s,
     )

@@ -47,6 +47,7 @@ class SiteRules:
         config: SiteConfig,
         *,
         obeys_directives: bool = False,
+        has_default_ttl: bool = False,
         redirects_to_https: bool = False,
         hsts_s: int = 0,
     ) -> None:
@@ -54,6 +55,7 @@ class SiteRules:
 
         Args:
             obeys_directives: Whether the `Cache-Control` of requests counts.
+            has_default_ttl: Whether the site sets or inherits `default_ttl` or `negative_ttl`.
 
         Raises:
             ConfigError, OSError: A file that a rule refers to is no longer usable.
@@ -85,7 +87,7 @@ class SiteRules:
             key=encode_key_rules(config),
             flags=flags,
             codings=[coding.encode("ascii") for coding in config.compression.effective_encodings],
-            origin=self._make_origin_settings(),
+            origin=self._make_origin_settings(has_default_ttl=has_default_ttl),
             ignored_cookies=self.ignored_cookies.patterns,
         )
 
@@ -113,7 +115,7 @@ class SiteRules:
         names = ["*"] if b"cookie" in removed else names
         self.ignored_cookies = IgnoredCookies(name.encode("ascii") for name in names)
 
-    def _make_origin_settings(self) -> OriginSettings:
+    def _make_origin_settings(self, *, has_default_ttl: bool) -> OriginSettings:
         config, key, purge = self.config, self.config.key, self.config.purge
         app = b"x-requested-with"
         return OriginSettings(
@@ -125,6 +127,7 @@ class SiteRules:
                 for index, each in enumerate((config, *config.route))
                 if each.bucket.is_enabled
             ],
+            has_default_ttl=has_default_ttl,
             set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
             owns_cors=self._owns_cors,
             added_vary=[

@@ -7,6 +7,7 @@ import itertools
 import re
 from typing import TYPE_CHECKING
 
+import httpx
 import pytest
 
 from tests.applications.harness import Site, is_hit, read
@@ -133,6 +134,22 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
 
     site.purge_by_hand()
     assert not is_hit(site.fetch(ARTICLE))
+
+
+@pytest.mark.parametrize("uses_cdn", [False, True])
+def test_message_for_an_address_is_not_shown_to_other_readers(site: Site, uses_cdn: bool) -> None:
+    reader = "127.0.7.77"
+    trust = "$wgCdnServersNoPurge = ['127.0.0.1'];"
+    install_stock(site, "".join(site.paste("php")) if uses_cdn else trust)
+    notify = f"""MediaWiki\\MediaWikiServices::getInstance()->getTalkPageNotificationManager()
+        ->setUserHasNewMessages(User::newFromName('{reader}', false));"""
+    with (site.www / "LocalSettings.php").open("a") as settings:
+        settings.write(f"$wgExtensionFunctions[] = function () {{ {notify} }};")
+
+    with httpx.Client(transport=httpx.HTTPTransport(local_address=reader)) as client:
+        assert f"User_talk:{reader}" in client.get(f"{site.url}/wiki/Special:Version").text
+        assert client.get(f"{site.url}/wiki/Main_Page").status_code == 200
+    assert not any(reader in page for page in site.cached("/wiki/Main_Page"))
 
 
 async def test_edits_uploads_and_deletions_reach_the_wiki(site: Site, browser: Browser) -> None:

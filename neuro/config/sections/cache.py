@@ -87,7 +87,8 @@ class CacheConfig:
     check_content_type: bool = option(
         BOOLEAN,
         "Protect against web cache deception: do not cache a response whose `Content-Type` does "
-        "not match the file extension of its path, such as HTML at `/account/x.css`",
+        "not match the file extension of its path, such as HTML at `/account/x.css`. Requests with "
+        "a session cookie or credentials are always checked",
         reason="origins that send incorrect content types would not be cached",
         default=False,
         is_public=True,

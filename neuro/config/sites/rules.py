@@ -94,6 +94,9 @@ class TtlRule(ResponseRule):
     the same for all users. `default` and `override` never store the response to a request with a
     session cookie or credentials.
 
+    If a rule may store the response, the origin does not receive the request's ignored cookies. No
+    mode except `cap` applies to a page whose `Content-Security-Policy` has a nonce.
+
     `stale_while_revalidate` and `stale_if_error` apply whether the rule or the origin sets the TTL,
     also with `s-maxage`. They do not apply to responses with `must-revalidate` or
     `proxy-revalidate`, or with a `no-cache` that the rule does not override.
@@ -110,7 +113,8 @@ class TtlRule(ResponseRule):
         array(HEADER_VALUE, plural="header values"),
         "If not empty, the rule applies only if the origin's `Cache-Control` has exactly the "
         "directives of one of these values, such as `public, max-age=0`. With `override`, a "
-        "`private` or `must-revalidate` that is listed here is removed from anonymous responses",
+        "`private` or `must-revalidate` that is listed here is removed from anonymous responses. "
+        "With `private`, the origin receives neither the client's address nor its other details",
         default=(),
         is_public=True,
     )

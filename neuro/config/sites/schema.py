@@ -176,7 +176,8 @@ class KeyConfig:
         array(ALLOWED_COOKIE_PATTERN, plural="cookies"),
         "Cookies that do not affect the response, in addition to the built-in list. `*` matches "
         "any characters. Any other cookie counts as a session cookie: such a request is not "
-        "served a page that is cacheable only through a heuristic, a default TTL or a TTL rule",
+        "served a page that is cacheable only through a heuristic, a default TTL or a TTL rule. "
+        "The origin does not receive an ignored cookie if a rule may share the response",
         default=(),
         is_public=True,
     )

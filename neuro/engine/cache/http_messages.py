@@ -53,17 +53,17 @@ class CacheRequest:
     @property
     def native(self) -> tuple[object, ...]:
         """The members of `CacheRequest` in zig/src/rules/origin/request_rules.zig."""
-        return (self.method, self.message, sorted(self.unkeyed))
+        return (self.method, self.message, sorted(self.unkeyed), False)
 
     @property
     def message(self) -> tuple[object, ...]:
         """The members of `Request` in zig/src/http/caching/types.zig."""
-        return (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0)
+        return (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0, False)
 
     @classmethod
     def from_native(cls, members: Any, *, is_image: bool = False) -> CacheRequest:
         """Build a request from the form that `native` has."""
-        method, (key, headers, has_session_cookie, *_), unkeyed = members
+        method, (key, headers, has_session_cookie, *_), unkeyed, _ = members
         return cls(method, key, headers, False, frozenset(unkeyed), has_session_cookie, is_image)
 
     @property

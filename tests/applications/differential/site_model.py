@@ -129,6 +129,19 @@ class Site:
             kept.sort(key=lambda parameter: parameter.partition("=")[0])
         return split_target(received) == (path, kept)
 
+    def may_remove_cookies(self, sent: str, received: str) -> bool:
+        """Whether the cookies guide lets the origin receive one Cookie value in place of another."""
+        header_rules = self.table.get("response_headers", ())
+        has_rules = (
+            "ttl" in self.table
+            or self.get("key", "cookies")
+            or self.get("cache", "default_ttl")
+            or any("Cache-Control" in rule.get("set", ()) for rule in header_rules)
+        )
+        ignored = ("_ga", "_fbp", *self.table.get("key", {}).get("ignored_cookies", ()))
+        kept = [cookie for cookie in sent.split("; ") if not _is_named(cookie, ignored)]
+        return bool(has_rules) and received == "; ".join(kept)
+
     def _ignores(self, parameter: str) -> bool:
         key = self.table.get("key", {})
         tracking = ("utm_*", "gclid", "fbclid") if key.get("ignore_tracking_parameters") else ()

@@ -32,7 +32,7 @@ def evaluate_storability(
     request_no_store: bool = False,
 ) -> Storability:
     has_authorization = b"authorization" in request
-    context = (method, has_authorization, request_no_store, allow_set_cookie, False)
+    context = (method, has_authorization, request_no_store, allow_set_cookie, False, False)
     return Storability(
         *call_caching_rule("decide_storability", context, status, response, DEFAULT_TARGETS)
     )
@@ -43,7 +43,7 @@ def compute_freshness(
 ) -> Freshness:
     """Return the freshness of a response that took `delay_s`. The heuristic is off by default."""
     policy = SharedCachePolicy(**{"heuristic": None, **settings})
-    request = (b"http://h/", Headers(), False, False, 0.0)
+    request = (b"http://h/", Headers(), False, False, 0.0, False)
     response = (status, headers, None, now_s - delay_s, now_s)
     return Freshness(*call_caching_rule("compute_freshness", request, response, policy.native))
 

@@ -34,12 +34,11 @@ def test_own_settings_take_precedence_and_cookie_lists_are_combined() -> None:
         recipe = "django"
         predictive_delivery = false
         compression.encodings = []
-        key.ignored_cookies = ["theme"]
+        key.cookies = ["theme"]
         ttl = [{ ttl = "7s" }]
     """)
     assert not site.predictive_delivery and not site.compression.encodings
-    assert site.key.ignored_cookies == ("csrftoken", "theme")
-    assert site.key.cookies == ("django_language",)
+    assert site.key.cookies == ("django_language", "theme")
     assert [rule.ttl_ms for rule in site.ttl] == [7_000, 3_600_000, 300_000]
     site = read_site('recipe = "mastodon"\nrequest_headers = [{ remove = ["X-Real-IP"] }]')
     assert site.request_headers[-1].remove == ("X-Real-IP",)

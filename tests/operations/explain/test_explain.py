@@ -141,6 +141,27 @@ async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge
         assert rule["note"].startswith("no response is cached")
 
 
+async def test_nonce_is_named_as_the_reason_that_a_rule_sets_no_ttl(
+    origin: Any, start_edge: Any
+) -> None:
+    rules = SiteConfig(
+        hosts=("*",),
+        origins=(OriginEntry(origin.url),),
+        ttl=(TtlRule(ttl_ms=60_000, mode="override"),),
+    )
+    nonce = b"Content-Security-Policy: script-src 'nonce-abc'"
+    origin.gives(b"/without-ttl", b"x", nonce)
+    origin.gives(b"/with-ttl", b"x", nonce, b"Cache-Control: max-age=600")
+    async with start_edge(origin.url, rules=rules) as edge:
+        for target in (b"/without-ttl", b"/with-ttl"):
+            await edge.get(target)
+        report = explain(edge, b"/without-ttl")
+        assert "has a nonce" in report["storability"]["explanation"]
+        assert report["advice"] is None
+        (rule,) = explain(edge, b"/with-ttl")["site"]["rules"]
+        assert "has a CSP nonce" in rule["note"]
+
+
 async def test_the_last_response_is_explained_by_the_rule_that_decided(
     edge: Any, origin: Any
 ) -> None:

@@ -4,6 +4,7 @@
 //! They only adapt arguments and results. `Decision.call` in neuro/sites/rule_table.py passes
 //! `Evaluated`.
 
+const anonymity = @import("../rules/origin/anonymity.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
@@ -152,8 +153,11 @@ pub fn would_cache(
     policy: *const types.Policy,
 ) !bool {
     const site, const decision = .{ siteAt(rules.site), try rules.decision() };
+    var prepared = request;
+    prepared.hides_client =
+        anonymity.mayOverridePrivate(&decision, request.message, request.unkeyed);
     var transformed = response;
-    transformed.headers = (try response_rules.transform(scratch, site, &decision, request, .{
+    transformed.headers = (try response_rules.transform(scratch, site, &decision, prepared, .{
         .method = request.method,
         .path = path,
         .status = response.status,

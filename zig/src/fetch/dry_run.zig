@@ -110,12 +110,13 @@ fn planFetch(
 
 fn copyRequest(scratch: *Scratch, request: CacheRequest) Scratch.Error!CacheRequest {
     const unkeyed = try scratch.alloc([]const u8, request.unkeyed.len);
-    for (unkeyed, request.unkeyed) |*copy, name| copy.* = try scratch.concat(&.{name});
-    var message = request.message;
-    message.uri = try scratch.concat(&.{message.uri});
-    message.headers = try copyHeaders(scratch, message.headers);
-    const method = try scratch.concat(&.{request.method});
-    return .{ .method = method, .message = message, .unkeyed = unkeyed };
+    for (unkeyed, request.unkeyed) |*own, name| own.* = try scratch.concat(&.{name});
+    var copy = request;
+    copy.method = try scratch.concat(&.{request.method});
+    copy.message.uri = try scratch.concat(&.{request.message.uri});
+    copy.message.headers = try copyHeaders(scratch, request.message.headers);
+    copy.unkeyed = unkeyed;
+    return copy;
 }
 
 fn copyHeaders(scratch: *Scratch, headers: Headers) Scratch.Error!Headers {

@@ -247,7 +247,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         try image.requestHeaders(&miss.input, scratch, planned),
         .{
             .key = miss.input.primaryKey(),
-            .client_address = if (miss.input.is_background)
+            .client_address = if (miss.input.is_background or miss.input.request.hides_client)
                 request_rules.anonymous_address
             else
                 try miss.input.clientAddress(scratch),

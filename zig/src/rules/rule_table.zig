@@ -39,6 +39,8 @@ pub const Rule = struct {
     /// Whether the action runs only if the cache cannot serve the request.
     is_for_misses: bool,
     bypasses_cache: bool,
+    /// Whether the rule bypasses the cache, and `unless` exempts paths by their file extension.
+    exempts_extensions: bool,
     action: rules_action.Action,
 
     /// Test the request conditions. Returns `Match.exceptions`, or null if the rule does not apply.
@@ -54,6 +56,12 @@ pub const Rule = struct {
             exceptions |= @as(u15, 1) << @intCast(index);
         }
         return exceptions;
+    }
+
+    /// Whether a rule that does not apply may have exempted the request by its file extension.
+    fn exempts(self: *const Rule, subject: *const condition.Subject) bool {
+        if (!self.exempts_extensions) return false;
+        return self.when.matchesRequest(subject) catch true;
     }
 
     /// Whether a rule that matches does so however an origin parses the request.
@@ -114,6 +122,8 @@ pub const Decision = struct {
     response: ?*const rules_action.Template = null,
     response_lines: []const u8 = "",
     bypasses_cache: bool = false,
+    /// Whether a rule with `exempts_extensions` would apply, if it had no exceptions.
+    is_exempt_by_extension: bool = false,
     /// Whether an authentication server must allow the request before the cache lookup.
     needs_authorization: bool = false,
     /// Set if a challenge admits the request only for some kinds of response.
@@ -280,7 +290,10 @@ pub const Evaluation = struct {
             if (rule.tags & input.skipped_tags != 0 or closed_groups >> rule.group & 1 != 0) {
                 continue;
             }
-            const exceptions = (rule.matchRequest(&self.subject) catch continue) orelse continue;
+            const exceptions = (rule.matchRequest(&self.subject) catch continue) orelse {
+                if (rule.exempts(&self.subject)) self.decision.is_exempt_by_extension = true;
+                continue;
+            };
             if (!rule.is_for_misses and !try self.run(rule)) continue;
             const is_certain = rule.isCertain(&self.subject);
             if (rule.group != 0 and is_certain) closed_groups |= @as(u32, 1) << rule.group;

@@ -74,14 +74,44 @@ pub fn isDeceptive(
     uri: []const u8,
     content_type: ?[]const u8,
 ) Scratch.Error!bool {
-    const path = uri[0 .. std.mem.indexOfAny(u8, uri, "?#") orelse uri.len];
-    const segment = path[if (std.mem.lastIndexOfScalar(u8, path, '/')) |slash| slash + 1 else 0..];
-    const expected = expectedFor(
-        std.Uri.percentDecodeInPlace(try scratch.concat(&.{segment})),
-    ) orelse return false;
-    const media_type = char_scan.trim(std.mem.sliceTo(content_type orelse "", ';'));
+    const expected = expectedFor(try decodeFileName(scratch, uri)) orelse return false;
+    const media_type = mediaTypeOf(content_type);
     return !char_scan.equalsIgnoringCase(media_type, "application/octet-stream") and
         !http_headers.startsWithAny(media_type, expected);
+}
+
+/// Whether the Content-Type is one that the extension of the path stands for. This is stricter than
+/// `isDeceptive`: `application/octet-stream` does not confirm a stylesheet, and a page confirms no
+/// unknown extension.
+pub fn confirmsExtension(
+    scratch: *Scratch,
+    uri: []const u8,
+    content_type: ?[]const u8,
+) Scratch.Error!bool {
+    const name = try decodeFileName(scratch, uri);
+    if (expectedFor(name)) |expected| {
+        return http_headers.startsWithAny(mediaTypeOf(content_type), expected);
+    }
+    if (std.ascii.endsWithIgnoreCase(name, ".html")) return true;
+    return !mayBePage(content_type);
+}
+
+/// Whether a browser may display a response with this Content-Type as HTML.
+pub fn mayBePage(content_type: ?[]const u8) bool {
+    const media_type = mediaTypeOf(content_type);
+    return media_type.len == 0 or
+        http_headers.startsWithAny(media_type, &.{ "text/html", "application/xhtml+xml" });
+}
+
+fn mediaTypeOf(content_type: ?[]const u8) []const u8 {
+    return char_scan.trim(std.mem.sliceTo(content_type orelse "", ';'));
+}
+
+/// Return the last segment of the path, without percent-encoding.
+fn decodeFileName(scratch: *Scratch, uri: []const u8) Scratch.Error![]const u8 {
+    const path = uri[0 .. std.mem.indexOfAny(u8, uri, "?#") orelse uri.len];
+    const segment = path[if (std.mem.lastIndexOfScalar(u8, path, '/')) |slash| slash + 1 else 0..];
+    return std.Uri.percentDecodeInPlace(try scratch.concat(&.{segment}));
 }
 
 /// Whether a response is an endless stream, such as server-sent events. A recording is useless to

@@ -171,12 +171,15 @@ fn decideStorability(
     directives: *const Directives,
     policy: *const Policy,
 ) Scratch.Error!Decision {
+    const lifetime_s =
+        freshness.explicitLifetimeS(response.headers, directives, response.response_time_s);
     const decision = storability.decide(.{
         .has_authorization = request.headers.has("authorization"),
         .has_request_no_store = policy.respects_request_directives and
             (try cache_control.ofRequest(scratch, request.headers)).has(.no_store),
         .stores_set_cookie = policy.stores_set_cookie,
         .stores_bad_request = policy.stores_bad_request,
+        .has_lifetime = (lifetime_s orelse 0) > 0,
     }, response.status, response.headers, directives);
     if (decision.is_allowed and response.headers.has(cache_control.rule_header)) {
         return .allow(.ttl_rule);
@@ -199,11 +202,7 @@ fn findObstacle(
             if (part.isIncomplete(response.body_length)) return .range_malformed;
         }
     }
-    if (policy.rejects_deceptive_types and
-        try content_type.isDeceptive(scratch, request.uri, headers.first("content-type")))
-    {
-        return .content_type;
-    }
+    if (try hasUnsafeType(scratch, request, headers, policy)) return .content_type;
     if ((response.body_length orelse 0) > policy.object_bytes_max) return .too_large;
 
     const window_s = @max(
@@ -217,6 +216,22 @@ fn findObstacle(
         return .no_freshness_no_validator;
     }
     return null;
+}
+
+/// Whether the response may be a user's page under the name of a static file. Its lifetime proves
+/// nothing, because web servers set lifetimes by file extension.
+fn hasUnsafeType(
+    scratch: *Scratch,
+    request: Request,
+    response: Headers,
+    policy: *const Policy,
+) Scratch.Error!bool {
+    const media_type = response.first("content-type");
+    if (request.is_exempt_by_extension) {
+        return !try content_type.confirmsExtension(scratch, request.uri, media_type);
+    }
+    if (!request.isPersonal() and !policy.rejects_deceptive_types) return false;
+    return content_type.isDeceptive(scratch, request.uri, media_type);
 }
 
 /// Generated for every response from the cache.

@@ -3,6 +3,7 @@
 
 const std = @import("std");
 const classification = @import("../classification.zig");
+const content_security = @import("content_security.zig");
 const types = @import("types.zig");
 const vary = @import("vary.zig");
 const Decision = types.Decision;
@@ -17,6 +18,8 @@ pub const Context = struct {
     has_request_no_store: bool = false,
     stores_set_cookie: bool = false,
     stores_bad_request: bool = false,
+    /// Whether the response states a lifetime above 0.
+    has_lifetime: bool = false,
 };
 
 pub fn decide(
@@ -42,6 +45,8 @@ pub fn decide(
     } else if (directives.has(.no_store)) {
         return .deny(.no_store);
     }
+    // No rule gives such a page a lifetime, so only the origin can declare its nonce shareable.
+    if (!context.has_lifetime and content_security.hasNonce(headers)) return .deny(.csp_nonce);
     if (directives.isUnqualified(.private)) return .deny(.private);
     if (context.has_request_no_store) return .deny(.request_no_store);
     // Section 3.5.

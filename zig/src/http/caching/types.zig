@@ -47,6 +47,8 @@ pub const Request = struct {
     has_implicit_vary: bool = false,
     /// How often the URI is requested, or 0 if unknown. It refines a heuristic lifetime.
     requests_per_s: f64 = 0,
+    /// Whether the request would bypass the cache, except for the file extension of its path.
+    is_exempt_by_extension: bool = false,
 
     /// Whether the request has credentials or a session cookie.
     pub fn isPersonal(self: Request) bool {
@@ -83,6 +85,7 @@ pub const Reason = enum {
     status_never_stored,
     must_understand,
     no_store,
+    csp_nonce,
     private,
     request_no_store,
     authorization,

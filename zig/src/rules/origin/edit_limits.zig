@@ -7,6 +7,7 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
+const content_security = @import("../../http/caching/content_security.zig");
 const date = @import("../../http/date.zig");
 const directory_tags = @import("../../http/caching/directory_tags.zig");
 const http_headers = @import("../../http/headers.zig");
@@ -14,6 +15,7 @@ const classification = @import("../../http/classification.zig");
 const vary = @import("../../http/caching/vary.zig");
 const CacheRequest = @import("request_rules.zig").CacheRequest;
 const Directives = cache_control.Directives;
+const Edit = @import("header_edit.zig").Edit;
 const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
@@ -25,6 +27,7 @@ pub const caching_headers = [_][]const u8{
     "pragma",
     "surrogate-control",
 };
+const sharing_headers = caching_headers ++ [_][]const u8{"vary"};
 /// An Expires date before this is in the past on any client's clock.
 const year_2020_s = 1_577_836_800;
 
@@ -53,6 +56,7 @@ pub fn classify(
     if (request.message.headers.has("authorization") and !directives.allowsAuthorized()) {
         return .browser;
     }
+    if (content_security.hasNonce(response)) return .browser;
     if (longestUseS(&directives) > 0) return .shared;
     // An unknown header, such as X-Api-Key, may identify the client as a session cookie does.
     const selecting = try http_headers.NameSet.init(scratch, &.{
@@ -63,6 +67,25 @@ pub fn classify(
         if (!selecting.has(name)) return .browser;
     }
     return if (request.message.has_session_cookie) .browser else .shared;
+}
+
+/// Whether a rule can give a response a lifetime, or remove a name from its Vary.
+pub fn mayExtendCaching(edit: *const Edit) bool {
+    for (sharing_headers) |name| {
+        if (edit.removed.has(name)) return true;
+        for (edit.lines) |line| {
+            if (line.header.is(name) and !preventsReuse(line.header)) return true;
+        }
+    }
+    return false;
+}
+
+fn preventsReuse(header: http_headers.Header) bool {
+    const headers = Headers{ .lines = &.{header} };
+    for ([_][]const u8{ "no-cache", "no-store", "private" }) |directive| {
+        if (headers.hasMember(header.name, directive)) return true;
+    }
+    return false;
 }
 
 /// Return the `edited` headers, in which a caching header has its `original` value again if the

@@ -10,7 +10,7 @@ const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Request headers that address this cache, whatever the origin receives.
-const for_this_cache = http_headers.staticNames(&.{
+pub const for_this_cache = http_headers.staticNames(&.{
     "cache-control", "if-match",            "if-modified-since", "if-none-match",
     "if-range",      "if-unmodified-since", "pragma",            "range",
 });

@@ -10,6 +10,7 @@
 //! engine/origin_rules_abi.zig.
 
 const std = @import("std");
+const anonymity = @import("anonymity.zig");
 const cache_key = @import("../cache_key.zig");
 const header_classes = @import("../../http/proxying/header_classes.zig");
 const parameters = @import("../conditions/parameters.zig");
@@ -28,9 +29,7 @@ const Names = vary.Names;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Site = @import("../site_table.zig").Site;
 
-/// The client address of background requests; see `ANONYMOUS_ADDRESS` in
-/// neuro/engine/internal_request_info.py.
-pub const anonymous_address = "192.88.99.1";
+pub const anonymous_address = anonymity.address;
 /// Source: W3C Note "Edge Architecture Specification" 1.0, section 2.2.
 const surrogate_capability = "NeuroCache=\"Surrogate/1.0\"";
 
@@ -42,6 +41,8 @@ pub const CacheRequest = struct {
     /// The headers that might affect the response. Unless they all select its variant, it is not
     /// shared.
     unkeyed: Names,
+    /// Whether the headers say nothing about the client, so that a rule may override `private`.
+    hides_client: bool = false,
 };
 
 /// Return a client's request with the headers by which the origin can select a response.
@@ -86,16 +87,28 @@ pub fn prepare(
             visible = try visible.replace(scratch, .{ .name = "Accept", .value = accept });
         }
     }
-    return .{
+    if (!own.is_uncached and anonymity.mayShareByRule(site, decision, visible)) {
+        visible = try anonymity.withoutIgnoredCookies(scratch, site, visible);
+    }
+    var request = CacheRequest{
         .method = method,
         .message = .{
             .uri = key,
             .headers = visible,
             .has_session_cookie = hasSession(site, visible) and !isForBucket(site, decision),
             .has_implicit_vary = hasImplicitVary(key),
+            .is_exempt_by_extension = decision.is_exempt_by_extension,
         },
         .unkeyed = try findUnkeyed(scratch, site, decision, key, visible),
     };
+    if (!own.is_uncached and
+        anonymity.mayOverridePrivate(decision, request.message, request.unkeyed))
+    {
+        request.message.headers =
+            try anonymity.withoutClientDetails(scratch, site, request.message);
+        request.hides_client = true;
+    }
+    return request;
 }
 
 /// Whether the request has a session cookie or an HTTP message signature (RFC 9421), which can
@@ -272,10 +285,11 @@ pub fn anonymize(
         if (selects.has(name)) try scratch.append(&unkeyed, name);
     }
 
-    var message = request.message;
-    message.headers = kept;
-    message.has_session_cookie = false;
-    return .{ .method = request.method, .message = message, .unkeyed = unkeyed.items };
+    var anonymous = request;
+    anonymous.message.headers = kept;
+    anonymous.message.has_session_cookie = false;
+    anonymous.unkeyed = unkeyed.items;
+    return anonymous;
 }
 
 /// Return a Cookie value with the cookies from which `selecting` headers are derived, or null if

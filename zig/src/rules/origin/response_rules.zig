@@ -290,7 +290,9 @@ pub fn transform(
         const ttl_rule =
             try ttl.find(scratch, decision, response.path, complete.status, complete.headers);
         if (ttl_rule) |rule| {
-            if (isForAnyClient(decision, request, original)) {
+            if (isForAnyClient(decision, request, original) and
+                (request.hides_client or !rule.overridesPrivate()))
+            {
                 headers = try rule.removeRestrictions(scratch, headers);
                 complete = try response.complete(scratch, headers);
             }
@@ -445,7 +447,7 @@ fn chooseCoding(
 }
 
 /// Keyed cookies replace `Vary: Cookie`. That is not safe for a request that also has a session
-/// cookie.
+/// cookie. From any other request, anonymity.zig has removed the cookies that are not keyed.
 fn variesByUnkeyedCookie(site: *const Site, request: Headers, response: Headers) bool {
     return site.key.cookies.len > 0 and
         response.hasMember("vary", "cookie") and

@@ -12,6 +12,8 @@ pub const Settings = struct {
     has_signed_urls: bool = false,
     /// The values of `request.routeIndex` whose origins are buckets, which never receive cookies.
     bucket_routes: []const u32 = &.{},
+    /// Whether `default_ttl` or `negative_ttl` stores responses that have no lifetime.
+    has_default_ttl: bool = false,
 
     set_cookie: enum { no_store, strip, store } = .no_store,
     /// Whether the site's CORS rules replace the origin's CORS headers on every response.

@@ -8,6 +8,7 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
+const content_security = @import("../../http/caching/content_security.zig");
 const content_type = @import("../../http/caching/content_type.zig");
 const freshness = @import("../../http/caching/freshness.zig");
 const http_headers = @import("../../http/headers.zig");
@@ -39,6 +40,15 @@ pub const Rule = struct {
             for (expected) |directive| {
                 if (!response.hasMember("cache-control", directive)) break;
             } else return true;
+        }
+        return false;
+    }
+
+    /// Whether the rule can remove `private` from a response.
+    pub fn overridesPrivate(self: *const Rule) bool {
+        if (self.mode != .override) return false;
+        for (self.cache_controls) |directives| {
+            if (http_headers.indexOf(directives, "private") != null) return true;
         }
         return false;
     }
@@ -109,7 +119,8 @@ pub const Rule = struct {
     }
 };
 
-/// Return the first TTL rule that applies to a response.
+/// Return the first TTL rule that applies to a response. Only a `cap` applies to a page with a CSP
+/// nonce.
 pub fn find(
     scratch: *Scratch,
     decision: *const Decision,
@@ -121,12 +132,12 @@ pub fn find(
     var rules = decision.actions(.ttl, .{ .status = status, .content_type = media_type orelse "" });
     while (rules.next()) |rule| {
         if (!try rule.acceptsCacheControl(scratch, response)) continue;
-        if (rule.mode == .cap or
-            !rule.checks_content_type or
-            !try content_type.isDeceptive(scratch, path, media_type))
-        {
-            return rule;
+        if (rule.mode == .cap) return rule;
+        if (content_security.hasNonce(response)) continue;
+        if (rule.checks_content_type and try content_type.isDeceptive(scratch, path, media_type)) {
+            continue;
         }
+        return rule;
     }
     return null;
 }
