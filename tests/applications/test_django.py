@@ -49,7 +49,8 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     assert "Oui, hello" in site.shared("/news/", accept_language="fr")
     assert "csrfmiddlewaretoken" in site.unshared("/form/", cookie="csrftoken=" + "a" * 32)
     # A new token would invalidate the forms in the visitor's other tabs.
-    assert site.fetch("/form/", cookie="csrftoken=" + "a" * 32).cookies["csrftoken"] == "a" * 32
+    token = "csrftoken=" + "a" * 32
+    assert site.fetch("/form/", cookie=token).headers["set-cookie"].startswith(token)
     assert "alice" not in site.unshared("/admin/")
 
     await alice.goto("/admin/flatpages/flatpage/1/change/")

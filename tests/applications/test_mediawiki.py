@@ -141,12 +141,11 @@ def test_message_for_an_address_is_not_shown_to_other_readers(site: Site, uses_c
     reader = "127.0.7.77"
     trust = "$wgCdnServersNoPurge = ['127.0.0.1'];"
     install_stock(site, "".join(site.paste("php")) if uses_cdn else trust)
-    notify = f"""MediaWiki\\MediaWikiServices::getInstance()->getTalkPageNotificationManager()
-        ->setUserHasNewMessages(User::newFromName('{reader}', false));"""
-    with (site.www / "LocalSettings.php").open("a") as settings:
-        settings.write(f"$wgExtensionFunctions[] = function () {{ {notify} }};")
+    message = f"INSERT INTO user_newtalk (user_id, user_ip) VALUES (0, '{reader}')"
+    maintain(site, "sql.php", "--query", message)
 
-    with httpx.Client(transport=httpx.HTTPTransport(local_address=reader)) as client:
+    transport = httpx.HTTPTransport(local_address=reader, verify=False)
+    with httpx.Client(transport=transport, timeout=DEADLINE_S) as client:
         assert f"User_talk:{reader}" in client.get(f"{site.url}/wiki/Special:Version").text
         assert client.get(f"{site.url}/wiki/Main_Page").status_code == 200
     assert not any(reader in page for page in site.cached("/wiki/Main_Page"))

@@ -181,7 +181,7 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
         case ("target", _, str(direct), str(proxied)):
             return site.may_reduce(direct, proxied)
         case ("request header", "cookie", str(direct), proxied):
-            is_cached = request.is_read and "fwd=bypass" not in _get_cache_status(exchange)
+            is_cached = request.is_read and "detail=rule" not in _get_cache_status(exchange)
             return is_cached and site.may_remove_cookies(direct, str(proxied or ""))
         case ("response header", "location", str(direct), str(proxied)):
             (path, wanted), (proxied_path, got) = split_target(direct), split_target(proxied)

@@ -65,18 +65,19 @@ async def test_private_is_overridden_for_a_fetch_without_details_of_the_client(
     origin: ScriptedOrigin,
 ) -> None:
     rules = OVERRIDE_PRIVATE + '[[site.request_headers]]\nset.X-Real-IP = "$remote_addr"\n'
-    rules += '[site.key]\nheaders = ["Accept-Language"]'
+    rules += '[site.key]\nheaders = ["X-Tenant"]'
     details = (b"X-Forwarded-For: 203.0.113.9", b"CF-Connecting-IP: 203.0.113.9")
     details += (b"CF-IPCountry: NZ", b"Referer: /search", b"User-Agent: Rare/1", b"Cookie: _ga=1")
-    origin.gives(b"/", b"", TEXT, PRIVATE)
+    selecting = (b"X-Tenant: a", b"Accept-Language: de")
+    origin.gives(b"/", b"", TEXT, PRIVATE, b"Vary: Accept-Language")
     async with run_edge(
         origin.url, rules=read_site(rules), trusted_proxies=("127.0.0.0/8",)
     ) as edge:
-        await edge.get(b"/", *details, b"Accept-Language: de")
-        assert b"hit" in (await edge.get(b"/", b"Accept-Language: de")).cache_status
+        await edge.get(b"/", *details, *selecting)
+        assert b"hit" in (await edge.get(b"/", *selecting)).cache_status
     (request,) = origin.requests
     assert request.get(b"x-forwarded-for") == request.get(b"x-real-ip") == b"192.88.99.1"
-    assert request.get(b"accept-language") == b"de"
+    assert (request.get(b"x-tenant"), request.get(b"accept-language")) == (b"a", b"de")
     values = {value for _, value in request.lines}
     assert values.isdisjoint(line.partition(b": ")[2] for line in details)
 

@@ -54,11 +54,7 @@ class Visitor(NamedTuple):
 WITH_SESSION = Visitor((b"Cookie: _ga=secret-a; session=secret-b",))
 WITH_CREDENTIALS = Visitor((b"Authorization: Bearer secret-c",))
 READER = Visitor(
-    (
-        b"User-Agent: secret-d",
-        b"Accept-Language: secret-e",
-        b"Referer: https://example.org/secret-f",
-    ),
+    (b"User-Agent: secret-d", b"From: secret-e", b"Referer: https://example.org/secret-f"),
     is_reader=True,
 )
 STRANGER = Visitor(())

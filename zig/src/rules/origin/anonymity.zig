@@ -23,9 +23,11 @@ pub const address = "192.88.99.1";
 /// Firewalls often reject a request without User-Agent.
 const user_agent = "neurocache";
 
-/// Headers that describe this node, or the formats that the client accepts.
-const neutral_headers = http_headers.staticNames(&.{
-    "accept", "accept-encoding", "cdn-loop", "host", "x-forwarded-host", "x-forwarded-proto",
+/// Headers that describe this node, or negotiate the content. An origin that obeys one of the
+/// latter lists it in Vary (RFC 9110 section 12.5.5), so that it selects a variant.
+pub const neutral_headers = http_headers.staticNames(&.{
+    "accept", "accept-encoding",  "accept-language",   "cdn-loop",
+    "host",   "x-forwarded-host", "x-forwarded-proto",
 });
 
 // -- Ignored cookies.
@@ -93,8 +95,8 @@ pub fn mayOverridePrivate(
     return false;
 }
 
-/// Return the headers of a request without a session, reduced to those in the cache key. An origin
-/// has no reason to list a header in Vary if its response is private.
+/// Return the headers of a request without a session, reduced to `neutral_headers` and those in the
+/// cache key.
 pub fn withoutClientDetails(
     scratch: *Scratch,
     site: *const Site,

@@ -249,12 +249,6 @@ pub fn variantCollapseKey(
 
 // -- Background requests.
 
-/// Headers that describe the client software or this node, and not the user.
-const impersonal = http_headers.staticNames(&.{
-    "accept", "accept-encoding", "accept-language",  "user-agent",
-    "host",   "cdn-loop",        "x-forwarded-host", "x-forwarded-proto",
-});
-
 /// Strip a client's request down to an anonymous one for the variant that the `selecting` headers
 /// select.
 pub fn anonymize(
@@ -264,7 +258,10 @@ pub fn anonymize(
     selecting: Names,
 ) Scratch.Error!CacheRequest {
     const selects = try http_headers.NameSet.init(scratch, &.{selecting});
-    var kept = try request.message.headers.only(scratch, .{ impersonal, selects });
+    var kept = try request.message.headers.only(
+        scratch,
+        .{ anonymity.neutral_headers, http_headers.staticNames(&.{"user-agent"}), selects },
+    );
     if (try keyedCookies(scratch, site, request.message.headers, selects)) |cookies| {
         kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
     }
