@@ -17,8 +17,8 @@ comparison) # compare waiting time and costs with nginx and Varnish, with and wi
 regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
     $python -m bench.regions.run --check ${BENCH_ARGS:-}
     ;;
-overload) # measure overload protection while crawlers flood a slow origin (8 minutes)
-    $python -m bench.overload.run --check ${BENCH_ARGS:-}
+overload) # count the people who are served while crawlers flood a slow origin (2 minutes)
+    $python -m bench.overload ${BENCH_ARGS:-}
     ;;
 kv) # compare the KV store with etcd, 3 processes each (15 minutes)
     make --no-print-directory freeze

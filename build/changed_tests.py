@@ -43,7 +43,6 @@ AREAS = {
     "neuro/learning": "learning",
     "neuro/objects": "engine/objects cluster/peers",
     "neuro/origins": "engine/origins",
-    "neuro/overload": "engine/overload",
     "neuro/peers": "cluster/peers",
     "neuro/purge": "engine/purge cluster/peers",
     "neuro/raft": "kvstore/raft kvstore/sim",

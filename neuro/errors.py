@@ -33,8 +33,7 @@ Violated invariants are bugs, not expected failures; they are raised by
     │   ├── UpstreamBucketError     upstream_bucket
     │   ├── UpstreamClosed          upstream_closed         received_bytes
     │   └── UpstreamBusy            upstream_busy           limit
-    │       ├── UpstreamOpen        upstream_open
-    │       └── RequestShed         overload_shed
+    │       └── UpstreamOpen        upstream_open
     ├── FrameError                  frame_error             reason
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
     │   └── FrameMalformed          frame_malformed
@@ -282,12 +281,6 @@ class UpstreamOpen(UpstreamBusy):
     """No origin is available, because all their circuit breakers are open."""
 
     code = "upstream_open"
-
-
-class RequestShed(UpstreamBusy):
-    """The request was dropped because it waited too long for an overloaded origin."""
-
-    code = "overload_shed"
 
 
 class FrameError(NeuroCacheError, ValueError):

@@ -176,7 +176,7 @@ cdef extern from "neurocache.h" nogil:
         nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *) noexcept nogil
         nc_status (*origin_secure)(
             nc_origin *, const char *, const char *, const char *, const char *) noexcept nogil
-        uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t) noexcept nogil
+        uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t) noexcept nogil
         void (*origin_close)(nc_engine *, nc_origin *) noexcept nogil
         nc_status (*origin_use_bucket)(nc_origin *, const char *) noexcept nogil
         void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil

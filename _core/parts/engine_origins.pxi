@@ -41,9 +41,9 @@ cdef class Origin:
             known_ms = ttl_ms
         api.origin_publish(self.pointer, addresses, len(addresses), known_ms)
 
-    def allow(self, uint32_t count, bint is_scarce, uint32_t load):
+    def allow(self, uint32_t count, bint is_scarce):
         """Set the quota of direct connection slots to `count`, and return the number in use."""
-        return api.origin_allow(self.pointer, count, is_scarce, load)
+        return api.origin_allow(self.pointer, count, is_scarce)
 
     def use_bucket(self, tuple members not None):
         """Make the origin an S3 bucket, or update it. No member may contain a line break."""

@@ -65,13 +65,12 @@ class Varnish(servers.Server):
 
 
 class Node(servers.Node):
-    """A node without prediction and overload protection, which tells the log's clients apart."""
+    """A node without prediction, which tells the log's clients apart."""
 
     def command(self) -> list[str]:
         """Return the command."""
         self.config = (
             f'[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:{self.origin_port}"]\n'
-            'overload.mode = "off"\n'
         )
         trusted = ("--set", "edge.trusted_proxies=127.0.0.1")
         return [*super().command(), *trusted, "--set", "prediction.enabled=false"]

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
         Successors,
         WarmResult,
     )
-    from neuro.overload.status import Overload
     from neuro.purge.status import PurgeReport
     from neuro.rollout.status import Difference, Pushed, Revisions, RevisionText
     from neuro.telemetry.schemas.cache import ObjectList
@@ -60,7 +59,6 @@ CONFIG: Endpoint[dict[str, str]] = Endpoint("/api/v1/config")
 RELOAD: Endpoint[Reload] = Endpoint("/api/v1/config/reload")
 RESTART: Endpoint[Restart] = Endpoint("/api/v1/restart")
 DRAIN: Endpoint[Readiness] = Endpoint("/api/v1/drain")
-OVERLOAD: Endpoint[Overload] = Endpoint("/api/v1/overload")
 LOG: Endpoint[LogLine] = Endpoint("/api/v1/log")
 ANALYTICS: Endpoint[Analytics] = Endpoint("/api/v1/analytics")
 ADVICE: Endpoint[AdviceList] = Endpoint("/api/v1/advice")

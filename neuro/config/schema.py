@@ -268,7 +268,7 @@ class EdgeConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OriginConfig:
-    """Origin of the default site, and the origin connection limit for all sites."""
+    """Origin of the default site, and the default origin connection limit of all sites."""
 
     url: str | None = option(
         ORIGIN_OR_DIRECTORY,
@@ -298,9 +298,9 @@ class OriginConfig:
     )
     connections_max: int = option(
         INTEGER,
-        "Maximum number of concurrent connections to one origin. Further requests are queued for "
-        "up to `site.timeouts.first_byte`. Streams such as server-sent events have a separate "
-        "limit of the same size. Lower it to protect a weak origin while the cache is cold",
+        "Maximum number of concurrent connections to one origin, unless its site or route sets "
+        "`connections_max`. Further requests are queued for up to `site.timeouts.queue`. Streams "
+        "such as server-sent events have a separate limit of the same size",
         reason="equals the default of `edge.requests_in_flight_max`",
         default=8_192,
         minimum=1,

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 STALE_REPLY_MS: Final = 250
 """How long a request waits for the staleness budget, which normally decides within 1 ms."""
-_SERVER_ERRORS: Final = 500
 
 
 class Report(NamedTuple):
@@ -52,9 +51,6 @@ class Report(NamedTuple):
     outcome: int
     is_stored: int
     is_background: int
-    is_granted: int
-    """Whether the slot came from the fair queue, which has measured the latency."""
-    was_queued: int
     forward_reason: str
     storage_reason: str
     header_lines: bytes
@@ -67,11 +63,6 @@ class Report(NamedTuple):
         numbers = reader.read_integers(len(cls._fields) - 4)
         reasons = reader.read_bytes().decode("ascii"), reader.read_bytes().decode("ascii")
         return cls._make((*numbers, *reasons, reader.read_bytes(), reader.read_bytes()))
-
-    @property
-    def reason(self) -> str:
-        """The reason code, as in the access log."""
-        return "overload-queued" if self.was_queued else self.cache_reason
 
     @property
     def cache_reason(self) -> str:
@@ -165,7 +156,7 @@ class EngineFetches:
         if (site := self._get_sites().find(event.authority)) is not None:
             self._record_fetch(site, event, report)
             if not report.is_background:
-                self._record_response(event, report.status, report.outcome, report.reason)
+                self._record_response(event, report.status, report.outcome, report.cache_reason)
                 self._costs.record_miss(
                     event.key, report.origin_status, is_cacheable=bool(report.is_stored)
                 )
@@ -182,8 +173,6 @@ class EngineFetches:
         headers = Headers.from_bytes(report.header_lines)
         for origins in site.origins.sets:
             origins.check_clock(pool, headers)
-        if status < _SERVER_ERRORS and not (event.has_body or report.is_granted):
-            pool.slots.record_direct(event, latency_ms / 1_000, report.weight)
 
     def _record_local_response(self, query: Query) -> None:
         """Record a cached, synthetic or peer's response."""
@@ -261,7 +250,6 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "has_checks": site.has_checks,
         "edit_paths": list(site.rules.config.checks.edit_paths),
         "pages_tag": make_pages_tag(site.rules.title) if site.rules.config.has_checks else b"",
-        "overload_challenge": [site.overload_challenge] if site.overload_challenge else [],
         "slice_bytes": policy.slice_bytes,
         "combines_without_validator": policy.combines_without_validator,
         "fills_max": settings.limits.fills_max,

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import secrets
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.edge.engine_fetches import EngineFetches
@@ -27,6 +27,7 @@ from neuro.engine.synthetic_responses import text_headers
 from neuro.origins.health_store import HealthStore
 from neuro.origins.origin_set import OriginSet
 from neuro.origins.pool import OriginPool, Upstreams
+from neuro.origins.slot_queries import SlotQueries
 from neuro.origins.stats_summary import collect_origin_stats
 from neuro.origins.url_origin_stats import OriginCosts
 from neuro.peers.service import PeerService
@@ -61,7 +62,6 @@ if TYPE_CHECKING:
         SiteSettings,
     )
     from neuro.engine.storage import ObjectStore
-    from neuro.origins.admission_interfaces import AdmissionControl
     from neuro.peers.service import PeerServiceParts
     from neuro.sites.site_identity import SiteIds
     from neuro.sites.site_rules import SiteRules
@@ -89,16 +89,6 @@ def _install_startup_key(engine: native.Engine) -> bytes:
     key = secrets.token_bytes()
     engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([key]))
     return key
-
-
-@runtime_checkable
-class OverloadProtection(Protocol):
-    """The feature that decides which requests may reach an overloaded origin."""
-
-    def get_controller(self, url: str) -> AdmissionControl: ...
-    def list_overloaded(self) -> Collection[str]: ...
-    def count_shed(self) -> int: ...
-    def set_cookie_keys(self, keys: Sequence[bytes]) -> None: ...
 
 
 class EdgeService(Service):
@@ -133,6 +123,7 @@ class EdgeService(Service):
             self.upstreams, self.get_sites, decisions=self.decisions, costs=self.costs
         )
         self.queries = self.fetches.queries
+        self._slot_queries = SlotQueries(self.queries, self.upstreams, self._find_site_title)
         self.router = Router(engine, self.queries, self.get_sites, clock, get_unready_reasons)
         self.access = AccessFeed(engine.poll_access)
         self.log_writer = AccessLogWriter(engine)
@@ -185,12 +176,10 @@ class EdgeService(Service):
         return self.engine.port
 
     def set_cookie_keys(self, keys: Sequence[bytes]) -> None:
-        """Replace the secrets, newest first, that sign queue cookies, passes and peer redirects.
+        """Replace the secrets, newest first, that sign passes and peer redirects.
 
         What the startup key has signed stays valid with the first secret, if the engine has room.
         """
-        if (overload := self._features.find(OverloadProtection)) is not None:
-            overload.set_cookie_keys(keys)
         self._first_key = self._first_key or keys[0]
         kept = [self._startup_key] if self._first_key in keys else []
         self.engine.control(Control.SET_CHALLENGE_KEYS, derive_keys([*keys, *kept]))
@@ -204,7 +193,6 @@ class EdgeService(Service):
             decisions=self.decisions,
             origins=self.origins_by_url,
             get_sites=self.get_sites,
-            list_overloaded=self._list_overloaded,
             activity=self.access.activity,
             clock=self.clock,
         )
@@ -227,7 +215,13 @@ class EdgeService(Service):
             self._install(self.settings, table)
             self._release_unused(table.open())
             peers = self.peers or contextlib.nullcontext()
-            async with peers, self._dispatcher, self._pollers, self._buffer_monitor:
+            async with (
+                peers,
+                self._slot_queries,
+                self._dispatcher,
+                self._pollers,
+                self._buffer_monitor,
+            ):
                 self.is_serving.set()
                 yield
                 await self._file_writers.aclose()  # Aborted fetches are not failures of origins.
@@ -331,11 +325,6 @@ class EdgeService(Service):
             "sites_compiled": self.compiled_site_count,
         }
 
-    def count_shed(self) -> int:
-        """Return the number of 503 responses from overload protection."""
-        overload = self._features.find(OverloadProtection)
-        return 0 if overload is None else overload.count_shed()
-
     def read_site_counts(self) -> SiteCounts:
         """Return the response counters of each site since startup."""
         sites = self.sites
@@ -370,9 +359,8 @@ class EdgeService(Service):
 
     # ------------------------------------------------------------- helpers
 
-    def _list_overloaded(self) -> Collection[str]:
-        overload = self._features.find(OverloadProtection)
-        return () if overload is None else overload.list_overloaded()
+    def _find_site_title(self, authority: bytes) -> str:
+        return self.sites.find_title(authority)
 
     def _make_table(self, settings: EdgeSettings, saved_ids: SiteIds | None = None) -> SiteTable:
         """Compile the site table. Thread-safe."""
@@ -434,11 +422,7 @@ class EdgeService(Service):
         if (origins := self._origins.get(origin_settings)) is None:
             for member in origin_settings.members:
                 if member.origin not in self._pools:
-                    overload = self._features.find(OverloadProtection)
-                    admission = overload.get_controller(member.origin.url) if overload else None
-                    self._pools[member.origin] = OriginPool(
-                        member.origin, self.upstreams, admission
-                    )
+                    self._pools[member.origin] = OriginPool(member.origin, self.upstreams)
             pools = [self._pools[member.origin] for member in origin_settings.members]
             origins = self._origins[origin_settings] = OriginSet(
                 origin_settings, pools, self.upstreams, clock=self.clock

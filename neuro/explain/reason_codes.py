@@ -299,7 +299,7 @@ _DENIAL: Final = (
     Rule(
         "retry-page",
         "site.challenge",
-        "the node repeats another site's navigation after a challenge or a waiting page",
+        "the node repeats another site's navigation after a challenge",
     ),
     Rule("auth-denied", "site.forward_auth", "the authentication server denied the request"),
     Rule(
@@ -307,25 +307,7 @@ _DENIAL: Final = (
         "site.forward_auth",
         "the authentication server failed, or its response was not usable",
     ),
-    Rule(
-        "overload-challenge",
-        "site.overload",
-        "the origin is overloaded, and the client got the challenge page",
-    ),
     Rule("password", "site.access", "the basic authentication credentials are missing or wrong"),
-    Rule(
-        "overload-queued", "site.overload", "the origin is overloaded, and the request was queued"
-    ),
-    Rule(
-        "overload-waiting-page",
-        "site.overload",
-        "the origin is overloaded, and the client got the waiting page",
-    ),
-    Rule(
-        "overload-shed",
-        "site.overload",
-        "the origin is overloaded, and the request was shed because no slot was free in time",
-    ),
     Rule("redirect", "site.redirect", "a redirect rule of the site matches the request"),
     Rule(
         "path-traversal",

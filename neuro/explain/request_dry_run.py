@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from neuro.edge.service import EdgeService
     from neuro.engine.cache import StoredResponse
     from neuro.engine.cache.purge_rule import Purge
-    from neuro.engine.internal_request_info import AnyRequest
     from neuro.explain.status import (
         Advice,
         CacheEvent,
@@ -68,28 +67,14 @@ if TYPE_CHECKING:
     from neuro.sites.cache_decision_log import Decision
     from neuro.sites.rule_table import Decision as RuleDecision
     from neuro.sites.site import Site
-    from neuro.sites.site_rules import SiteRules
 
 
 _STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "FROM-PEER")
-_FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _PUBLIC_HEADERS: Final = frozenset(
     (b"accept", b"accept-encoding", b"accept-language", b"origin", b"user-agent")
 )
 """Headers whose values are shown for stored variants. Others could hold a client's credentials."""
 _FLAGS: Final = ((AUTHORIZED_OK, "can be served to requests with an Authorization header"),)
-
-
-class RequestClassifier(Protocol):
-    """Describes how overload protection would treat a request to the origins at `urls`."""
-
-    def explain(self, info: AnyRequest, headers: Headers, urls: frozenset[str]) -> str | None: ...
-
-
-class Overload(Protocol):
-    """The contribution of overload protection to a report."""
-
-    def get_classifier(self, rules: SiteRules) -> RequestClassifier: ...
 
 
 class Purges(Protocol):
@@ -110,12 +95,10 @@ class Staleness(Protocol):
 class Explainer:
     """Builder of `ctl explain` reports, which show how this node would handle a request."""
 
-    def __init__(
-        self, edge: EdgeService, *, overload: Overload, purges: Purges, staleness: Staleness
-    ) -> None:
+    def __init__(self, edge: EdgeService, *, purges: Purges, staleness: Staleness) -> None:
         self._edge = edge
         self._engine, self._decisions, self._clock = edge.engine, edge.decisions, edge.clock
-        self._overload, self._purges, self._staleness = overload, purges, staleness
+        self._purges, self._staleness = purges, staleness
         self._cache = CacheInspector(edge.store.slab, edge.engine)
         self._collapser = CacheLocks(edge.engine)
         self._find_peers = edge.peers.find_holders if edge.peers else None
@@ -194,14 +177,7 @@ class Explainer:
             decision["then"] = "; ".join(filter(None, steps))
         # The origin is reported even if a rule responds.
         info.decision = table.evaluate(info, query.headers, skip=Tag.ACCESS)
-        urls = site.origins.choose(info).urls
-        needs_origin = (
-            result.handler == "cache"
-            and decision["cache_status"] in _FORWARDED
-            and "status" not in decision
-        )
         reason, causes = self._find_causes(access, request, decision)
-        classifier = self._overload.get_classifier(site.rules)
         return {
             "schema_version": SCHEMA_VERSION,
             "now": now_s,
@@ -211,7 +187,6 @@ class Explainer:
             "variants": self._list_variants(request, found, now_s),
             "freshness": _describe_freshness(site, found, now_s),
             "decision": decision,
-            "overload": classifier.explain(info, query.headers, urls) if needs_origin else None,
             "request_headers": [(_text(name), _text(value)) for name, value in query.headers],
             "causes": list(causes),
             "advice": self._suggest(site, info, request, found, reason, causes),

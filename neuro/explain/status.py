@@ -237,12 +237,6 @@ class Explanation(KeyState):
     schema_version: int
     now: Annotated[int, "Unix time"]
     decision: Decision
-    overload: NotRequired[
-        Annotated[
-            str | None,
-            "How overload protection would prioritize the request if its origin were overloaded",
-        ]
-    ]
     request_headers: NotRequired[
         Annotated[list[tuple[str, str]], "Request headers that were assumed"]
     ]

@@ -38,11 +38,6 @@ class ClientCounts:
     def __init__(self) -> None:
         self._counts: dict[str, int] = {}
 
-    @property
-    def name_count(self) -> int:
-        """The number of clients and networks whose counter is not 0."""
-        return len(self._counts)
-
     def add(self, networks: Networks, count: int) -> None:
         """Add `count`, which may be negative, to the counter of each network."""
         for name, _ in networks:

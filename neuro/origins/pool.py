@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from neuro.engine.http.headers import Header
     from neuro.engine.settings import OriginSettings
     from neuro.native import Engine, FetchEvent
-    from neuro.origins.admission_interfaces import AdmissionControl
     from neuro.telemetry.schemas.counters import PoolStats
 
 FRESH_IDLE_S = 1.0
@@ -97,17 +96,12 @@ class Upstreams:
 
 
 class OriginPool:
-    """The connection pool of one origin, with fair queuing and optional overload protection."""
+    """The connection pool of one origin, with its connection limit and queue."""
 
     is_peer = False
 
-    def __init__(
-        self,
-        settings: OriginSettings,
-        upstreams: Upstreams,
-        controller: AdmissionControl | None = None,
-    ) -> None:
-        self.settings, self.controller = settings, controller
+    def __init__(self, settings: OriginSettings, upstreams: Upstreams) -> None:
+        self.settings = settings
         self.stats = UpstreamStats()
         self.setup_error: Exception = OSError()  # Why `_fail_setup` last failed a fetch.
         self._upstreams = upstreams
@@ -147,7 +141,7 @@ class OriginPool:
                 self.origin.publish(self._pack_fixed_address(), None)
         upstreams.pools[self.origin.number] = self
         upstreams.bucket_credentials.add(self.origin, settings)
-        self.slots = ConnectionSlots(self.origin, settings, controller)
+        self.slots = ConnectionSlots(self.origin, settings)
 
     async def open(
         self, method: bytes, target: bytes, headers: Iterable[Header], body: bytes = b""
@@ -183,7 +177,7 @@ class OriginPool:
 
     def read_stats(self) -> PoolStats:
         """Return the origin's counters from Python and the engine combined, for metrics."""
-        return self.stats.add_to(self.origin.stats())
+        return self.stats.add_to(self.origin.stats(), self.slots.queue.waiting_count)
 
     def resolve(self, fetch: int) -> None:
         """Publish the origin's addresses and TLS settings, and then let the fetch connect."""

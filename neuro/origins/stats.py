@@ -22,13 +22,14 @@ class UpstreamStats:
         """Count failed origin requests by error code."""
         self.errors[code] = self.errors.get(code, 0) + count
 
-    def add_to(self, engine_stats: EngineOriginStats) -> PoolStats:
+    def add_to(self, engine_stats: EngineOriginStats, queued_count: int) -> PoolStats:
         """Merge these counters with the engine's `nc_origin_stats`, and return the result for
         metrics.
         """
         return {
             **engine_stats,
             "requests": self.requests + engine_stats["miss_requests"],
+            "queued_requests": queued_count,
             "probes": self.probes,
             "probe_failures": self.probe_failures,
             "errors": dict(self.errors),

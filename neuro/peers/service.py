@@ -108,7 +108,6 @@ class PeerService(Service):
         decisions: DecisionLog,
         origins: Mapping[str, Collection[OriginSet]],
         get_sites: Callable[[], SiteTable],
-        list_overloaded: Callable[[], Collection[str]],
         activity: Changes,
         clock: Clock,
     ) -> None:
@@ -121,7 +120,6 @@ class PeerService(Service):
             on_change=self._update_routes,
             read_reports=parts.read_reports,
             origins=origins,
-            list_overloaded=list_overloaded,
         )
         self._upstreams = upstreams
         self._engine = upstreams.engine

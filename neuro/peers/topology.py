@@ -81,13 +81,12 @@ class NetworkView:
     """For each node, including this one, the origins that it cannot reach."""
     origins_up: Mapping[int, Collection[str]] = field(default_factory=dict)
     """For each peer, the origins that are down for another node and that it does reach."""
-    overloaded: Collection[str] = ()
     silent: Collection[int] = ()
     """Peers that accept no connections. Without a quorum, a dead node keeps its lease."""
 
     def list_troubled_origins(self) -> set[str]:
-        """Return the origins that are overloaded, or down for any node."""
-        return set(self.overloaded).union(*self.origins_down.values())
+        """Return the origins that are down for any node."""
+        return set[str]().union(*self.origins_down.values())
 
 
 def choose_route(
@@ -121,7 +120,7 @@ def choose_route(
         return PeerRoute(tuple(sorted(owners)), tuple(relays), far, is_origin_unreachable=True)
 
     fallbacks = tuple(node for node in usable if not list_lost_sets(node))
-    if is_cluster_wide or urls.intersection(view.overloaded):
+    if is_cluster_wide:
         return PeerRoute(tuple(sorted([view.own, *usable])), fallbacks, far)
     slow = frozenset(node for node in far if view.peers_s[node] >= origin_s and not lost)
     return PeerRoute(tuple(sorted({view.own, *usable} - far)), fallbacks, far, slow)
@@ -169,7 +168,6 @@ class Topology:
         on_change: Callable[[Collection[str]], None] = lambda _: None,
         read_reports: Callable[[Iterable[int]], Mapping[int, MemberReport]] = lambda _: {},
         origins: Container[str] = (),
-        list_overloaded: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """Create the tracker.
 
@@ -179,7 +177,7 @@ class Topology:
             origins: The URLs of the origins that are in use, which the caller keeps current.
             read_reports: Returns the current health reports of the given nodes.
         """
-        self._activity = activity  # Only requests can overload an origin.
+        self._activity = activity  # Requests reveal that an origin is down for this node.
         self._changes = Changes()
         self._metadata = metadata
         self._targets: dict[str, _Target] = {}  # By HOST:PORT.
@@ -195,7 +193,7 @@ class Topology:
         self.peers: dict[int, str] = {}
         """The `members` that are in this node's group."""
         self._on_change, self._read_reports = on_change, read_reports
-        self._origins, self._list_overloaded = origins, list_overloaded
+        self._origins = origins
 
     def route(self, origin_sets: Iterable[OriginsSettings], *, is_cluster_wide: bool) -> PeerRoute:
         """Return the current peers for a site with these origins; see `choose_route`."""
@@ -258,7 +256,6 @@ class Topology:
             silent={node for node, each in targets.items() if each.is_silent},
             origins_down={node: report.origins_down for node, report in reports.items()},
             origins_up={node: report.origins_up for node, report in reports.items()},
-            overloaded=self._list_overloaded(),
         )
         if view != old:
             urls = old.list_troubled_origins() | view.list_troubled_origins()

@@ -10,7 +10,7 @@ import heapq
 from collections import deque
 from dataclasses import replace
 from operator import sub
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from neuro.rollout.canary_cache_isolation import diff_sites_by_host
 from neuro.rollout.state_machine import ALL_CHANGED, SiteCanaryCounts, SiteResponseCounts
@@ -18,10 +18,9 @@ from neuro.sites.host_routing import ENGINE_ROWS_MAX
 from neuro.telemetry.site_metrics import STATUS_2XX
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection
 
     from neuro.engine.settings import EdgeSettings
-    from neuro.rollout.node_interfaces import ShedCounts
     from neuro.telemetry.site_metrics import SiteCounts
 
 SITES_MAX: Final = 32
@@ -49,32 +48,26 @@ def find_changed_site_names(old: EdgeSettings, new: EdgeSettings) -> frozenset[s
     return frozenset(titles) or None
 
 
-class _Reading(NamedTuple):
-    counts: SiteCounts
-    shed: Mapping[str, int]
+def _count_responses(counts: SiteCounts, title: str) -> SiteResponseCounts:
+    """Return the responses of one site since the node started."""
+    row = counts.rows.get(title)
+    if row is None:
+        return SiteResponseCounts()
+    ok, redirects, client_errors, server_errors = counts.read(row)[STATUS_2XX:][:4]
+    failures = client_errors + server_errors
+    return SiteResponseCounts(ok + redirects + failures, failures, server_errors)
 
-    def count_responses(self, title: str) -> SiteResponseCounts:
-        """Return the responses of one site since the node started."""
-        row = self.counts.rows.get(title)
-        if row is None:
-            return SiteResponseCounts()
-        ok, redirects, client_errors, server_errors = self.counts.read(row)[STATUS_2XX:][:4]
-        # Exclude 503s from overload protection: they do not indicate a bad revision, and this
-        # revision may be the fix for the overload.
-        server_errors -= self.shed.get(title, 0)
-        failures = client_errors + server_errors
-        return SiteResponseCounts(ok + redirects + failures, failures, server_errors)
 
-    def since(
-        self, earlier: _Reading, titles: Collection[str] | None
-    ) -> dict[str, SiteResponseCounts]:
-        """Return the responses between the two readings, for the sites that had any."""
-        found = {}
-        for title in self.counts.rows if titles is None else titles:
-            now, then = self.count_responses(title), earlier.count_responses(title)
-            if now.requests > then.requests:
-                found[title] = SiteResponseCounts(*(max(0, each) for each in map(sub, now, then)))
-        return found
+def _count_between(
+    earlier: SiteCounts, later: SiteCounts, titles: Collection[str] | None
+) -> dict[str, SiteResponseCounts]:
+    """Return the responses between two readings, for the sites that had any."""
+    found = {}
+    for title in later.rows if titles is None else titles:
+        now, then = _count_responses(later, title), _count_responses(earlier, title)
+        if now.requests > then.requests:
+            found[title] = SiteResponseCounts(*(max(0, each) for each in map(sub, now, then)))
+    return found
 
 
 class SiteSampler:
@@ -84,13 +77,13 @@ class SiteSampler:
     against which the canary's error rate is compared.
     """
 
-    def __init__(self, read_site_counts: Callable[[], SiteCounts], shed: ShedCounts) -> None:
-        self._read_site_counts, self._shed = read_site_counts, shed
-        self._history: deque[_Reading] = deque(maxlen=READINGS_KEPT)
+    def __init__(self, read_site_counts: Callable[[], SiteCounts]) -> None:
+        self._read = read_site_counts
+        self._history: deque[SiteCounts] = deque(maxlen=READINGS_KEPT)
         self._reading_due_s = 0.0
         self._titles: frozenset[str] | None = None
         self._before: dict[str, SiteResponseCounts] = {}
-        self._start: _Reading | None = None
+        self._start: SiteCounts | None = None
 
     def tick(self, now_s: float) -> None:
         """Take a snapshot of the per-site response counters if `READING_INTERVAL_S` has passed.
@@ -117,10 +110,10 @@ class SiteSampler:
             titles: Site names, or None for all sites.
         """
         reading = self._read()
-        if titles is not None and len(reading.counts.rows) >= ENGINE_ROWS_MAX:
+        if titles is not None and len(reading.rows) >= ENGINE_ROWS_MAX:
             titles |= {_NO_SITE}  # The engine counts all further sites there.
         self._titles = titles
-        self._before = reading.since(self._history[0], titles) if self._history else {}
+        self._before = _count_between(self._history[0], reading, titles) if self._history else {}
 
     def start(self) -> None:
         """Start counting the responses of the canary phase from now."""
@@ -132,7 +125,7 @@ class SiteSampler:
         Only the `SITES_MAX` sites with the most errors are listed. A last item holds the sum of all
         selected sites. The errors of `down_sites` are not caused by the revision, and are omitted.
         """
-        during = self._read().since(self._start, self._titles) if self._start else {}
+        during = _count_between(self._start, self._read(), self._titles) if self._start else {}
         during = {title: each for title, each in during.items() if title not in down_sites}
         named = (title for title in during if title != _NO_SITE)
         worst = heapq.nlargest(SITES_MAX, named, key=lambda title: during[title][::-1])
@@ -149,6 +142,3 @@ class SiteSampler:
                 SiteResponseCounts.total(during.values()),
             ),
         )
-
-    def _read(self) -> _Reading:
-        return _Reading(self._read_site_counts(), dict(self._shed.shed_by_site))

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
         ConfigReloader,
         EdgeSettingsFactory,
         Purger,
-        ShedCounts,
     )
     from neuro.rollout.revision_admin_commands import RevisionCommands
     from neuro.telemetry.schemas.status import Alert
@@ -52,7 +51,6 @@ class RolloutFeature(Feature):
         features: Iterable[Feature],
         *,
         purger: Purger,
-        shed: ShedCounts,
         is_first_worker: bool,
     ) -> None:
         self._reloader = reloader
@@ -70,7 +68,6 @@ class RolloutFeature(Feature):
                 settings_factory,
                 edge,
                 purger,
-                shed,
                 features,
                 lambda: control.has_peers,
             )

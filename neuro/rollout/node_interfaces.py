@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from neuro.config import Config, LoadedConfig
@@ -61,12 +61,3 @@ class Purger(Protocol):
     async def purge_locally(self, selectors: Sequence[Selector], *, actor: str) -> None: ...
     def hide_matching(self, selectors: Sequence[Selector]) -> None: ...
     def block_rules(self, digest: bytes) -> None: ...
-
-
-class ShedCounts(Protocol):
-    """The 503 responses of overload protection, which do not count against a revision."""
-
-    @property
-    def shed_count(self) -> int: ...
-    @property
-    def shed_by_site(self) -> Mapping[str, int]: ...

@@ -48,7 +48,6 @@ if TYPE_CHECKING:
         ConfigReloader,
         EdgeSettingsFactory,
         Purger,
-        ShedCounts,
     )
     from neuro.rollout.state_machine import Entry, State
     from neuro.rollout.status import RevisionStatus
@@ -74,7 +73,6 @@ class ReconcilerDependencies:
     settings_factory: EdgeSettingsFactory
     edge: EdgeService
     purger: Purger
-    shed: ShedCounts
     features: Iterable[Feature]
     has_peers: Callable[[], bool]
 
@@ -122,7 +120,7 @@ class Reconciler:
         self._now_s = asyncio.get_running_loop().time
         self._counts: deque[Counts] = deque([Counts()], maxlen=READINGS_KEPT)
         self._baseline_due_s = 0.0
-        self._sampler = SiteSampler(parts.edge.read_site_counts, parts.shed)
+        self._sampler = SiteSampler(parts.edge.read_site_counts)
         self._counted_s = self._now_s()
         self._report = Report()
         self._canary_run: _CanaryRun | None = None
@@ -494,7 +492,7 @@ class Reconciler:
     # ------------------------------------------------------------- helpers
 
     def _read_counts(self) -> Counts:
-        return Counts.from_stats(self._parts.edge.stats(), self._parts.shed.shed_count)
+        return Counts.from_stats(self._parts.edge.stats())
 
     async def _build_settings(self) -> EdgeSettings:
         return await asyncio.to_thread(

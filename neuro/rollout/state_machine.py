@@ -46,22 +46,14 @@ class Counts(NamedTuple):
     failures: int = 0
 
     @classmethod
-    def from_stats(cls, edge: EdgeStats, shed: int) -> Counts:
-        """Return the response and failure counts from the edge service's statistics.
-
-        The `shed` responses of overload protection are excluded, because they do not show that a
-        new configuration is bad. That configuration may even be the fix for the overload.
-        """
+    def from_stats(cls, edge: EdgeStats) -> Counts:
+        """Return the response and failure counts from the edge service's statistics."""
         classes = edge["status_class"]
-        return cls(max(0, sum(classes[2:]) - shed), max(0, sum(classes[4:]) - shed))
+        return cls(sum(classes[2:]), sum(classes[4:]))
 
     def since(self, earlier: Counts) -> Counts:
-        """Return the increase of each count since `earlier`, but at least 0.
-
-        A count can briefly decrease, because a request that overload protection rejects is
-        subtracted just before its 503 response is added.
-        """
-        return Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
+        """Return the increase of each count since `earlier`."""
+        return Counts(*(now - then for now, then in zip(self, earlier, strict=True)))
 
 
 class SiteResponseCounts(NamedTuple):

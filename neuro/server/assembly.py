@@ -16,7 +16,6 @@ from neuro.images.feature import ImageFeature
 from neuro.learning.feature import PredictionFeature
 from neuro.learning.training_feature import TrainingFeature
 from neuro.objects.feature import ObjectFeature
-from neuro.overload.feature import OverloadFeature
 from neuro.purge.feature import PurgeFeature
 from neuro.rollout.feature import RolloutFeature
 from neuro.tls.acme_challenges import DnsChallenges
@@ -57,7 +56,6 @@ class NodeParts:
 
 
 FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
-    OverloadFeature: lambda node: OverloadFeature(node.edge),
     ImageFeature: lambda node: ImageFeature(node.edge),
     ObjectFeature: lambda node: ObjectFeature(
         node.edge, node.control, leaves_on_shutdown=node.config.cluster.leave_on_shutdown
@@ -79,7 +77,6 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
     ),
     ExplainFeature: lambda node: ExplainFeature(
         node.edge,
-        overload=node.features[OverloadFeature].registry,
         purges=node.features[PurgeFeature].history,
         staleness=node.features[PredictionFeature].stale_budget,
     ),
@@ -100,7 +97,6 @@ FEATURES: Final[Mapping[type[Feature], Callable[[NodeParts], Feature]]] = {
         node.settings_builder,
         node.features,
         purger=node.features[PurgeFeature].purger,
-        shed=node.features[OverloadFeature].registry.clients,
         is_first_worker=node.is_first_worker,
     ),
 }

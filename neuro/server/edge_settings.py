@@ -304,7 +304,8 @@ def _make_origin(
 ) -> OriginSettings:
     url, origin, site_value = entry.url, config.origin, _override(site.timeouts, own.timeouts)
     first_byte_ms = site_value.first_byte_ms or FIRST_BYTE_MS
-    connections_max = cap_connections(origin.connections_max, ORIGIN_DIVISOR)
+    own_limit = None if is_shield else own.connections_max
+    connections_max = cap_connections(own_limit or origin.connections_max, ORIGIN_DIVISOR)
     if directory := directories.get((url, entry.fallback)):
         connections_max = min(connections_max, FILE_CONNECTIONS_MAX)
     return OriginSettings(
@@ -323,6 +324,6 @@ def _make_origin(
             first_byte_ms=first_byte_ms,
             between_bytes_ms=site_value.between_bytes_ms or BETWEEN_BYTES_MS,
             total_ms=site_value.total_ms or 0,
-            queue_ms=first_byte_ms,
+            queue_ms=site_value.queue_ms or first_byte_ms,
         ),
     )

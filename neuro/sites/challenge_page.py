@@ -73,11 +73,10 @@ function isLooping() {
   }
 }
 
-// The Refresh header is for browsers without JavaScript. During an overload, it also queues those
-// that cannot solve the puzzle.
+// The Refresh header is only for browsers without JavaScript.
 let solves = false;
 onload = () => setTimeout(() => {
-  if (solves || !("queues" in document.getElementById("status").dataset)) stop();
+  stop();
   if (solves) search(0);
 });
 
@@ -96,18 +95,17 @@ if (!puzzle) {
 _SCRIPT: Final = _SOLVER + RETRY_SCRIPT
 _CONTENT: Final = """\
 <p>This site uses a short computation to protect itself from automated traffic.</p>{notice}
-<p id="status" role="status"{attribute}></p><noscript><p>{without_script}</p></noscript></main>
+<p id="status" role="status"></p><noscript><p>{without_script}</p></noscript></main>
 <script>{script}</script></html>
 """
 CONTENT_SECURITY_POLICY: Final = make_security_policy(_SCRIPT)
 
 
-def render_page(mode: Mode, wait_s: int | None, *, queues: bool = False) -> str:
+def render_page(mode: Mode, wait_s: int | None) -> str:
     """Return the HTML.
 
     Args:
         wait_s: The wait that admits a client without JavaScript, if any.
-        queues: Whether that wait also helps a client that runs the script but gets no pass.
     """
     if wait_s is None:
         text = "Please enable JavaScript and cookies to continue."
@@ -116,10 +114,7 @@ def render_page(mode: Mode, wait_s: int | None, *, queues: bool = False) -> str:
     else:
         text = f"Without JavaScript, please wait. This page will reload in {wait_s} seconds."
     notice = "<p><strong>Your form has not been sent.</strong></p>" if mode is Mode.NEVER else ""
-    attribute = " data-queues" if queues else ""
-    content = _CONTENT.format(
-        notice=notice, attribute=attribute, without_script=text, script=_SCRIPT
-    )
+    content = _CONTENT.format(notice=notice, without_script=text, script=_SCRIPT)
     return render_head(mode, "Checking your browser") + content
 
 

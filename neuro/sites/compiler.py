@@ -243,12 +243,11 @@ def _hsts(max_age_s: int) -> Iterator[Row]:
 def _public_path_cookies(site: SiteConfig) -> Iterator[Row]:
     """Keep an origin that has not received the client's session from replacing it.
 
-    This applies at delivery, so the response does not become cacheable. The waiting page,
-    challenges and forward authentication need their own cookies.
+    This applies at delivery, so the response does not become cacheable. Challenges and forward
+    authentication need their own cookies.
     """
     if site.public_paths:
-        codes = (403, 503) if site.challenge else (503,)
-        unless = [ResponseConditions(status=tuple(StatusRange(code, code) for code in codes))]
+        unless = [ResponseConditions(status=(StatusRange(403, 403),))] if site.challenge else []
         if paths := tuple(path for each in site.forward_auth for path in each.path):
             unless.append(ResponseConditions(path=paths))
         rule = ResponseRule(path=site.public_paths, methods=("GET",), unless=tuple(unless))
@@ -394,7 +393,7 @@ def _preflight(config: CorsConfig) -> Iterator[Row]:
     return _cors_rows(config, ("preflight", *members, _bodiless(204, "preflight", vary)))
 
 
-def encode_challenge_policy(rule: ChallengeRule, burst: int) -> Action:
+def _challenge_policy(rule: ChallengeRule, burst: int) -> Action:
     """Return the members of `Policy` in zig/src/rules/access/challenge.zig."""
     return (
         rule.difficulty,
@@ -422,7 +421,7 @@ def _challenges(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.challenge):
         burst_min = PAGE_LOAD_BURST if _covers_site(rule) else STRICT_BURST
         burst = _choose_burst(rule, rule.rate, burst_min)
-        policy = encode_challenge_policy(rule, burst)
+        policy = _challenge_policy(rule, burst)
         limit = _limit((rule, "fallback"), FALLBACK_RATE, PAGE_LOAD_BURST, is_per_client=False)
         own = _limit(
             (rule, "client"), FALLBACK_CLIENT_RATE, FALLBACK_CLIENT_BURST, is_per_client=True

@@ -22,7 +22,5 @@ class Site:
     decisions: DecisionLog
     has_staleness_budget: bool = False
     has_checks: bool = False
-    overload_challenge: tuple[object, ...] = ()
-    """The encoded policy of the proof-of-work challenge during an overload, if there is one."""
     cdn_id: bytes
     """This node's name in CDN-Loop."""

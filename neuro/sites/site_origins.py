@@ -20,7 +20,6 @@ class SiteOrigins:
         self.sets = sets
         self.own = sets[0]
         """The origins for requests that match no route. The set may be empty."""
-        self.urls = frozenset(url for each in sets for url in each.urls)
 
     def choose(self, info: AnyRequest) -> OriginSet:
         """Return the origins to which a request is sent."""

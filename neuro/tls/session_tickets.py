@@ -44,8 +44,8 @@ _log = logging.getLogger("neuro.server")
 class TicketKeys:
     """Background service that rotates TLS session ticket keys and installs them in the engine.
 
-    The optional `share` callback also receives the stored keys; overload protection and the
-    proof-of-work challenge use them for their cookies.
+    The optional `share` callback also receives the stored keys; the proof-of-work challenge uses
+    them for its cookies.
     """
 
     def __init__(

@@ -10,15 +10,10 @@ groups:
         expr: >
           1 - sum by (instance) (rate(neurocache_origin_received_bytes_total[5m]))
           / sum by (instance) (rate(neurocache_sent_bytes_total[5m]))
-      # 503s from overload protection do not count as errors.
-      - record: instance:neurocache_overload_shed:rate5m
-        expr: >
-          sum by (instance) (rate(neurocache_overload_shed_total[5m]))
-          or 0 * sum by (instance) (rate(neurocache_responses_total[5m]))
       - record: instance:neurocache_server_error:ratio_rate5m
         expr: >
-          (sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m])) - instance:neurocache_overload_shed:rate5m)
-          / (sum by (instance) (rate(neurocache_responses_total[5m])) - instance:neurocache_overload_shed:rate5m > 0)
+          sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m]))
+          / (sum by (instance) (rate(neurocache_responses_total[5m])) > 0)
 
   - name: neurocache-edge
     rules:
@@ -50,13 +45,17 @@ groups:
         annotations:
           summary: "Origin {{ $labels.origin }} is down as seen from {{ $labels.instance }}"
           command: neurocache ctl status
-      - alert: NeuroCacheOriginOverloaded
-        expr: neurocache_origin_overloaded == 1
-        for: 15m
+      # By Little's law, the rate of the sum is the mean number of requests that wait for a response.
+      - alert: NeuroCacheOriginBacklog
+        expr: >
+          neurocache_origin_queued_requests >= 32
+          or rate(neurocache_origin_first_byte_seconds_sum[5m]) >= 32
+          and rate(neurocache_origin_first_byte_seconds_sum[5m]) >= rate(neurocache_origin_first_byte_seconds_count[5m])
+        for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Origin {{ $labels.origin }} is overloaded as seen from {{ $labels.instance }}"
-          command: neurocache ctl site overload
+          summary: "Requests of {{ $labels.instance }} pile up at origin {{ $labels.origin }}: consider a connection limit or the challenge"
+          command: neurocache ctl status
       - alert: NeuroCacheShedding
         expr: rate(neurocache_requests_shed_total[5m]) > 0
         for: 5m

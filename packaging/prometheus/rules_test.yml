@@ -34,32 +34,29 @@ tests:
               summary: 20% of the responses of b:9002 are 5xx errors
               command: neurocache ctl log --status 5xx
 
-  - name: who is told to come back is no error, and hides none; a long wave is a warning
+  - name: a backlog at a slow origin or in the queue is a warning, but a busy or a slow origin is not
     interval: 15s
     input_series:
-      - { series: 'neurocache_responses_total{instance="a:9001", status_class="2xx"}', values: "0+1000x80" }
-      - { series: 'neurocache_responses_total{instance="a:9001", status_class="5xx"}', values: "0+9000x80" }
-      - { series: 'neurocache_overload_shed_total{instance="a:9001"}', values: "0+9000x80" }
-      - { series: 'neurocache_origin_overloaded{instance="a:9001", origin="http://o"}', values: "1x80" }
-      - { series: 'neurocache_responses_total{instance="b:9002", status_class="2xx"}', values: "0+1000x80" }
-      - { series: 'neurocache_responses_total{instance="b:9002", status_class="5xx"}', values: "0+9250x80" }
-      - { series: 'neurocache_overload_shed_total{instance="b:9002"}', values: "0+9000x80" }
+      - { series: 'neurocache_origin_first_byte_seconds_sum{instance="a:9001", origin="http://full"}', values: "0+1500x80" }
+      - { series: 'neurocache_origin_first_byte_seconds_count{instance="a:9001", origin="http://full"}', values: "0+300x80" }
+      - { series: 'neurocache_origin_first_byte_seconds_sum{instance="a:9001", origin="http://busy"}', values: "0+1500x80" }
+      - { series: 'neurocache_origin_first_byte_seconds_count{instance="a:9001", origin="http://busy"}', values: "0+9000x80" }
+      - { series: 'neurocache_origin_first_byte_seconds_sum{instance="a:9001", origin="http://slow"}', values: "0+150x80" }
+      - { series: 'neurocache_origin_first_byte_seconds_count{instance="a:9001", origin="http://slow"}', values: "0+30x80" }
+      - { series: 'neurocache_origin_queued_requests{instance="a:9001", origin="http://limited"}', values: "100x80" }
     alert_rule_test:
-      - eval_time: 14m
-        alertname: NeuroCacheServerErrors
+      - { eval_time: 4m, alertname: NeuroCacheOriginBacklog }
+      - eval_time: 12m
+        alertname: NeuroCacheOriginBacklog
         exp_alerts:
-          - exp_labels: { severity: critical, instance: "b:9002" }
+          - exp_labels: { severity: warning, instance: "a:9001", origin: "http://full" }
             exp_annotations:
-              summary: 20% of the responses of b:9002 are 5xx errors
-              command: neurocache ctl log --status 5xx
-      - { eval_time: 14m, alertname: NeuroCacheOriginOverloaded }
-      - eval_time: 16m
-        alertname: NeuroCacheOriginOverloaded
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: "a:9001", origin: "http://o" }
+              summary: "Requests of a:9001 pile up at origin http://full: consider a connection limit or the challenge"
+              command: neurocache ctl status
+          - exp_labels: { severity: warning, instance: "a:9001", origin: "http://limited" }
             exp_annotations:
-              summary: Origin http://o is overloaded as seen from a:9001
-              command: neurocache ctl site overload
+              summary: "Requests of a:9001 pile up at origin http://limited: consider a connection limit or the challenge"
+              command: neurocache ctl status
 
   - name: each member without a leader fires an alert
     interval: 15s

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from bench.comparison import measure, report, run
-from bench.comparison.servers import CACHES, NeuroCache, NeuroCacheWithoutLearning, Nginx
+from bench.comparison.servers import CACHES, Nginx
 from bench.cpu_time import cpu_time_us
 
 NGINX = measure.Run(
@@ -108,9 +108,6 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
 ) -> None:
     monkeypatch.setattr(measure, "_FILL_REQUESTS_PER_MIB", 4)
     monkeypatch.setattr(measure, "pick_page", lambda _: 0)
-    # A busy host slows the origin, and a node would then rightly shed requests.
-    for node in (NeuroCache, NeuroCacheWithoutLearning):
-        monkeypatch.setattr(node, "rules", f"{node.rules}\n[site.overload]\nmode = 'off'\n")
     for kind in (NginxThatDoesNotStart, NginxWithoutLogins, NginxWithOldVersions):
         monkeypatch.setitem(CACHES, kind.name, kind)
     file = tmp_path / "runs"

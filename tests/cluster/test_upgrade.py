@@ -55,10 +55,6 @@ set_cookie = "no-store"
 user_agents = ["BlockedBot"]
 action = "deny"
 applies_to = "misses"
-
-[site.overload]
-mode = "dry-run"
-priority_paths = ["/checkout*"]
 """
 
 

@@ -20,7 +20,6 @@ from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.explain.feature import ExplainFeature
 from neuro.learning.feature import PredictionFeature
-from neuro.overload.feature import OverloadFeature
 from neuro.peers.member_queries import MemberQueries
 from neuro.peers.node_requests import POPULAR_KEYS_PATH
 from neuro.peers.service import PeerServiceParts
@@ -82,7 +81,6 @@ class AssembledEdge(EdgeService):
             self.learning = self.features[PredictionFeature]
             self.prediction = self.learning.pipeline
             self.explainer = self.features[ExplainFeature]
-            self.overload = self.features[OverloadFeature].registry
             self.purger = self.features[PurgeFeature].purger
             await self.purger.wait_for_recovery_scan()
             await requests.enter_async_context(self.serve())

@@ -27,7 +27,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 26u
+#define NC_ABI_VERSION 27u
 
 uint32_t nc_abi_version(void);
 
@@ -1033,10 +1033,9 @@ enum { NC_ADDRESS_BYTES = 110, NC_ADDRESSES_MAX = 8 };
 void nc_origin_publish(nc_origin *origin, const char *addresses, uint64_t length, uint64_t ttl_ms);
 /*
  * Set the quota of direct connection slots to `count`, and return the number in use. `is_scarce`
- * means that requests are waiting for a connection. `load` is 0 normally, 1 while overload
- * protection limits the origin, and 2 while that limit is reached.
+ * means that requests of clients are waiting for a connection.
  */
-uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce, uint32_t load);
+uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce);
 /* Close the origin's idle connections and stop pooling. */
 void nc_origin_close(nc_engine *engine, nc_origin *origin);
 /* Make the origin an S3 bucket, or update it. `lines` has the members of Bucket in upstream/s3.zig. */
@@ -1232,7 +1231,7 @@ typedef struct nc_engine_api {
     nc_status (*listen)(nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *);
     nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);
     nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *, const char *);
-    uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t);
+    uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t);
     void (*origin_close)(nc_engine *, nc_origin *);
     nc_status (*origin_use_bucket)(nc_origin *, const char *);
     void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);

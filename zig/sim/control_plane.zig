@@ -139,7 +139,7 @@ pub const ControlPlane = struct {
     fn setQuota(origin: *Origin) void {
         const quota = if (world.oneIn(4)) 2 else origin.options.connections_max;
         const is_scarce = origin.slots.count.raw >= origin.options.connections_max;
-        _ = origins_abi.nc_origin_allow(origin, quota, @intFromBool(is_scarce), 0);
+        _ = origins_abi.nc_origin_allow(origin, quota, @intFromBool(is_scarce));
     }
 
     fn createSet(self: *ControlPlane, origins: []const *Origin) *origin_set.OriginSet {
@@ -292,12 +292,8 @@ pub const ControlPlane = struct {
 
     fn grantSlot(self: *ControlPlane, query: u64) void {
         self.claim_count += 1;
-        if (!world.oneIn(world.scenario.faults.python)) {
-            return self.send(.reply, query, .{ "go", world.below(2) });
-        }
-        if (world.oneIn(2)) return self.send(.reply, query, .{"busy"});
-        const no_headers: []const []const u8 = &.{};
-        self.send(.reply, query, .{ "shed", "overload-shed", no_headers, "Wait", "sandbox" });
+        if (world.oneIn(world.scenario.faults.python)) return self.send(.reply, query, .{"busy"});
+        self.send(.reply, query, .{"go"});
     }
 
     fn convertImage(self: *ControlPlane, query: u64, payload: []const u8) void {

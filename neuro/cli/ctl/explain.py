@@ -109,9 +109,6 @@ def describe(
     """Format an explanation as lines of text. Values from clients and origins are escaped."""
     yield f"{_escape(url)} on node {response['node']}"
     yield from _section("decision", _describe_decision(response))
-    yield from _section(
-        "overload protection", [overload] if (overload := response.get("overload")) else []
-    )
     if advice := response.get("advice"):
         lines = [_INDENT + line for line in advice["lines"]] + [_PLACEMENT]
         if "[site.key]" in advice["lines"]:

@@ -130,7 +130,6 @@ class _SiteGroup(Group):
             **dict.fromkeys(("list", "add", "remove"), "ctl.sites"),
             "top": "ctl.top",
             "objects": "ctl.node_commands",
-            "overload": "ctl.overload",
             "sign-url": "ctl.sign_url",
         }
     }

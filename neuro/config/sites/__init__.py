@@ -1,7 +1,7 @@
 """Schema and loader for `[[site]]` tables (virtual hosts).
 
-`schema` declares `SiteConfig`; its nested tables are in `origins`, `rules`, `access`, `overload`
-and `purge`, and `conditions` has the keys that all rules share. `site_value_types` and
+`schema` declares `SiteConfig`; its nested tables are in `origins`, `rules`, `access` and `purge`,
+and `conditions` has the keys that all rules share. `site_value_types` and
 `wildcard_values` parse their values, and `site_loader` reads all sites of a file. The docstrings of
 table classes appear on the reference page.
 """

@@ -66,6 +66,15 @@ class TimeoutsConfig:
         maximum=_HOUR_MS,
         is_public=True,
     )
+    queue_ms: int | None = option(
+        DURATION,
+        "Time limit for waiting for a connection while `connections_max` are in use. On timeout "
+        "the client gets a stale response if that is allowed, or else a 503",
+        default_text="the same as `first_byte`",
+        minimum=10,
+        maximum=_HOUR_MS,
+        is_public=True,
+    )
     first_byte_ms: int | None = option(
         DURATION,
         "Time limit from the end of the request to the origin's response headers. On timeout the "
@@ -255,6 +264,16 @@ class OriginsConfig:
         SERVER_NAME,
         "Server name (SNI) sent to HTTPS origins and verified against their certificates",
         default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
+        effect=CacheEffect.ORIGIN_CONNECTION,
+        is_public=True,
+    )
+    connections_max: int | None = option(
+        INTEGER,
+        "Maximum number of concurrent connections from a node to each of these origins. Further "
+        "requests wait in a fair queue for up to `timeouts.queue`",
+        default_text="`origin.connections_max`",
+        minimum=1,
+        maximum=16_384,
         effect=CacheEffect.ORIGIN_CONNECTION,
         is_public=True,
     )

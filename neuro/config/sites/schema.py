@@ -38,7 +38,6 @@ from neuro.config.sites.conditions import GEO_SETTINGS, PATHS, Conditions, KeyPr
 from neuro.config.sites.forward_auth import ForwardAuthRule
 from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.origins import SHIELDS_MAX, OriginsConfig, RouteRule
-from neuro.config.sites.overload import OverloadConfig
 from neuro.config.sites.purge import PurgeConfig
 from neuro.config.sites.recipes import RECIPES
 from neuro.config.sites.rules import (
@@ -460,7 +459,6 @@ class SiteConfig(OriginsConfig, _CachesProperties):
     client: tuple[ClientRule, ...] = tables(ClientRule, CacheEffect.NONE)
     challenge: tuple[ChallengeRule, ...] = tables(ChallengeRule, CacheEffect.NONE)
     forward_auth: tuple[ForwardAuthRule, ...] = tables(ForwardAuthRule, CacheEffect.CACHEABILITY)
-    overload: OverloadConfig = table(OverloadConfig, CacheEffect.NONE)
     error_page: tuple[ErrorPage, ...] = tables(ErrorPage, CacheEffect.STORED_RESPONSE)
 
     @property

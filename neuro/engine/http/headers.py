@@ -174,10 +174,6 @@ class Headers:
         lowered_names = {name.lower() for name in names}
         return self.only(set(self._lowered) - lowered_names)
 
-    def has_any(self, lowered_names: frozenset[bytes] | set[bytes]) -> bool:
-        """Whether a line has one of the names, which must be lowercase."""
-        return not lowered_names.isdisjoint(self._lowered)
-
     def only(self, lowered_names: frozenset[bytes] | set[bytes]) -> Headers:
         """Return the lines of the given names, which must be lowercase."""
         return Headers(

@@ -2,7 +2,7 @@
 
 A URL is fetched like a prefetch: anonymously, from the origin of its site, and in a cluster through
 the key's owner. The prefetch budgets do not apply, but the site's limit on background requests and
-overload protection do.
+the origin's connection limit do.
 """
 
 from __future__ import annotations

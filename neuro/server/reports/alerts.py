@@ -25,6 +25,10 @@ ERRORS_SHARE_MAX: Final = 0.01
 """Share of recent responses that may be 5xx. Occasional origin errors below this are normal."""
 REQUESTS_MIN: Final = 20
 """Minimum number of requests for the error rate to be meaningful."""
+BACKLOG_MIN: Final = 32
+"""Waiting requests that count as a backlog: more than a typical application has workers."""
+SLOW_FIRST_BYTE_S: Final = 1.0
+"""A faster origin is merely busy, however many requests it works on."""
 SYNC_S_MAX: Final = 0.1
 """Limit for the p99 of WAL fsync. A slower disk causes leader changes."""
 FAILURE_S: Final = 3_600.0
@@ -104,6 +108,7 @@ def evaluate_alerts(
         ("history", _check_history(status)),
         ("", check_supervisor(status)),
         *(("origins", _check_origin(origin)) for origin in status["origins"]),
+        *(("origins", _check_backlog(origin)) for origin in status["origins"]),
         ("configuration", _check_certificates(status)),
         ("cluster", () if store is None else _check_kv_store(store)),
     ]
@@ -240,6 +245,25 @@ def _check_origin(origin: Origin) -> Iterator[Row]:
         )
     elif origin["health"] == "degraded":
         yield "warning", f"origin {url} fails intermittently", "neurocache ctl log --status 5xx"
+
+
+def _check_backlog(origin: Origin) -> Iterator[Row]:
+    """Report waiting requests. Only the operator can tell a full origin from a slow one."""
+    url, first_byte_s = origin["url"], origin["recent_first_byte_s"]
+    if origin["queued_requests"] >= BACKLOG_MIN:
+        text = (
+            f"{origin['queued_requests']} requests are queued for origin {url}: if crawlers send "
+            "them, add a `[[site.challenge]]`; if the origin has free workers, raise "
+            "`connections_max`"
+        )
+        yield "warning", text, "neurocache ctl site top"
+    elif origin["pending_requests"] >= BACKLOG_MIN and first_byte_s >= SLOW_FIRST_BYTE_S:
+        text = (
+            f"about {origin['pending_requests']:.0f} requests are waiting for origin {url}, which "
+            f"takes {first_byte_s:.1f} s: if it is overloaded, set the site's `connections_max`; "
+            "if crawlers send them, add a `[[site.challenge]]`"
+        )
+        yield "warning", text, "neurocache ctl site top"
 
 
 def _check_kv_store(store: Store) -> Iterator[Row]:

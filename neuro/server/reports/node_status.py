@@ -169,6 +169,7 @@ def describe_slab_pages(store: ObjectStore, first: int, count: int) -> SlabPages
 
 def _describe_origin(health: OriginHealth, origin: str, stats: OriginStats) -> Origin:
     responses = sum(stats["first_byte"])
+    load = health.measure_load(origin, stats)
     return {
         "url": origin,
         "health": health.classify(origin, stats),
@@ -182,6 +183,9 @@ def _describe_origin(health: OriginHealth, origin: str, stats: OriginStats) -> O
         "first_byte_mean_s": (
             stats["first_byte_sum_us"] / responses / _US_PER_S if responses else None
         ),
+        "recent_first_byte_s": load.first_byte_s,
+        "pending_requests": load.pending_requests,
+        "queued_requests": stats["queued_requests"],
     }
 
 

@@ -56,19 +56,31 @@ class _Counts(NamedTuple):
     """Requests without a response, for any reason."""
     origin_faults: int
     """The failures that neither this node's limits nor a client caused."""
+    first_byte_sum_us: int
 
     @classmethod
     def read(cls, stats: OriginStats) -> _Counts:
         classes, errors = stats["status_class"], stats["errors"]
         faults = sum(errors.get(code, 0) for code in _ORIGIN_FAULTS)
-        return cls(sum(classes), classes[5], sum(errors.values()), faults)
+        return cls(
+            sum(classes), classes[5], sum(errors.values()), faults, stats["first_byte_sum_us"]
+        )
 
     def since(self, earlier: _Counts) -> _Counts:
         # Counters restart if a reload replaces the origin's connection pool.
         return _Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
 
 
-_ZERO: Final = _Counts(0, 0, 0, 0)
+_ZERO: Final = _Counts(0, 0, 0, 0, 0)
+_US_PER_S: Final = 1_000_000
+
+
+class RecentLoad(NamedTuple):
+    """Means over the last 30 s, from the responses of one origin."""
+
+    pending_requests: float
+    """Requests that the origin had received, but not yet responded to."""
+    first_byte_s: float
 
 
 @dataclass(slots=True)
@@ -215,10 +227,20 @@ class OriginHealth:
         The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`
         (no requests). A 5xx response counts as an error.
         """
-        if (known := self._origins.get(url)) is not None:
-            known.skip_to(self._sample_count)
-        recent = _Counts.read(stats).since(known.samples[0] if known else _ZERO)
+        recent = self._count_recent(url, stats)
         has_successes = recent.responses > recent.server_errors
         if recent.failures or recent.server_errors:
             return "degraded" if has_successes else "failing"
         return "ok" if has_successes else "idle"
+
+    def measure_load(self, url: str, stats: OriginStats) -> RecentLoad:
+        """Return an origin's recent load, given its current counters in `stats`."""
+        recent = self._count_recent(url, stats)
+        waited_s = recent.first_byte_sum_us / _US_PER_S
+        # By Little's law, the waiting time per second is the mean number of waiting requests.
+        return RecentLoad(waited_s / WINDOW_SAMPLES, waited_s / max(1, recent.responses))
+
+    def _count_recent(self, url: str, stats: OriginStats) -> _Counts:
+        if (known := self._origins.get(url)) is not None:
+            known.skip_to(self._sample_count)
+        return _Counts.read(stats).since(known.samples[0] if known else _ZERO)

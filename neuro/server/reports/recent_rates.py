@@ -38,18 +38,15 @@ class RateCounters(NamedTuple):
     durations: tuple[int, ...]
 
 
-def read_counters(engine: EdgeStats, origins: Mapping[str, int], shed: int) -> RateCounters:
-    """Extract the history's counters from the engine's statistics and the origins' totals.
-
-    The `shed` responses of overload protection do not count as errors.
-    """
+def read_counters(engine: EdgeStats, origins: Mapping[str, int]) -> RateCounters:
+    """Extract the history's counters from the engine's statistics and the origins' totals."""
     outcomes = engine["outcomes"]
     return RateCounters(
         (
             engine["requests"],
             sum(outcomes[name] for name in LOOKUP_OUTCOMES),
             sum(outcomes[name] for name in HIT_OUTCOMES),
-            engine["status_class"][5] - shed,
+            engine["status_class"][5],
             engine["bytes_sent"],
             origins.get("requests", 0),
             origins.get("bytes_received", 0),
@@ -91,7 +88,6 @@ class _Tier:
         if elapsed_s < self.interval_s - _EARLY_S:
             return
         self._before = (now_s, counters)
-        # A shed request is subtracted from the errors before its response is added.
         rates = [
             round(max(0, new - old) / elapsed_s, 2)
             for new, old in zip(counters.rates, before.rates, strict=True)

@@ -78,7 +78,7 @@ class StatsSampler(Service):
         try:
             while True:
                 totals, urls = edge.upstreams.activity.end_period()
-                counters = read_counters(edge.stats(), totals, edge.count_shed())
+                counters = read_counters(edge.stats(), totals)
                 self.history.add(loop.time(), self._clock.wall_ms() / _MS_PER_S, counters)
                 self.traffic.tick(loop.time())
                 urls |= self.health.list_unsettled()

@@ -428,6 +428,9 @@ class PoolStats(EngineOriginStats):
     """The counters of one connection pool, from the engine and from Python."""
 
     requests: Annotated[int, Counter("origin_requests", "Requests sent to the origin")]
+    queued_requests: Annotated[
+        int, Gauge("origin_queued_requests", "Requests waiting for a connection to the origin")
+    ]
     probes: Annotated[int, Counter("origin_probes", "Health checks sent to the origin")]
     probe_failures: Annotated[
         int, Counter("origin_probe_failures", "Failed health checks of the origin")

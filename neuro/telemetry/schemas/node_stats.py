@@ -181,6 +181,13 @@ class Origin(TypedDict):
     connections_open: int
     connections_idle: int
     first_byte_mean_s: float | None
+    recent_first_byte_s: Annotated[
+        float, "Mean time to first byte in the last 30 s; 0 without responses"
+    ]
+    pending_requests: Annotated[
+        float, "Mean number of requests that waited for the origin's response in the last 30 s"
+    ]
+    queued_requests: Annotated[int, "Requests that are waiting for a connection"]
 
 
 class LearningCpu(TypedDict):

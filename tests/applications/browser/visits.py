@@ -49,7 +49,6 @@ class Site(NamedTuple):
         # A cookie in the key adds `Vary: Cookie`, which changes what browsers reuse.
         table["key"] |= {"cookies": [] if self.delivery == "rules" else ["theme"], "scheme": False}
         table["response_headers"] = [{"set": {"Content-Security-Policy": "script-src 'self'"}}]
-        table["overload"] = {"mode": "off"}  # On a slow host, it would shed requests at random.
         if self.challenge != "off":
             table["challenge"] = [{"applies_to": self.challenge, "difficulty": 8, "rate": "99/s"}]
         if self.downloads:

@@ -58,7 +58,6 @@ CONSTANTS = {
     "learning.train.gpt_task:_TRAINER": "models/trainer",
     # Files in the data directory
     "origins.health_store:FILE_NAME": "origin-health",
-    "overload.admission_registry:FILE_NAME": "baseline-latency",
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
     "learning.train.service:FILE_NAME": "training.json",
     "learning.ppo.agent:FILE_NAME": "policy.json",

@@ -40,9 +40,9 @@ def test_a_peer_is_near_if_the_detour_is_small_compared_with_a_distant_origin() 
     assert route(peers_s={2: 0.010, 3: 0.020}, origins_s={ORIGIN: 0.300}).owners == (1, 2)
 
 
-def test_all_nodes_own_keys_on_request_or_while_the_origin_is_overloaded() -> None:
+def test_all_nodes_own_keys_on_request() -> None:
     expected = PeerRoute((1, 2, 3, 4), (2, 3, 4), far=frozenset({3, 4}))
-    assert route(is_cluster_wide=True) == route(overloaded=[ORIGIN]) == expected
+    assert route(is_cluster_wide=True) == expected
 
 
 def test_a_peer_that_cannot_reach_the_origin_is_skipped() -> None:

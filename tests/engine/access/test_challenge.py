@@ -1,4 +1,4 @@
-"""The proof-of-work challenge, as a site rule and as a step of overload protection."""
+"""The proof-of-work challenge."""
 
 from __future__ import annotations
 
@@ -7,9 +7,7 @@ from pathlib import Path
 import pytest
 
 from neuro.config.sites.access import STRICT_BURST
-from neuro.overload.concurrency_limit import RECOVERY_S
 from tests.engine.access.configured_edge import open_edge
-from tests.engine.overload.overloaded_edge import BROWSER, open_overloaded_site
 from tests.support.edge import Reply
 from tests.support.explain import explain
 from tests.support.proof_of_work import solve
@@ -159,48 +157,3 @@ async def test_rule_for_misses_admits_a_limited_rate_of_subresources(
             lines = (own, script, b"X-Forwarded-For: 10.0.%d.1" % client)
             replies = [await edge.get(b"/misses", *lines) for _ in range(2 * STRICT_BURST)]
             assert sum(reply.status == 200 for reply in replies) == admitted
-
-
-async def test_overload_challenges_only_page_misses_of_new_browsers(
-    origin: ScriptedOrigin, tmp_path: Path
-) -> None:
-    async with open_overloaded_site(origin, tmp_path, overload={"challenge": True}) as site:
-        returning = await site.make_returning_client("192.0.2.1")
-        assert (await site.browse(b"/page")).status == 200
-        site.overload()
-        for lines in ((), (b"Cookie: session=1",), (b"Authorization: Basic YQ==",)):
-            page = await site.browse(b"/page", *lines, client="192.0.2.2")
-            assert (page.status, page.cache_status) == (
-                503,
-                b"NeuroCache; detail=overload-challenge",
-            )
-        assert site.controller.counts.challenged == site.edge.service.count_shed() == 3
-        assert "challenge" in explain(site.edge, b"/page", *BROWSER)["overload"]
-        assert (await site.browse(b"/cached")).status == 200
-        assert (await site.browse(b"/page", client=returning)).status == 200
-        for accept in (b"Accept: application/json", b"Accept: application/rss+xml"):
-            assert (await site.start_request(b"/page", BROWSER[0], accept)).status == 200
-        page = await site.browse(b"/page")
-        assert (await site.browse(b"/page", make_pass(page, is_correct=False))).status == 503
-        cookie = make_pass(page)
-        statuses = [(await site.browse(b"/page", cookie)).status for _ in range(60)]
-        assert (set(statuses[:20]), 503 in statuses) == ({200}, True)
-        # Without JavaScript, only the address that has waited gets in.
-        site.clock.pass_s(3)
-        puzzle = b"Cookie: " + (page.get(b"set-cookie") or b"").partition(b";")[0]
-        assert (await site.browse(b"/page", puzzle)).status == 503
-        assert (await site.browse(b"/page", client="192.0.2.2")).status == 200
-
-
-async def test_overload_lasts_while_challenged_requests_would_cause_it_again(
-    origin: ScriptedOrigin, tmp_path: Path
-) -> None:
-    async with open_overloaded_site(origin, tmp_path, overload={"challenge": True}) as site:
-        site.overload()  # The origin serves 10 requests/s.
-        limiter = site.controller.limiter
-        for per_s, is_overloaded in ((8, True), (2, False)):
-            for _ in range(int(2 * RECOVERY_S * per_s)):
-                site.clock.pass_s(1 / per_s)
-                limiter.record_challenge()
-                limiter.review()
-            assert limiter.is_overloaded is is_overloaded

@@ -10,9 +10,6 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.overload import OverloadConfig
-from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.event_dispatcher import (
     BATCH_SIZE_MAX,
     BUSY_BATCH_SIZE_MAX,
@@ -24,13 +21,6 @@ from neuro.engine.settings import EdgeLimits
 CROWD_COUNT = 200
 DEADLINE_S = 30
 FORWARDED = b"X-Forwarded-For: %b"
-
-
-def without_shedding(origin: Any) -> SiteConfig:
-    """Turn off overload protection, which a busy host would trigger."""
-    return SiteConfig(
-        hosts=("*",), origins=(OriginEntry(origin.url),), overload=OverloadConfig(mode="off")
-    )
 
 
 def exchange(client: bytes, number: int, network: bytes = b"") -> Any:
@@ -128,9 +118,7 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
 ) -> None:
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
     trusted = ("127.0.0.1",) if is_behind_proxy else ()
-    async with start_edge(
-        origin.url, trusted_proxies=trusted, connections_max=1, rules=without_shedding(origin)
-    ) as edge:
+    async with start_edge(origin.url, trusted_proxies=trusted, connections_max=1) as edge:
         clients = []
         for number in range(CROWD_COUNT):
             # An IPv6 network counts as one client, however many addresses it uses.
@@ -159,7 +147,7 @@ async def test_a_queued_request_whose_client_has_left_is_never_sent(
         await all_left.wait()
         await request.respond(b"here", b"Cache-Control: no-store")
 
-    async with start_edge(origin.url, connections_max=1, rules=without_shedding(origin)) as edge:
+    async with start_edge(origin.url, connections_max=1) as edge:
         first = asyncio.create_task(edge.get(b"/page?first"))
         await until(lambda: origin.requests)
         clients = [send_request(edge, b"/page?%d" % number) for number in range(CROWD_COUNT)]
@@ -182,9 +170,7 @@ async def test_collapsed_requests_resume_in_turns(start_edge: Any, origin: Any, 
         await request.respond(b"here", b"Cache-Control: no-store")
 
     limits = EdgeLimits(collapse_wait_ms=60_000)
-    async with start_edge(
-        origin.url, limits=limits, connections_max=1, rules=without_shedding(origin)
-    ) as edge:
+    async with start_edge(origin.url, limits=limits, connections_max=1) as edge:
         clients = [send_request(edge, b"/page") for _ in range(CROWD_COUNT)]
         await until(lambda: edge.begun_count == CROWD_COUNT)
         clients.append(send_request(edge, b"/page", address="127.0.0.2"))

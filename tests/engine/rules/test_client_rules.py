@@ -14,7 +14,7 @@ from neuro.engine.explain_query import parse_explain_query
 from neuro.errors import ConfigError
 from neuro.sites.compiler import PASSWORD_GUESSES as GUESSES
 from neuro.sites.compiler import THROTTLE_BURST as BURST
-from tests.engine.overload.overloaded_edge import OverloadedSite, open_overloaded_site
+from tests.support.crowded_site import CrowdedSite, open_crowded_site
 from tests.support.scripted_origin import ScriptedOrigin
 
 BOT = b"User-Agent: Mozilla/5.0 (compatible; GPTBot/1.2)"
@@ -24,7 +24,7 @@ def login(text: bytes) -> bytes:
     return b"Authorization: Basic " + base64.b64encode(text)
 
 
-def explain(site: OverloadedSite, path: str, line: bytes) -> Any:
+def explain(site: CrowdedSite, path: str, line: bytes) -> Any:
     query: dict[str, Any] = {
         "url": f"http://site.test{path}",
         "headers": [line.decode().split(": ")],
@@ -44,7 +44,7 @@ async def test_denied_user_agent_gets_no_cached_response_except_robots_txt(
 ) -> None:
     rules = [{"networks": ["192.0.2.0/24"], "action": "allow"}, {"user_agents": ["gptBOT"]}]
     origin.gives(b"/robots.txt", b"rules")
-    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+    async with open_crowded_site(origin, tmp_path, client=rules) as site:
         assert (await site.browse(b"/cached")).status == 200
         reply = await site.start_request(b"/cached", BOT)
         assert (reply.status, reply.cache_status) == (403, b"NeuroCache; detail=client-denied")
@@ -59,7 +59,7 @@ async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_na
 ) -> None:
     origin.gives(b"/blame/a", b"blame", b"Cache-Control: max-age=600")
     rules = [{"user_agents": ["GPTBot"], "path": ["/blame/*"]}]
-    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+    async with open_crowded_site(origin, tmp_path, client=rules) as site:
         for target in (b"/blame/a", b"/cached"):
             await site.browse(target)
         for target in (b"/blame/a", b"/%62lame/a", b"/x/../blame/a"):
@@ -76,7 +76,7 @@ async def test_no_detour_leads_through_a_milder_rule(
 ) -> None:
     rules = [{"user_agents": ["GPTBot"], "path": ["/git/*"], **milder}, {"user_agents": ["GPTBot"]}]
     detours = (b"/git/../private", b"/git/%2e%2e/private")
-    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+    async with open_crowded_site(origin, tmp_path, client=rules) as site:
         for target in (b"/git/a", *detours):
             origin.gives(target, b"page", b"Cache-Control: max-age=600")
             await site.browse(target)
@@ -87,7 +87,7 @@ async def test_no_detour_leads_through_a_milder_rule(
 
 async def test_a_rule_for_misses_costs_hits_nothing(origin: ScriptedOrigin, tmp_path: Path) -> None:
     rules = [{"user_agents": ["GPTBot"], "applies_to": "misses"}]
-    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+    async with open_crowded_site(origin, tmp_path, client=rules) as site:
         assert (await site.start_request(b"/cached", BOT)).status == 403
         assert explain(site, "/cached", BOT) == "client-denied"
         await site.browse(b"/cached")
@@ -103,7 +103,7 @@ async def test_throttled_client_shares_one_rate_across_addresses(
     rules = [
         {"networks": ["10.0.0.0/8"], "action": "throttle", "rate": "1/h", "applies_to": counts}
     ]
-    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+    async with open_crowded_site(origin, tmp_path, client=rules) as site:
         replies = [await site.start_request(b"/page") for _ in range(BURST + 1)]
         assert [reply.status for reply in replies] == [200] * BURST + [429]
         assert 3_000 < int(replies[-1].get(b"retry-after") or 0) <= 3_600
@@ -114,7 +114,7 @@ async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
     origin: ScriptedOrigin, tmp_path: Path, password: dict[str, str]
 ) -> None:
     right = login(b"team:open-sesame")
-    async with open_overloaded_site(origin, tmp_path, access=password) as site:
+    async with open_crowded_site(origin, tmp_path, access=password) as site:
         assert (await site.start_request(b"/cached", right)).body == b"cached"
         assert origin.requests[0].get(b"authorization") is None
         assert b"; hit" in (await site.start_request(b"/cached", right)).cache_status
@@ -129,7 +129,7 @@ async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
 async def test_throttled_password_guesser_cannot_detect_a_correct_guess(
     origin: ScriptedOrigin, tmp_path: Path, password: dict[str, str]
 ) -> None:
-    async with open_overloaded_site(origin, tmp_path, access=password) as site:
+    async with open_crowded_site(origin, tmp_path, access=password) as site:
         for index in range(GUESSES.events):
             reply = await site.start_request(
                 b"/page", login(b"team:%d" % index), client="192.0.2.1"

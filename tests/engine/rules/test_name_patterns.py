@@ -126,7 +126,6 @@ async def test_cors_patterns_are_expanded_in_a_preflight(start_edge: Any, origin
         ('bypass = [{ path = ["*.(php|asp)"] }]', "path"),
         ('bypass = [{ path = ["*.{php,asp}"] }]', "path"),
         ('bypass = [{ path = ["/account/.*"] }]', "path"),
-        ('overload.session_cookies = ["session$"]', "overload.session_cookies"),
         ('client = [{ user_agents = ["GPTBot|CCBot"] }]', "user_agents"),
         ('client = [{ user_agents = ["[Bb]ot"] }]', "user_agents"),
         ('request_headers = [{ set = { "X-*" = "1" } }]', "set"),

@@ -314,8 +314,8 @@ def test_admin_api_reports_routes(setup: Setup) -> None:
     assert explain("http://routes.test/a")["decision"]["reason"] == "no-route"
     for name, origins in (("routes.test", [setup.api.url]), ("redirect.test", [])):
         assert setup.call_admin("GET", f"/api/v1/site?name={name}")["origins"] == origins
-    overload = setup.node.get_json("/api/v1/overload")[1]
-    assert setup.api.url in {origin["url"] for origin in overload["origins"]}
+    status = setup.node.get_json("/api/v1/status")[1]
+    assert setup.api.url in {origin["url"] for origin in status["origins"]}
     metrics = setup.node.get("/metrics", admin=True)[2].decode()
     assert f'neurocache_origin_up{{origin="{setup.api.url}"}} 1' in metrics
 

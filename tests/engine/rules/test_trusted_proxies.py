@@ -17,7 +17,7 @@ from neuro.engine.cache.purge_rule import Selector, parse_selector
 from neuro.engine.explain_query import parse_explain_query
 from neuro.origins.client_networks import networks_of
 from neuro.origins.fair_queue import FairQueue, SlotHolder
-from tests.engine.overload.overloaded_edge import open_overloaded_site
+from tests.support.crowded_site import open_crowded_site
 from tests.support.edge import poll_until
 
 LIVE = b"Cache-Control: no-store"
@@ -273,7 +273,7 @@ async def test_network_has_the_concurrency_of_a_few_clients(
     clients = [
         f"2001:db8:{step * index >> 16:x}:{step * index & 0xFFFF:x}::1" for index in range(20)
     ]
-    async with open_overloaded_site(origin, tmp_path, limits={"client_in_flight_max": 3}) as site:
+    async with open_crowded_site(origin, tmp_path, limits={"client_in_flight_max": 3}) as site:
         tasks = [
             site.start_request(b"/hold?%d" % number, client=client)
             for number, client in enumerate(clients * 4)

@@ -17,7 +17,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from neuro.config.load import load_config
 from neuro.edge.engine_fetches import build_fetch_settings
 from neuro.engine.abi_constants import encode
-from neuro.overload.waiting_page import CHALLENGE_POLICY
 from neuro.server.edge_settings import make_edge_settings
 from neuro.sites.host_routing import encode_sites
 from neuro.sites.site_policy_builder import make_policy, make_rules
@@ -119,7 +118,6 @@ def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]
             origins=SimpleNamespace(sets=sets),
             has_staleness_budget=True,
             has_checks=False,
-            overload_challenge=CHALLENGE_POLICY if rules.config.overload.challenge else (),
             cdn_id=name,
         )
         members = build_fetch_settings(cast("Site", site), settings)

@@ -37,7 +37,6 @@ recipe = "wordpress"
 public_paths = ["/public/*", "/s3cret/*"]
 health.path = "/health?key=s3cret"
 images.path = ["/images/*", "/s3cret/*"]
-overload.priority_paths = ["/s3cret"]
 checks.edit_paths = ["/s3cret/*"]
 signed = { paths = ["/signed/*", "/s3cret/*"], key = [{ id = "a", file = "key" }] }
 rewrite = [{ path = "/rewritten/*", to = "/s3cret/$1" }, { path = "/s3cret", to = "/" }]

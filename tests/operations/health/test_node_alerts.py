@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import re
 import resource
 import signal
@@ -33,6 +32,7 @@ from tests.soak import slow_sync
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import ServedNode, served, wait_until
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.support.waiting import DEADLINE_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -93,38 +93,36 @@ def test_a_site_without_its_password_file_is_reported_as_down(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_surge_overloads_the_origin_and_then_the_node(tmp_path: Path) -> None:
-    worker, delay_s = threading.Lock(), 0.0
+def test_a_surge_fills_the_queue_of_the_origin_and_then_the_node(tmp_path: Path) -> None:
+    may_respond = threading.Event()
 
     def work(requested: RecordedRequest) -> None:
-        with worker:
-            time.sleep(delay_s)
+        may_respond.wait(DEADLINE_S)
         requested.send(build_response(b"page", b"Cache-Control: no-store"))
 
     with RecordingOrigin() as origin, contextlib.ExitStack() as stack:
         origin.default = work
-        write(
-            tmp_path / "data" / "baseline-latency",
-            json.dumps({origin.url: [0.01, 0, 0.01]}).encode(),
+        limits = ("--set=edge.requests_in_flight_max=100", "--set=origin.connections_max=2")
+        node = stack.enter_context(
+            served(tmp_path, "--origin", origin.url, "--no-cluster", *limits)
         )
-        limit = ("--set", "edge.requests_in_flight_max=100")
-        node = stack.enter_context(served(tmp_path, "--origin", origin.url, "--no-cluster", *limit))
+        may_respond.set()
         with observe(node) as healthy:
             assert node.get("/")[0] == 200
 
-        def send_more() -> bool:
-            for _ in range(10):
-                client = stack.enter_context(socket.create_connection(node.edge))
-                client.sendall(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % time.monotonic_ns())
-            time.sleep(0.2)
+        def is_reported() -> bool:
+            alerts = node.get_json("/api/v1/status")[1]["alerts"]
             is_shedding = not has_metric(node, "neurocache_requests_shed_total", 0)
-            return is_shedding and has_metric(node, "neurocache_origin_overloaded", 1)
+            return is_shedding and any("are queued" in each["text"] for each in alerts)
 
+        may_respond.clear()
+        stack.callback(may_respond.set)
         with observe(node) as faulty:
-            delay_s = 0.1
-            wait_until(send_more, "overload")
-        delay_s = 0.0
-    assert_fires("NeuroCacheOriginOverloaded", "NeuroCacheShedding", healthy=healthy, faulty=faulty)
+            for number in range(100):
+                client = stack.enter_context(socket.create_connection(node.edge))
+                client.sendall(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % number)
+            wait_until(is_reported, "the backlog")
+    assert_fires("NeuroCacheOriginBacklog", "NeuroCacheShedding", healthy=healthy, faulty=faulty)
 
 
 @pytest.mark.slow

@@ -14,8 +14,9 @@ from neuro.engine.storage import ObjectHead, ObjectStore
 from neuro.engine.storage.object_head import SECONDS_MAX
 from neuro.engine.work_budget import LIMITS
 from neuro.server.reports.alerts import evaluate_alerts
-from neuro.server.reports.node_status import describe_cache
+from neuro.server.reports.node_status import _describe_origin, describe_cache
 from neuro.server.reports.object_search import ROWS_MAX, search_objects
+from neuro.server.reports.origin_health import WINDOW_SAMPLES, OriginHealth
 from neuro.server.reports.stats_sampler import (
     BLOCK_RECORDS_MAX,
     NAMES_KEPT,
@@ -25,7 +26,7 @@ from neuro.telemetry.schemas.counters import OUTCOMES
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
 from neuro.tls.feature import TlsFeature
 from tests.operations.cli.parsing import parse
-from tests.operations.telemetry.samples import engine_stats, slab_stats
+from tests.operations.telemetry.samples import engine_stats, slab_stats, upstream_stats
 
 NOW_S = 1_800_000_000
 _RECORD = struct.Struct("=QQQQQQIHBBQ")
@@ -64,8 +65,49 @@ def store(**changes: Any) -> dict[str, Any]:
     return {"reasons": [], "alarms": [], "members": [], "disk": {"sync_p99_s": 0.001}} | changes
 
 
+def make_origin(url: str, health: OriginHealth | None = None, **counters: Any) -> Any:
+    return _describe_origin(health or OriginHealth(), url, upstream_stats(**counters))
+
+
+def list_backlog_alerts(*periods: tuple[int, float], queued: int = 0) -> list[str]:
+    """Return the alerts after periods of 30 s, each with its responses/s and time to first byte."""
+    health, count, sum_us = OriginHealth(), 0, 0
+    counters: dict[str, Any] = {}
+    for responses_per_s, first_byte_s in periods:
+        for _ in range(WINDOW_SAMPLES):
+            count += responses_per_s
+            sum_us += round(responses_per_s * first_byte_s * 1e6)
+            counters = {"status_class": [0, 0, count, 0, 0, 0], "first_byte_sum_us": sum_us}
+            health.sample({"http://o": upstream_stats(**counters)})
+    origin = make_origin("http://o", health, queued_requests=queued, **counters)
+    rows = evaluate_alerts(status(origins=[origin]), [])
+    for row in rows:
+        assert parse(row["command"].split()[1:])
+    return [row["text"] for row in rows]
+
+
+def test_backlog_at_a_slow_origin_suggests_a_limit_or_the_challenge_while_it_lasts() -> None:
+    (text,) = list_backlog_alerts((20, 0.2), (20, 5.0))
+    assert "takes 5.0 s" in text
+    assert "`connections_max`" in text
+    assert "`[[site.challenge]]`" in text
+    assert not list_backlog_alerts((20, 5.0), (20, 0.2))
+
+
+def test_origin_that_is_only_busy_or_only_slow_raises_no_alert() -> None:
+    assert not list_backlog_alerts((2_000, 0.2))
+    assert not list_backlog_alerts((2, 5.0))
+
+
+def test_long_queue_suggests_the_challenge() -> None:
+    (text,) = list_backlog_alerts((20, 0.2), queued=100)
+    assert text.startswith("100 requests are queued for origin http://o")
+    assert "`[[site.challenge]]`" in text
+    assert not list_backlog_alerts((20, 0.2), queued=5)
+
+
 def test_a_healthy_node_needs_nothing() -> None:
-    origin = {"url": "http://o", "state": "up", "health": "ok"}
+    origin = make_origin("http://o")
     quiet = {"requests": 1000.0, "errors": 1.0}
     assert not evaluate_alerts(status(origins=[origin], store=store(members=[member()])), [quiet])
 
@@ -94,9 +136,9 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
                 {"node": 4, "state": "up"},
             ],
             origins=[
-                {"url": "http://a", "state": "up", "health": "degraded"},
-                {"url": "http://b", "state": "up", "health": "failing"},
-                {"url": "http://c", "state": "down", "health": "idle"},
+                make_origin("http://a") | {"health": "degraded"},
+                make_origin("http://b") | {"health": "failing"},
+                make_origin("http://c") | {"state": "down", "health": "idle"},
             ],
             store=store(
                 reasons=["store_no_leader"],

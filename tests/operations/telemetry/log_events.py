@@ -28,7 +28,7 @@ COMPONENTS = {
         "neuro/images/",
         "neuro/server/reports/capacity_monitor.py",
     ),
-    "Origins and overload protection": ("neuro/origins/", "neuro/overload/"),
+    "Origins": ("neuro/origins/",),
     "Purging": ("neuro/purge/", "neuro/cluster/coordination/purge_log.py"),
     "HTTPS and certificates": (
         "neuro/tls/",

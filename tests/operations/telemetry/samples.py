@@ -24,7 +24,6 @@ from neuro.learning.status.page_views import NodePageViews, SitePageViews
 from neuro.learning.status.policy import Policy
 from neuro.learning.status.prediction import Hints, PatternStats, Prediction
 from neuro.objects.feature import UploadStats
-from neuro.overload.status import OverloadStats
 from neuro.parsing.parser import Parser
 from neuro.purge.status import PurgeStats
 from neuro.server.reports.member_health import ClusterView, evaluate_members
@@ -207,19 +206,6 @@ def https_state() -> Any:
     return {"certificates": [{"names": each, **life} for each in names], "error": None}
 
 
-def overload_state() -> Any:
-    """Return the overload protection state of one overloaded origin."""
-    origin = {
-        "url": "http://o",
-        "overloaded_for_s": 9.0,
-        "concurrency_limit": 8,
-        "waiting": 3,
-        "baseline_latency_s": 0.2,
-        "page_baseline_s": 0.3,
-    }
-    return {"origins": [{**origin, "counts": {"requests": 9, "waiting_page": 4}}]}
-
-
 def make_metrics(
     engine: EdgeStats | None = None,
     slab: SlabStats | None = None,
@@ -272,7 +258,6 @@ def collect_all() -> list[Metric]:
         (SiteStats, SiteCounts({"": 0}, {}, bytes(128)).stats()),
         (Dns, {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}),
         (SupervisorState, {"crashes": 0, "restart_error": None}),
-        (OverloadStats, overload_state() | {"shed": 0}),
         (PurgeStats, {"catchup_active": 1, "lag": 2, "revalidating": 1}),
         (SiteFaultStats, {"down": 0}),
         (MemberStats, {"members": evaluate_members(view)}),

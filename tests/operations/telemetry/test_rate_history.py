@@ -82,7 +82,7 @@ def test_readings_count_hits_and_errors_as_the_status_document_does() -> None:
     engine = engine_stats(
         requests=99, outcomes=outcomes, status_class=[0, 0, 0, 0, 0, 4], bytes_sent=7
     )
-    found = read_counters(engine, {"requests": 5}, shed=0)
+    found = read_counters(engine, {"requests": 5})
     assert dict(zip(RATE_COLUMNS[1:8], found.rates, strict=True)) == {
         "requests": 99, "lookups": 12, "hits": 8, "errors": 4, "sent_bytes": 7,
         "origin_requests": 5, "origin_bytes": 0,

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.cli.main import main
-from neuro.overload.status import Overload
 from neuro.sites.site_table import EAGER_SITES_MAX
 from neuro.telemetry import request_history_store
 from neuro.telemetry.request_history_store import (
@@ -26,7 +25,7 @@ from neuro.telemetry.request_history_store import (
 )
 from neuro.telemetry.schemas.counters import ORIGINS_MAX
 from neuro.telemetry.site_metrics import SITES_MAX, SiteCounts, SiteStats
-from tests.operations.telemetry.samples import make_metrics, overload_state, upstream_stats
+from tests.operations.telemetry.samples import make_metrics, upstream_stats
 from tests.support.node_process import request, wait_until
 from tests.support.revisions import (
     get_page,
@@ -109,21 +108,18 @@ def test_sites_that_do_not_fit_count_as_others_and_the_busiest_stay(
 def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
     rows = {f"s{row}" if row else "": row for row in range(1_000)}
     counts = SiteCounts(rows, dict.fromkeys(rows, ""), struct.pack("=16Q", *[1] * 16) * 1_000)
-    (line,) = overload_state()["origins"]
-    lines = [line | {"url": f"http://o{n}", "overloaded_for_s": None} for n in range(999)]
     metrics = make_metrics(
-        origins={f"http://o{n}": upstream_stats(requests=2) for n in range(1_000)},
-        extra=[(SiteStats, counts.stats()), (Overload, {"origins": [*lines, line]})],
+        origins={
+            f"http://o{n}": upstream_stats(requests=2, queued_requests=3) for n in range(1_000)
+        },
+        extra=[(SiteStats, counts.stats())],
     )
     found = {each.name: [one.value for one in each.samples] for each in metrics.collect()}
     assert found["neurocache_site_requests"] == [1] * SITES_MAX + [1_000 - SITES_MAX]
     assert found["neurocache_origin_requests"] == [2] * ORIGINS_MAX + [2 * (1_000 - ORIGINS_MAX)]
-    assert found["neurocache_origin_overloaded"] == [0] * ORIGINS_MAX + [1]
     assert found["neurocache_origin_queued_requests"] == [3] * ORIGINS_MAX + [
         3 * (1_000 - ORIGINS_MAX)
     ]
-    assert found["neurocache_origin_baseline_latency_seconds"] == [0.2] * (ORIGINS_MAX + 1)
-    assert sum(found["neurocache_overload_requests"]) == 13 * 1_000
     assert len(metrics.render()) < 600_000
 
 

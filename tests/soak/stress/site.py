@@ -146,7 +146,6 @@ key = {{ scheme = false, cookies = {choose(([], ["lang"], ["k*"]))} }}
 compression.encodings = ["zstd", "br", "gzip"]
 images = {{ path = ["/*"], widths = [16, 64], formats = ["webp"], timeout = "8s", wait = "{wait}" }}
 cors.origins = ["https://other.test"]
-overload.mode = "{choose(("auto", "off", "off"))}"
 rewrite = [{{ path = "/rewrite/*", to = "/rewritten/$1" }}]
 ttl = [{{ path = ["/ttl/*"], ttl = "1s", mode = "cap", stale_while_revalidate = "3s" }}]
 stale = [{{ path = ["/stale/*"], outdated_max = "1/10" }}]

@@ -415,8 +415,6 @@ export interface ExplainResponse {
   /** Unix time */
   now: number;
   decision: Decision;
-  /** How overload protection would prioritize the request if its origin were overloaded */
-  overload?: string | null;
   /** Request headers that were assumed */
   request_headers?: ([string, string])[];
   /** Headers and cookies that prevent caching for this request or, if there are none, for the last one that went to the origin; each `KIND:NAME` */
@@ -753,7 +751,6 @@ export interface LiveEvent {
   objects_from_peers: number;
   /** Whether the node belongs to `neurocache test start --demo` */
   is_demo: boolean;
-  overload?: Overload;
   prediction: Prediction;
   /** Null or absent if the node runs no policy */
   policy?: Policy | null;
@@ -1008,29 +1005,12 @@ export interface Origin {
   connections_open: number;
   connections_idle: number;
   first_byte_mean_s: number | null;
-}
-
-/** Overload protection state of one origin. */
-export interface OriginOverload {
-  url: string;
-  mode: "auto" | "dry-run" | "off";
-  /** Null if the origin is not overloaded */
-  overloaded_for_s: number | null;
-  /** Whether the concurrency limit is being enforced */
-  is_active: boolean;
-  /** Time to first byte under normal load; null until measured */
-  baseline_latency_s: number | null;
-  /** Baseline latency of pages, up to 1 s; null until measured */
-  page_baseline_s: number | null;
-  /** Recent time to first byte */
-  latency_s: number | null;
-  responses_per_s: number;
-  /** Maximum concurrent requests to the origin; null while no limit is enforced */
-  concurrency_limit: number | null;
-  in_flight: number;
-  /** Requests in the queue */
-  waiting: number;
-  counts: OverloadCounts;
+  /** Mean time to first byte in the last 30 s; 0 without responses */
+  recent_first_byte_s: number;
+  /** Mean number of requests that waited for the origin's response in the last 30 s */
+  pending_requests: number;
+  /** Requests that are waiting for a connection */
+  queued_requests: number;
 }
 
 /** The result of testing an origin. */
@@ -1074,35 +1054,6 @@ export interface Outcomes {
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
-}
-
-/** Overload protection state of one node. */
-export interface Overload {
-  /** Number of returning clients, learned under normal load */
-  returning: number;
-  origins: OriginOverload[];
-}
-
-/** Client requests that arrived while the origin was overloaded, since the node started. */
-export interface OverloadCounts {
-  /** Requests that entered admission control; cache hits never do */
-  requests: number;
-  /** Requests admitted after waiting in the queue */
-  queued: number;
-  /** Requests that got the waiting page */
-  waiting_page: number;
-  /** Requests that got the proof-of-work challenge */
-  challenged: number;
-  /** Requests of clients that retried after a 503, including non-browser clients */
-  retried: number;
-  /** Requests that got a 503 without the waiting page: non-browser clients and subresources */
-  shed: number;
-  /** Requests of returning clients */
-  returning: number;
-  /** Requests of returning clients that waited more than 1 s or got a 503 */
-  returning_delayed: number;
-  /** In dry-run mode: requests of new clients that would have been shed */
-  would_shed: number;
 }
 
 /** Layout of the slab pages of one size class. */

@@ -1,5 +1,5 @@
-// The Traffic page: live requests with their top clients, URLs, User-Agents and status codes, and
-// overload protection. Like `neurocache ctl site top`, it aggregates the access log on the client.
+// The Traffic page: live requests with their top clients, URLs, User-Agents and status codes.
+// Like `neurocache ctl site top`, it aggregates the access log on the client.
 
 import { memo, type ReactNode, useMemo, useState } from "react";
 import type { Reasons } from "../logic/api_types.ts";
@@ -12,9 +12,7 @@ import { BlockDialog, type BlockTarget } from "../components/traffic/block_clien
 import { CacheStatus } from "../components/cache_status_badge.tsx";
 import { Command } from "../components/cli_command.tsx";
 import { EarlierRequests } from "../components/earlier_requests.tsx";
-import { OverloadStatus } from "../components/traffic/overload_status.tsx";
 import { ErrorNotice } from "../components/prose.tsx";
-import { filterOrigins } from "../components/scope_selector.tsx";
 import { Table } from "../components/table.tsx";
 import { Url } from "../components/url_link.tsx";
 import { usePoll } from "../components/use_poll.ts";
@@ -31,11 +29,11 @@ const NODE_FILTERS = ["site", "status", "cache_status", "host", "path", "client"
 const TOP_ROWS = 5;
 const LOG_ROWS = 25;
 
-export function Traffic({ live, query, scope, site }: PageProps) {
+export function Traffic({ live, query, scope }: PageProps) {
   const [isPaused, setPaused] = useState(false);
   const [target, setTarget] = useState<BlockTarget | null>(null);
   const [done, setDone] = useState("");
-  const { members, id, revision } = live.status;
+  const { members, revision } = live.status;
   const isMerged = scope.node === 0 && members.length > 1;
   const given = NODE_FILTERS.map((name) => [name, query.get(name) ?? ""]).filter(([, value]) => value);
   const source = isMerged ? ["cluster", "true"] : ["node", String(scope.node)];
@@ -59,7 +57,6 @@ export function Traffic({ live, query, scope, site }: PageProps) {
       </div>
       {rows.length > 0 && <TopLists rows={rows} onBlock={setTarget} />}
       {log.rows.length === 0 && given.every(([name]) => name === "site") && <EarlierRequests scope={scope} />}
-      <OverloadStatus origins={filterOrigins(live.overload?.origins ?? [], site)} node={id} />
       <RequestLog rows={rows.slice(0, LOG_ROWS)} hasNodes={isMerged} />
       {target && <BlockDialog target={target} site={scope.site} hasClusterConfig={Boolean(revision)} onEnd={(text) => { setTarget(null); setDone(text); }} />}
     </>

@@ -20,7 +20,6 @@ const Handling = @import("../shared/cluster.zig").Handling;
 const PurgeSelectors = @import("../slab/purge/purge_history.zig").Selectors;
 const Reader = @import("../shared/binary_reader.zig").Reader;
 const LockKey = @import("../shared/cache_lock.zig").Key;
-const Load = @import("../upstream/connection_slots.zig").Load;
 const Origin = origin_state.Origin;
 const OriginSet = origin_set.OriginSet;
 const Status = abi_types.Status;
@@ -62,9 +61,9 @@ pub export fn nc_origin_publish(
     origin.addresses.publish(addresses[0..@intCast(length / @sizeOf(Address))], expires_ms);
 }
 
-pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8, load: u32) u32 {
+pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8) u32 {
     origin.is_scarce.store(is_scarce != 0, .seq_cst);
-    return origin.slots.synchronize(count, std.enums.fromInt(Load, load) orelse .normal);
+    return origin.slots.synchronize(count);
 }
 
 pub export fn nc_origin_close(engine: *Engine, origin: *Origin) void {

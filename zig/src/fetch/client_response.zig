@@ -10,7 +10,6 @@ const forwarding = @import("../http/proxying/forwarding.zig");
 const caching_reply = @import("../http/caching/reply.zig");
 const object_layout = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
-const admission = @import("admission.zig");
 const advice_sampling = @import("drivers/advice_sampling.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
@@ -66,7 +65,7 @@ pub fn head(
     const cache_status = try scratch.concat(&.{
         head_writer.cache_name,
         try describeSource(miss, scratch, outcome),
-        if (outcome == .STALE) parameter else try admission.describeDelay(miss, scratch, parameter),
+        parameter,
     });
     var all = try (try headers.without(scratch, .{content_length})).extend(
         scratch,

@@ -46,7 +46,6 @@ pub fn lockOrWait(miss: *Miss, is_cold: bool) error{OutOfMemory}!bool {
     miss.enter(.{ .waiting = .{ .lock = lock, .deadline_ms = deadline_ms } });
     miss.enqueue(&miss.misses.waiting);
     miss.setTimer(@min(deadline_ms, lock.nextPromotionMs()) -| loop.now_ms);
-    miss.admission.donatePriority(&miss.input);
     return true;
 }
 

@@ -104,18 +104,6 @@ fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions)
     try client_response.sendCached(miss, scratch, miss.cache.stale.?, options);
 }
 
-/// Whether the client would get a stale response if the origin did not respond.
-pub fn mayServeStale(input: *const Input, cache: *const CacheUse, scratch: *Scratch) Error!bool {
-    return try findFallback(input, cache, scratch, cache.stale, null) == .serve;
-}
-
-/// Serve that stale response, without failing other requests. Returns false if there is none.
-pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
-    const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
-    if (fallback == .serve) try serve(miss, scratch, fallback.serve);
-    return fallback == .serve;
-}
-
 /// If the origins hang, serve now what a timeout would serve later, and revalidate in the
 /// background. Returns false if the client must wait for the origin.
 pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {

@@ -178,8 +178,6 @@ pub const Miss = struct {
     fn adoptPeerRequest(self: *Miss) void {
         self.input.from_peer = (self.downstream.exchange orelse return).from_peer;
         const operation = self.input.from_peer.operation orelse return;
-        // A sender that can reach the origin has a queue of its own. Any other one queues here.
-        self.admission.is_from_peer = operation == .fetch;
         if (operation != .fetch) self.collapsing.result = .fetch_separately;
     }
 

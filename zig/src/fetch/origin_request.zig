@@ -93,7 +93,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     miss.origin.attempts = .{
         .set = set,
         .avoided = shields | slices.avoidedOrigins(&miss.slices, &miss.cache, set),
-        .full = admission.findFullMembers(&miss.input, set),
+        .full = admission.findFullMembers(set),
         .key = miss.input.primaryKey(),
         .is_retryable = isRetryable(&miss.input, method),
         .is_safe = classification.isSafe(method),
@@ -131,7 +131,7 @@ fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Erro
     if (member.is_shield and miss.input.snapshot.decision.isForOneUser()) {
         return failure.respond(miss, scratch, .unavailable);
     }
-    try admission.acquire(miss, scratch, member.origin);
+    try admission.acquire(miss, member.origin);
 }
 
 /// Start the attempt for which the miss has a slot.

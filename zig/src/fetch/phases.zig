@@ -21,7 +21,6 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
 const adaptive_ttl = @import("learning/adaptive_ttl.zig");
-const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
 const early_hints = @import("learning/early_hints.zig");
@@ -124,7 +123,6 @@ fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
     if (fetch.flags.is_withdrawn and fetch.phase == .done and !fetch.hasHead()) {
         return miss.finish();
     }
-    admission.recordHead(miss);
     if (miss.slices.transfer) |transfer| _ = try transfer.send();
     try client_response.sendInterim(miss, scratch);
     if (origin_request.hasFailed(&miss.origin, fetch)) return origin_request.retry(miss, scratch);

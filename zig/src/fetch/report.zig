@@ -1,5 +1,5 @@
-//! Reports the engine's fetches to the access log, and to Python for `ctl explain`, overload
-//! protection and learning. neuro/edge/engine_fetches.py reads them; no request waits for that.
+//! Reports the engine's fetches to the access log, and to Python for `ctl explain` and learning.
+//! neuro/edge/engine_fetches.py reads them; no request waits for that.
 //!
 //! At low rates every fetch is reported. At high rates a sample is, each report weighted by the
 //! number of fetches that it represents.
@@ -15,23 +15,9 @@ const Address = @import("../net/remote_address.zig").Address;
 const Causes = @import("../rules/origin/miss_causes.zig").Causes;
 const CauseList = @import("../access_log/causes.zig").List;
 const Command = @import("../shared/python_command.zig").Command;
-const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Reason = @import("../http/caching/types.zig").Reason;
-const slow_first_byte_us = @import("../upstream/fetch.zig").slow_first_byte_us;
-
-/// How long the higher report rate lasts after a slow response.
-const slow_period_ms = 2000;
-
-/// Fast and slow fetches share one rate, so that the sampled response times are not biased.
-fn sampleFetch(input: *const Input, fetch: *const Fetch) u32 {
-    const context, const now_ms = .{ input.context, input.loop().now_ms };
-    const is_slow = now_ms < context.slow_until_ms;
-    if (fetch.first_byte_us >= slow_first_byte_us) context.slow_until_ms = now_ms + slow_period_ms;
-    const limits = if (is_slow) &message_budgets.slow_fetches else &message_budgets.fetches;
-    return control_plane.sample(input, &context.unreported.fetches, limits);
-}
 
 /// Record that `command` is about to be sent, with a cached, a synthetic or a peer's response.
 pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason) void {
@@ -137,7 +123,7 @@ fn logReason(input: *const Input, reason: []const u8, details: [3][]const u8) vo
     });
 }
 
-/// Send the thread's batch, so that a failure or a slow fetch does not overtake earlier successes.
+/// Send the thread's batch, so that a failure does not overtake earlier successes.
 fn flushEarlier(input: *const Input) void {
     input.context.report_batch.flush(input.loop());
 }
@@ -152,18 +138,16 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
     tracing.recordResponse(miss.trace, &command.response, traced_reason.code(), is_filling);
     const lines = if (command.object != null) "" else miss.fetch.?.reading.head.lines;
     sampleForHistory(miss, command, traced_reason, lines);
-    const weight = sampleFetch(&miss.input, miss.fetch.?);
+    const unreported = &miss.input.context.unreported.fetches;
+    const weight = control_plane.sample(&miss.input, unreported, &message_budgets.fetches);
     if (weight == 0 and !isLogged(&miss.input)) return;
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     const causes = miss.input.findCauses(reason, miss.cache.unshared_by);
-    const code = if (miss.admission.was_queued) "overload-queued" else traced_reason.code();
-    logReason(&miss.input, code, .{ traced_reason.code(), causes.text(), head.lines });
+    const code = traced_reason.code();
+    logReason(&miss.input, code, .{ code, causes.text(), head.lines });
     if (weight == 0) return;
-    const may_show_overload = miss.loop().now_ms < miss.input.context.slow_until_ms;
-    if (may_show_overload) flushEarlier(&miss.input);
-    const priority: control_plane.Priority = if (may_show_overload) .immediate else .routine;
-    control_plane.notifyPacked(&miss.input, priority, "fetch", &.{
+    control_plane.notifyPacked(&miss.input, .routine, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
         fetch.first_byte_us,
@@ -172,8 +156,6 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
         command.response.outcome,
         @intFromBool(command.object != null),
         @intFromBool(miss.input.is_background),
-        @intFromBool(miss.admission.is_granted),
-        @intFromBool(miss.admission.was_queued),
     }, &.{ miss.cache.reason.code(), reason.code(), head.lines, causes.text() });
 }
 

@@ -5,7 +5,6 @@
 //! (neuro/edge/engine_fetches.py).
 
 const std = @import("std");
-const challenge = @import("access/challenge.zig");
 const Pattern = @import("wildcard.zig").Pattern;
 const Policy = @import("../http/caching/types.zig").Policy;
 
@@ -49,8 +48,6 @@ pub const FetchSettings = struct {
     edit_paths: []const Pattern,
     /// The implicit tag of the site's documents, or empty.
     pages_tag: []const u8,
-    /// Set if overload protection challenges clients.
-    overload_challenge: ?challenge.Policy,
     /// 0 disables slicing.
     slice_bytes: u64,
     /// Whether ranges without a strong validator may become slices of one file.

@@ -162,13 +162,8 @@ const Head = struct {
 
     fn isChallenge(self: *const Head) bool {
         const text = self.buffer["HTTP/1.1 ".len..self.length];
-        const detail = if (std.mem.startsWith(u8, text, "403"))
-            "NeuroCache; detail=challenge\r\n"
-        else if (std.mem.startsWith(u8, text, "503"))
-            "NeuroCache; detail=overload-challenge\r\n"
-        else
-            return false;
-        return std.mem.indexOf(u8, text, detail) != null;
+        return std.mem.startsWith(u8, text, "403") and
+            std.mem.indexOf(u8, text, "NeuroCache; detail=challenge\r\n") != null;
     }
 
     /// Return the first header with this lowercase name.

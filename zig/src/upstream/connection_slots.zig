@@ -6,16 +6,11 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
-/// The state of overload protection: whether it limits the origin, and whether that limit is
-/// reached.
-pub const Load = enum(u8) { normal, limited, full };
-
 pub const Kind = enum { direct, granted };
 
 pub const ConnectionSlots = struct {
-    // Python sets these two.
+    /// Set by Python.
     direct_quota: Atomic(u32) = .init(0),
-    load: Atomic(Load) = .init(.normal),
     /// When the engine requested the next `synchronize`, or 0 if it has not.
     requested_ms: Atomic(u64) = .init(0),
     count: Atomic(u32) align(64) = .init(0),
@@ -38,9 +33,8 @@ pub const ConnectionSlots = struct {
         if (kind == .direct) _ = self.direct_count.fetchSub(1, .seq_cst);
     }
 
-    /// Apply Python's settings, and return the number of direct slots in use.
-    pub fn synchronize(self: *ConnectionSlots, direct_quota: u32, load: Load) u32 {
-        self.load.store(load, .monotonic);
+    /// Apply Python's quota, and return the number of direct slots in use.
+    pub fn synchronize(self: *ConnectionSlots, direct_quota: u32) u32 {
         self.direct_quota.store(direct_quota, .seq_cst);
         self.requested_ms.store(0, .seq_cst);
         return self.direct_count.load(.seq_cst);

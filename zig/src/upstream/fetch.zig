@@ -29,8 +29,8 @@ pub const Fetches = @import("scheduler.zig").Fetches;
 
 pub const never = std.math.maxInt(u64);
 
-/// Only slower responses can indicate overload: `SLOWDOWN_S_MIN` in concurrency_limit.py.
-pub const slow_first_byte_us = 250_000;
+/// Only for slower responses is the kernel's arrival time worth a system call.
+const slow_first_byte_us = 250_000;
 /// Minimum wait for the TCP acknowledgment of a request: enough for two retransmissions.
 const acknowledgment_ms_min = 1000;
 /// Limits on unconsumed body bytes: initially, and once the listener has started to read.
@@ -362,7 +362,7 @@ pub const Fetch = struct {
     }
 
     /// Add the time since this step became possible to `node_delay_us`. Otherwise a node that lacks
-    /// CPU time would conclude that the origin is overloaded.
+    /// CPU time would conclude that the origin is slow.
     fn recordNodeDelay(self: *Fetch) void {
         const now_us = self.fetches.loop.now_us;
         var delay_us = now_us -| self.queued_at_us;

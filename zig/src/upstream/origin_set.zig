@@ -264,7 +264,7 @@ pub const Attempts = struct {
     has_passed_nodes: bool,
     /// Members to use only if all others have been tried.
     avoided: Mask = 0,
-    /// Overloaded members, which are used only if their tier has no other.
+    /// Members with a queue, which are used only if their tier has no other.
     full: Mask = 0,
     /// Members on which an earlier attempt failed.
     tried: Mask = 0,

@@ -92,7 +92,7 @@ pub const Origin = struct {
     is_active: Atomic(bool) = .init(false),
     next_active: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),
-    /// Whether Python has requests waiting for a connection.
+    /// Whether Python has requests of clients waiting for a connection.
     is_scarce: Atomic(bool) = .init(false),
     slots: ConnectionSlots = .{},
     /// Requests in flight, including WebSockets and live streams. A server has one record for each

@@ -32,7 +32,6 @@ origins = ["{url}"]
 timeouts = {{ first_byte = "5m", between_bytes = "5m" }}
 cache.slice_bytes = "64KiB"
 compression.encodings = ["gzip"]
-overload.mode = "{overload}"
 """
 
 
@@ -47,10 +46,10 @@ class _Site:
         self.fetches: Counter[bytes] = Counter()
         """Origin requests by the first segment of the path."""
 
-    async def start(self, memory_mib: int, *settings: str, overload: str = "auto") -> None:
+    async def start(self, memory_mib: int, *settings: str) -> None:
         self.origin = await self._setup.start_origin(self._respond)
         file = self._setup.directory / "node.toml"
-        file.write_text(_SITE.format(url=self.origin.url, overload=overload))
+        file.write_text(_SITE.format(url=self.origin.url))
         args = ("--no-cluster", "--config", str(file), *(f"--set={each}" for each in settings))
         self.node = (await self._setup.start_nodes(*args, memory=f"{memory_mib}MiB")).nodes[1]
 
@@ -198,10 +197,9 @@ class SlowExchanges(Workload):
 
     async def drive(self, run: Run, setup: Setup) -> None:
         site = _Site(setup, self.body_bytes)
-        # Cacheable responses are still fetched after their clients have left. On a busy host, this
-        # origin would count as overloaded, and queued requests would never reach it.
+        # Cacheable responses are still fetched after their clients have left.
         connections = f"origin.connections_max={2 * self.clients + 2}"
-        await site.start(self.memory_mib, connections, overload="off")
+        await site.start(self.memory_mib, connections)
         for kind, name in ((b"drip", "slow origin"), (b"private", "slow client")):
             used = run.counts[f"memory bytes per {name}"] = await self._hold(site, kind)
             assert used <= (self.exchange_bytes_max or used), f"{used} bytes per {name}"

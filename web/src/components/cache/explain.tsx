@@ -113,7 +113,6 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
             {decision.then && ` · ${decision.then}`}
           </p>
           {causes.length > 0 && <p>Cause, in this or an earlier request: <Prose text={formatCauses(causes)} /></p>}
-          {result.overload && <p>Overload protection: {result.overload}</p>}
         </div>
         {stored && <a href={makeHref("cache", { tab: "purge", kind: "urls", value: url })}>Purge this URL…</a>}
       </section>

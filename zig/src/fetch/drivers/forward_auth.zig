@@ -100,8 +100,6 @@ fn begin(miss: *Miss, scratch: *Scratch, rule: *const Rule, target: []const u8) 
         return failure.reject(miss, scratch, .rate_limited);
     }
     miss.authorization.pending = rule;
-    // A slow server must cause neither the waiting page nor the challenge.
-    miss.admission = .{ .is_continuation = true, .has_pass = false };
     miss.origin.attempts = .{
         .set = @ptrFromInt(settings.routes[rule.origin_set].origin_set),
         .key = "",
@@ -112,7 +110,7 @@ fn begin(miss: *Miss, scratch: *Scratch, rule: *const Rule, target: []const u8) 
         return fail(miss, scratch);
     miss.origin.member = member;
     miss.origin.head.headers = try miss.input.keep(try serialize(miss, scratch, headers, target));
-    try admission.acquire(miss, scratch, member.origin);
+    try admission.acquire(miss, member.origin);
 }
 
 fn serialize(
@@ -161,7 +159,6 @@ pub fn startFetch(miss: *Miss) Error!void {
 pub fn receive(miss: *Miss, scratch: *Scratch) Error!bool {
     const fetch = miss.fetch.?;
     const attempts = &miss.origin.attempts.?;
-    admission.recordHead(miss);
     if (fetch.phase == .failed) {
         // This logs the failure. The set allows no retries.
         _ = attempts.retry(fetch, miss.loop().now_ms);

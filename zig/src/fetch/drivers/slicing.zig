@@ -157,7 +157,6 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     miss.cache.setKey(.{ .url = url, .collapse = url });
     miss.cache.may_collapse, miss.cache.is_conditional = .{ true, false };
     miss.enter(.slicing);
-    miss.admission.is_continuation = true;
     miss.setTimer(0);
     transfer.parts = miss.input.arena.allocator().dupe(Part, parts) catch {
         return abort(miss, transfer, "out-of-memory");

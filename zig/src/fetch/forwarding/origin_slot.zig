@@ -2,31 +2,23 @@
 //! fetch/admission.zig acquires it.
 
 const control_plane = @import("../messages/control_plane.zig");
-const origin_set = @import("../../upstream/origin_set.zig");
 const request_events = @import("../../proxy/request_events.zig");
 const Blob = @import("../../proxy/request_events.zig").Blob;
 const Input = @import("../state/input.zig").Input;
 const Origin = @import("../../upstream/origin_state.zig").Origin;
 const SlotKind = @import("../../upstream/connection_slots.zig").Kind;
 
+/// The state of the latest attempt.
 pub const Admission = struct {
-    /// Whether the client already has part of the response, so that it cannot get the waiting page.
-    is_continuation: bool = false,
-    is_from_peer: bool = false,
-    /// Whether overload protection has delayed the request.
-    was_queued: bool = false,
-    /// Whether the client has a valid pass within its rate limit. Null until that is checked.
-    has_pass: ?bool = null,
-
-    // The rest describes the latest attempt.
     origin: *Origin = undefined,
     slot: ?SlotKind = null,
     /// Set while Python has a request and awaits its release. It is allocated in advance, because
     /// losing it would leak Python's slot.
     release_message: ?*Blob = null,
-    /// Whether Python has granted the slot. It then measures the latency itself.
+    /// Whether Python has granted the slot.
     is_granted: bool = false,
-    is_head_reported: bool = false,
+    /// Whether the request is queued behind those of all clients.
+    is_queued_last: bool = false,
 
     /// Release the slot, or leave the queue. Idempotent.
     pub fn release(self: *Admission, input: *const Input) void {
@@ -40,17 +32,6 @@ pub const Admission = struct {
         }
         if (self.release_message) |message| control_plane.post(input, message);
         self.release_message = null;
-    }
-
-    /// Let the queued fetch that this miss waits for inherit its priority.
-    pub fn donatePriority(self: *const Admission, input: *const Input) void {
-        if (input.is_background or self.is_from_peer) return;
-        const set: *const origin_set.OriginSet = @ptrFromInt(input.route().origin_set);
-        for (set.members) |*member| {
-            if (member.origin.slots.load.load(.monotonic) != .normal) {
-                return control_plane.notify(input, "slot-donate", "");
-            }
-        }
     }
 };
 

@@ -12,8 +12,6 @@ pub const unbatched = perNode("unbatched", 2, 768);
 pub const unbatched_queries = perNode("unbatched queries", 2, 256);
 
 pub const fetches = perNode("fetches", 10, 400);
-/// Overload must be detected within a second.
-pub const slow_fetches = perNode("slow fetches", 50, 100);
 pub const failures = perNode("failures", 50, 100);
 pub const local_responses = perNode("local responses", 5, 400);
 pub const peer_responses = perNode("peer responses", 5, 400);

@@ -293,9 +293,7 @@ fn removeCacheStatus(scratch: *Scratch, received: Headers) Error!struct { Header
         );
         const value = received.lines[index].value;
         if (std.mem.indexOf(u8, value, "; fwd-status=") != null) {
-            if (std.mem.cut(u8, value, "; detail=")) |parts| {
-                if (!std.mem.startsWith(u8, parts[1], "overload-")) detail = parts[1];
-            }
+            if (std.mem.cut(u8, value, "; detail=")) |parts| detail = parts[1];
         }
     }
     return .{ headers, detail };

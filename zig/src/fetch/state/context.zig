@@ -27,11 +27,9 @@ pub const Context = struct {
         peer_responses: u32 = 0,
         staleness: u32 = 0,
     } = .{},
-    /// Until this time, fetches are reported at a higher rate because one was slow.
-    slow_until_ms: u64 = 0,
     /// Until this time, the results of revalidations after a stale query are not batched.
     urgent_results_until_ms: u64 = 0,
-    /// Each slow or failed fetch sends the first batch early, so learning has its own.
+    /// Each failed fetch sends the first batch early, so learning has its own.
     report_batch: ReportBatch = .{},
     learning_batch: ReportBatch = .{},
     query_batch: ReportBatch = .{},

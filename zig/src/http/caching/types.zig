@@ -166,9 +166,6 @@ pub const Reason = enum {
     headers_too_large,
     loop,
     site_unavailable,
-    overload_shed,
-    overload_waiting_page,
-    overload_challenge,
     auth_denied,
     auth_unavailable,
 

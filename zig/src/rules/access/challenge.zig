@@ -18,8 +18,6 @@ const Sha256 = std.crypto.hash.sha2.Sha256;
 
 const puzzle_cookie = own_cookie_prefix ++ "puzzle";
 const pass_cookie = own_cookie_prefix ++ "pass";
-/// Upper bound on what `Gate.writePuzzle` writes.
-pub const line_bytes_max = 256;
 
 /// The keys of puzzles and of peer redirects, newest first. The first signs, and all verify.
 pub const Keys = struct {
@@ -53,7 +51,7 @@ pub const Keys = struct {
 /// The parts of the engine that a challenge uses.
 pub const Issuer = struct { keys: *const Keys, stats: *abi_types.Stats };
 
-/// What a rule or overload protection requires of a pass.
+/// What a rule requires of a pass.
 pub const Policy = struct {
     /// The number of leading zero bits.
     difficulty: u8,

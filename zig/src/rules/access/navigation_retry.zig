@@ -1,6 +1,6 @@
-//! How the challenge page and the waiting page repeat the navigation that they have replaced.
+//! How the challenge page repeats the navigation that it has replaced.
 //!
-//! These pages have the site's origin. A request that they start therefore has the site's
+//! This page has the site's origin. A request that it starts therefore has the site's
 //! `SameSite=Strict` cookies and `Sec-Fetch-Site: same-origin`, even if another site has started
 //! the first one. That would defeat the application's CSRF protection. Such a navigation is instead
 //! repeated by the *retry page*, whose sandbox gives it an opaque origin, so that browsers treat

@@ -7,11 +7,11 @@ import contextlib
 import random
 import socket
 import threading
+from pathlib import Path
 
 import pytest
 
-from neuro.overload.feature import OverloadFeature
-from tests.engine.overload.overloaded_edge import OverloadedSite
+from tests.support.crowded_site import open_crowded_site
 from tests.support.edge import Edge, poll_until, run_edge
 from tests.support.node_process import wait_until
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
@@ -24,13 +24,16 @@ NO_STORE = b"Cache-Control: no-store"
 def are_all_slots_free(edge: Edge) -> bool:
     (pool,) = edge.service._pools.values()
     pool.slots.synchronize()
-    queue, claims = pool.slots.queue, edge.service.features[OverloadFeature]._slot_queries._claims
+    queue, claims = pool.slots.queue, edge.service._slot_queries._tasks
     return (queue.limit, queue.count, queue.waiting_count, claims) == (LIMIT, 0, 0, {})
 
 
-async def test_requests_below_the_limit_do_not_use_the_queue(site: OverloadedSite) -> None:
-    await site.hold(20)
-    assert not site.edge.service.features[OverloadFeature]._slot_queries._claims
+async def test_requests_below_the_limit_do_not_use_the_queue(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    async with open_crowded_site(origin, tmp_path) as site:
+        await site.hold(20)
+        assert not site.edge.service._slot_queries._tasks
 
 
 @pytest.mark.slow
