@@ -1,4 +1,4 @@
-"""Runs nginx as an origin."""
+"""Runs nginx as an origin, or with another configuration."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ http {{
 
 
 class Nginx:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, configuration: str = CONFIGURATION) -> None:
         self.folder = folder
         self.port = reserve_port()
         self.url = f"http://127.0.0.1:{self.port}"
@@ -43,7 +43,7 @@ class Nginx:
             (folder / name).mkdir(parents=True)
             (folder / name / "a.txt").write_bytes(b"text " * 2_000)
             (folder / name / "b.bin").write_bytes(bytes(range(256)) * 8_192)
-        (folder / "conf").write_text(CONFIGURATION.format(folder=folder, port=self.port))
+        (folder / "conf").write_text(configuration.format(folder=folder, port=self.port))
 
     def served(self) -> list[str]:
         lines = read_nginx_log(self.folder / "access.log", self.port)
@@ -59,9 +59,9 @@ def nginx(tmp_path: Path) -> Iterator[Nginx]:
 
 
 @contextlib.contextmanager
-def run_nginx(folder: Path) -> Iterator[Nginx]:
-    """Run nginx with its files in this directory."""
-    server = Nginx(folder)
+def run_nginx(folder: Path, configuration: str = CONFIGURATION) -> Iterator[Nginx]:
+    """Run nginx with its files in this directory. `configuration` has `{folder}` and `{port}`."""
+    server = Nginx(folder, configuration)
     program = find_program("nginx")
     assert program is not None
     log = folder / "error.log"
