@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from bench import event_loop, many_sites
+from bench import event_loop, many_sites, overload
 from bench.eviction import run as eviction
 from bench.eviction.workloads import make_workload
 from bench.prediction import log_formats
@@ -28,3 +30,10 @@ def test_event_loop_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
 def test_many_sites_are_started_and_reloaded(capsys: pytest.CaptureFixture[str]) -> None:
     assert many_sites.main(["--tiny", "--only", "node"]) == 0
     assert "reload of one certificate: " in capsys.readouterr().out
+
+
+def test_flood_is_measured_with_the_settings_of_the_guide(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    overload.main(["--seconds", "1"])
+    assert re.search(r"\| Limit and challenge \|.* 0 of \d+ \|", capsys.readouterr().out)
