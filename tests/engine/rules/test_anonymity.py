@@ -66,8 +66,8 @@ async def test_private_is_overridden_for_a_fetch_without_details_of_the_client(
 ) -> None:
     rules = OVERRIDE_PRIVATE + '[[site.request_headers]]\nset.X-Real-IP = "$remote_addr"\n'
     rules += '[site.key]\nheaders = ["X-Tenant"]'
-    details = (b"X-Forwarded-For: 203.0.113.9", b"CF-Connecting-IP: 203.0.113.9")
-    details += (b"CF-IPCountry: NZ", b"Referer: /search", b"User-Agent: Rare/1", b"Cookie: _ga=1")
+    details = [b"X-Forwarded-For: 203.0.113.9", b"CF-Connecting-IP: 203.0.113.9"]
+    details += [b"CF-IPCountry: NZ", b"Referer: /search", b"User-Agent: Rare/1", b"Cookie: _ga=1"]
     selecting = (b"X-Tenant: a", b"Accept-Language: de")
     origin.gives(b"/", b"", TEXT, PRIVATE, b"Vary: Accept-Language")
     async with run_edge(

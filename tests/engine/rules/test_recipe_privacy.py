@@ -20,13 +20,14 @@ from tests.support.site_toml import TEXT, read_site
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from neuro.config.sites.conditions import RequestRule, ResponseRule
     from neuro.config.sites.schema import SiteConfig
     from tests.support.edge import Client
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 READER_ADDRESS = b"127.0.7.77"
 PRIVATE = b"Cache-Control: private, must-revalidate, max-age=0"
-SUFFIXES = (b"", b"/x.css", b"/x.woff2", b"/x.js")
+SUFFIXES = (b"/x.css", b"/x.woff2", b"/x.js")
 BY_EXTENSION = (b"Cache-Control: public, max-age=604800",)
 """What a web server adds for a static file's extension, whichever script has responded."""
 CACHING_HEADERS = (
@@ -70,7 +71,9 @@ def make_tracked_visitor(site: SiteConfig) -> Visitor:
 def list_paths(site: SiteConfig) -> list[bytes]:
     """Return a page, and a path for the first and the last pattern of each path condition."""
     patterns = {"/account.php"}
-    for rule in (*site.bypass, *site.ttl, *site.request_headers, *site.response_headers):
+    rules: list[RequestRule | ResponseRule] = [*site.bypass, *site.request_headers]
+    rules += [*site.ttl, *site.response_headers]
+    for rule in rules:
         for conditions in (rule, *rule.unless):
             patterns.update(conditions.path[:1], conditions.path[-1:])
     paths = {"/" + pattern.replace("*", "a").lstrip("/") for pattern in patterns}
@@ -81,7 +84,7 @@ def list_cases(site: SiteConfig) -> Iterator[tuple[bytes, tuple[bytes, ...]]]:
     """Yield paths with the caching headers that the origin sends for them."""
     for path in list_paths(site):
         yield from ((path, lines) for lines in CACHING_HEADERS)
-        for suffix in SUFFIXES[1:]:
+        for suffix in SUFFIXES:
             yield path + suffix, ()
             yield path + suffix, BY_EXTENSION
 
@@ -114,7 +117,7 @@ async def test_no_visitor_gets_the_value_of_another(origin: ScriptedOrigin, reci
         await request.respond(*make_echo(request, headers_by_target[request.target]))
 
     origin.default = respond
-    visitors = (WITH_SESSION, WITH_CREDENTIALS, READER, make_tracked_visitor(site), STRANGER)
+    visitors = (WITH_SESSION, WITH_CREDENTIALS, READER, make_tracked_visitor(site))
     serials = itertools.count()
     async with run_edge(origin.url, rules=site) as edge:
         reader = await edge.connect(local_addr=(READER_ADDRESS.decode(), 0))
@@ -122,7 +125,7 @@ async def test_no_visitor_gets_the_value_of_another(origin: ScriptedOrigin, reci
         with contextlib.closing(reader), contextlib.closing(others):
             for path, lines in list_cases(site):
                 # Each visitor is once the first, whose response the cache would keep.
-                for first in visitors[:-1]:
+                for first in visitors:
                     target = b"%b?n=%d" % (path, next(serials))
                     headers_by_target[target] = lines
                     for visitor in (first, STRANGER):

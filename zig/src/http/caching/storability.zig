@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const classification = @import("../classification.zig");
-const content_security = @import("content_security.zig");
+const content_security = @import("../content_security.zig");
 const types = @import("types.zig");
 const vary = @import("vary.zig");
 const Decision = types.Decision;

@@ -7,7 +7,7 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
-const content_security = @import("../../http/caching/content_security.zig");
+const content_security = @import("../../http/content_security.zig");
 const date = @import("../../http/date.zig");
 const directory_tags = @import("../../http/caching/directory_tags.zig");
 const http_headers = @import("../../http/headers.zig");

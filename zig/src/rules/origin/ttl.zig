@@ -8,7 +8,7 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
-const content_security = @import("../../http/caching/content_security.zig");
+const content_security = @import("../../http/content_security.zig");
 const content_type = @import("../../http/caching/content_type.zig");
 const freshness = @import("../../http/caching/freshness.zig");
 const http_headers = @import("../../http/headers.zig");
