@@ -1,4 +1,4 @@
-"""TCP and TLS listener for asyncio that limits concurrent handshakes.
+"""TCP and TLS listener for asyncio that limits the number and CPU time of handshakes.
 
 asyncio's own server accepts all pending connections at once and does not count them until the TLS
 handshake is complete, so idle clients could use up the process's file descriptors. The caller's
@@ -16,23 +16,27 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.errors import AddressInUse, StartError
 from neuro.util.fd_limits import cap_connections
+from neuro.util.handshake_queue import HandshakeQueue
 from neuro.util.port_owner import find_port_owner
-from neuro.util.units import Address, format_address
+from neuro.util.tls_server import ServerTls
+from neuro.util.units import Address, format_address, unmap_ipv4
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Awaitable, Callable, Mapping
 
-    PlaintextHandler = Callable[[socket.socket], Awaitable[None]]
+    PlaintextHandler = Callable[[socket.socket, HandshakeQueue], Awaitable[None]]
 
 ACCEPTS_PER_ITERATION: Final = 16
 """Maximum accepts per event loop iteration, so that excess connections can be closed in between."""
 HANDSHAKES_MAX: Final = 1_024
-"""Maximum concurrent handshakes. At the limit, the oldest is aborted after its grace period."""
+"""Maximum concurrent handshakes. Beyond it, the host that has the most loses one."""
 HANDSHAKE_GRACE_S: Final = 0.5
-"""Grace period of a handshake. During a burst, as after a restart, new connections wait in the
-kernel's backlog for this long.
+"""A host loses its oldest handshake only after this time, and otherwise its newest. During a burst,
+as after a restart, some handshakes can then finish.
 """
+KNOWN_HOST_WEIGHT: Final = 16
+"""A host that has authenticated before may have this many times the handshakes of another one."""
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 PAUSE_S: Final = 0.05
 
@@ -71,7 +75,8 @@ class Listener:
     """A TCP or TLS acceptor with a bound on concurrent handshakes. It owns the listening socket.
 
     A connection whose first byte is a key of `plaintext_handlers` goes to that handler without TLS,
-    and counts as a handshake until the handler returns.
+    and counts as a handshake until the handler returns. The handler must wait for a turn in `queue`
+    before it computes anything.
     """
 
     def __init__(
@@ -90,7 +95,10 @@ class Listener:
         self._backlog = backlog
         self._tls = tls
         self._handshake_s = handshake_s if tls is not None else None
-        self._handshakes: dict[asyncio.Task[None], float] = {}  # Start time of each handshake.
+        self.queue = HandshakeQueue()
+        self._handshakes: dict[str, dict[asyncio.Task[None], float]] = {}
+        """The start time of each handshake, by the client's IP address."""
+        self._handshake_count = 0
         self._pause: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         listener.setblocking(False)
@@ -118,62 +126,85 @@ class Listener:
         if self._pause is not None:
             self._pause.cancel()
         self._listener.close()
-        for task in self._handshakes:
-            task.cancel()
+        for tasks in self._handshakes.values():
+            for task in tasks:
+                task.cancel()
+        self.queue.close()
 
     def _accept(self) -> None:
         for _ in range(ACCEPTS_PER_ITERATION):
-            if not self._has_capacity():
-                self._pause_accepting()
-                return
             try:
-                client, _ = self._listener.accept()
+                client, address = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError:  # Out of file descriptors. Pause, or the loop would spin.
                 self._pause_accepting()
                 return
             client.setblocking(False)
-            task = self._loop.create_task(self._handshake(client))
-            self._handshakes[task] = self._loop.time()
-            task.add_done_callback(functools.partial(self._on_handshake_done, client))
+            host = unmap_ipv4(address[0])
+            task = self._loop.create_task(self._handshake(client, host))
+            self._handshakes.setdefault(host, {})[task] = self._loop.time()
+            self._handshake_count += 1
+            task.add_done_callback(functools.partial(self._on_handshake_done, client, host))
+            limit = cap_connections(HANDSHAKES_MAX, 64)
+            if self._tls is not None and self._handshake_count > limit:
+                self._abort_one_handshake()
 
-    def _has_capacity(self) -> bool:
-        if self._tls is None or len(self._handshakes) < cap_connections(HANDSHAKES_MAX, 64):
-            return True
-        oldest, since_s = next(iter(self._handshakes.items()))
-        if self._loop.time() - since_s < HANDSHAKE_GRACE_S:
-            return False
-        del self._handshakes[oldest]
-        oldest.cancel()
-        return True
+    def _abort_one_handshake(self) -> None:
+        host = max(self._handshakes, key=self._rank_for_abort)
+        started_s = self._handshakes[host]
+        task = next(iter(started_s))
+        if self._loop.time() - started_s[task] < HANDSHAKE_GRACE_S:
+            task = next(reversed(started_s))
+        self._forget_handshake(host, task)
+        task.cancel()
+
+    def _rank_for_abort(self, host: str) -> float:
+        count = len(self._handshakes[host])
+        return count / KNOWN_HOST_WEIGHT if self.queue.is_known(host) else count
+
+    def _forget_handshake(self, host: str, task: asyncio.Task[None]) -> None:
+        if task in self._handshakes.get(host, ()):
+            self._handshake_count -= 1
+            del self._handshakes[host][task]
+            if not self._handshakes[host]:
+                del self._handshakes[host]
 
     def _pause_accepting(self) -> None:
         self._loop.remove_reader(self._listener)
         self._pause = self._loop.call_later(PAUSE_S, self.open)
 
-    def _on_handshake_done(self, client: socket.socket, task: asyncio.Task[None]) -> None:
-        self._handshakes.pop(task, None)
+    def _on_handshake_done(
+        self, client: socket.socket, host: str, task: asyncio.Task[None]
+    ) -> None:
+        self._forget_handshake(host, task)
         if task.cancelled():  # If that happened before it started, `_handshake` has not run at all.
             client.close()
 
-    async def _handshake(self, client: socket.socket) -> None:
+    async def _handshake(self, client: socket.socket, host: str) -> None:
         try:
             if self._plaintext_handlers and (
                 handler := self._plaintext_handlers.get(await self._peek(client))
             ):
                 with client:
-                    return await handler(client)
-            await self._loop.connect_accepted_socket(
-                self._make_protocol,
-                client,
-                ssl=self._tls,
-                ssl_handshake_timeout=self._handshake_s,
-            )
+                    await handler(client, self.queue)
+            elif self._tls is None:
+                await self._loop.connect_accepted_socket(self._make_protocol, client)
+            else:
+                await self._start_tls(client, host, self._tls)
         except BaseException as error:
             client.close()
             if not isinstance(error, OSError):  # A TLS error, or the client disconnected.
                 raise
+
+    async def _start_tls(self, client: socket.socket, host: str, context: ssl.SSLContext) -> None:
+        tls = ServerTls(context)
+        async with asyncio.timeout(self._handshake_s):
+            await tls.handshake(client, host, self.queue)
+        tls.set_protocol(self._make_protocol())
+        await self._loop.connect_accepted_socket(lambda: tls, client)
+        if not tls.is_closing():  # The protocol has accepted the certificate too.
+            self.queue.add_known(host)
 
     async def _peek(self, client: socket.socket) -> bytes:
         """Wait for the connection's first byte, and return it without consuming it."""

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from neuro.kvstore.mtls.trust_store import TrustStore
     from neuro.kvstore.server.extensions import Extensions
     from neuro.kvstore.transport import MemberTransport
+    from neuro.util.handshake_queue import HandshakeQueue
 
 _log = logging.getLogger("neuro.server")
 
@@ -97,7 +98,7 @@ class JoinService(Service):
             yield
             unsubscribe()
 
-    async def _serve(self, client: socket.socket) -> None:
+    async def _serve(self, client: socket.socket, queue: HandshakeQueue) -> None:
         """Handle one request at the join endpoint. Invalid requests get no response.
 
         Raises:
@@ -105,6 +106,7 @@ class JoinService(Service):
         """
         host = unmap_ipv4(client.getpeername()[0])
         line = await read_request(client)
+        await queue.wait_for_turn(host)
         request, response = decode_request(line), b""
         if request is not None and request.fields.get("op") == PUSH_OP:
             response = ACKNOWLEDGMENT if self._keys.receive(request) else b""

@@ -15,7 +15,8 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable
-from time import monotonic, thread_time
+from functools import partial
+from time import thread_time
 from typing import Any, Final, Protocol, cast
 
 from aioquic import tls
@@ -38,9 +39,10 @@ from neuro.kvstore.mtls.trust_store import Allowlist, TrustStore
 from neuro.kvstore.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import NodeId
+from neuro.util.handshake_queue import HandshakeQueue
 from neuro.util.invariants import check
 from neuro.util.listener import bind_listener
-from neuro.util.units import Address
+from neuro.util.units import Address, unmap_ipv4
 
 ALPN: Final = "neurocache-raft/1"
 WINDOW_BYTES: Final = 4 << 20
@@ -53,9 +55,10 @@ RECEIVED_BYTES_MAX: Final = 1_500
 """Members send no larger datagram, and the cost of one grows faster than its size."""
 HANDSHAKE_CPU_S_MAX: Final = 0.1
 """CPU time after which a connection is closed unless it is authenticated. That takes about 5 ms."""
-HANDSHAKE_SHARE: Final = 0.2
-HANDSHAKE_BURST_S: Final = 0.025
-"""The share of the event loop, and the CPU time at once, that all handshakes together may use."""
+WAITING_DATAGRAMS_MAX: Final = 16
+"""Unauthenticated datagrams of one host that wait for their turn. A handshake has about 4."""
+WAITING_HOSTS_MAX: Final = 128
+"""A round of this many hosts takes a few seconds, after which a client has given up."""
 STREAM_ERROR_ABORTED: Final = 1
 _log = logging.getLogger("neuro.kvstore.transport")
 
@@ -77,30 +80,45 @@ def _measure_cpu_s(function: Callable[..., None], *arguments: Any) -> float:
 
 
 class _Server(QuicServer):
-    """Drops the datagrams of unauthenticated senders beyond their share of the event loop.
+    """Passes the datagrams of unauthenticated senders through a `HandshakeQueue`."""
 
-    The hosts of known members have a second share, so that a flood does not keep them out.
-    """
-
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, queue: HandshakeQueue, **options: Any) -> None:
         super().__init__(**options)
-        self._member_hosts: dict[NodeId, str] = {}
-        self._repaid_s = {False: 0.0, True: 0.0}  # When each share will have paid for its work.
+        self._queue = queue
+        self._waiting: dict[str, set[asyncio.Task[None]]] = {}
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
         assert isinstance(data, bytes)
         if not 0 < len(data) <= RECEIVED_BYTES_MAX:
             return
         connection = self._protocols.get(data[1 : 1 + self._configuration.connection_id_length])
-        if not is_long_header(data[0]) and (peer := getattr(connection, "peer", 0)):
-            self._member_hosts[peer] = addr[0]
+        is_member = isinstance(connection, MemberConnection) and connection.peer != 0
+        if is_member and not is_long_header(data[0]):
             super().datagram_received(data, addr)
-            return
-        is_known = addr[0] in self._member_hosts.values()
-        begun_s = max(self._repaid_s[is_known], now_s := monotonic())
-        if begun_s < now_s + HANDSHAKE_BURST_S / HANDSHAKE_SHARE:
-            cpu_s = _measure_cpu_s(super().datagram_received, data, addr)
-            self._repaid_s[is_known] = begun_s + cpu_s / HANDSHAKE_SHARE
+        elif self._has_room(host := unmap_ipv4(addr[0])):
+            task = self._loop.create_task(self._receive_in_turn(data, addr, host))
+            self._waiting.setdefault(host, set()).add(task)
+            task.add_done_callback(partial(self._on_received, host))
+
+    def close(self) -> None:
+        for tasks in self._waiting.values():
+            for task in tasks:
+                task.cancel()
+        super().close()
+
+    def _has_room(self, host: str) -> bool:
+        if host in self._waiting:
+            return len(self._waiting[host]) < WAITING_DATAGRAMS_MAX
+        return len(self._waiting) < WAITING_HOSTS_MAX or self._queue.is_known(host)
+
+    async def _receive_in_turn(self, data: bytes, addr: Any, host: str) -> None:
+        await self._queue.wait_for_turn(host)
+        super().datagram_received(data, addr)
+
+    def _on_received(self, host: str, task: asyncio.Task[None]) -> None:
+        self._waiting[host].remove(task)
+        if not self._waiting[host]:
+            del self._waiting[host]
 
 
 class QuicChannelFactory:
@@ -121,6 +139,7 @@ class QuicChannelFactory:
         self._pool: dict[NodeId, tuple[Address, MemberConnection]] = {}
         self._opening: dict[NodeId, asyncio.Lock] = {}
         self.connections: set[MemberConnection] = set()
+        self.queue = HandshakeQueue()
 
     async def listen(self, accept: Callable[[Channel], ChannelOwner]) -> Address:
         """Start accepting QUIC connections and return the bound address.
@@ -133,7 +152,9 @@ class QuicChannelFactory:
         loop = asyncio.get_running_loop()
         endpoint, self._server = await loop.create_datagram_endpoint(
             lambda: _Server(
-                configuration=self._configure(is_client=False), create_protocol=self._make_protocol
+                self.queue,
+                configuration=self._configure(is_client=False),
+                create_protocol=self._make_protocol,
             ),
             sock=sock,
         )
@@ -223,11 +244,11 @@ class QuicChannelFactory:
         if certificate is None:
             raise PeerRejected("the peer presented no certificate", reason="certificate")
         try:
+            der = certificate.public_bytes(Encoding.DER)
+            self._trust.check(der)  # This comes first, because a forged chain can be slow to read.
             if is_new:
                 chain = quic.tls._peer_certificate_chain
                 tls.verify_certificate(certificate=certificate, chain=chain, cadata=self._ca)
-            der = certificate.public_bytes(Encoding.DER)
-            self._trust.check(der)
             identity = read_identity(der)
         except (tls.Alert, CertificateError) as error:
             raise PeerRejected(f"certificate rejected: {error}", reason="certificate") from error
@@ -316,6 +337,7 @@ class ConnectionHost(Protocol):
     """The channel factory interface that a QUIC connection uses."""
 
     connections: set[MemberConnection]
+    queue: HandshakeQueue
 
     def read_peer(self, quic: QuicConnection, *, is_new: bool) -> NodeId:
         """Return the peer's verified node ID, or raise `PeerRejected`."""
@@ -441,7 +463,9 @@ class MemberConnection(QuicConnectionProtocol):
         if len(data) > RECEIVED_BYTES_MAX or self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX:
             return
         self._handshake_cpu_s += _measure_cpu_s(super().datagram_received, data, addr)
-        if self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX and not self.peer:
+        if self.peer:
+            self._factory.queue.add_known(unmap_ipv4(addr[0]))
+        elif self._handshake_cpu_s > HANDSHAKE_CPU_S_MAX:
             self.close(QuicErrorCode.CONNECTION_REFUSED, "the handshake took too much CPU time")
 
     def error_received(self, exc: Exception) -> None:

@@ -27,7 +27,7 @@ from neuro.kvstore.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOw
 from neuro.kvstore.transport.settings import TransportSettings
 from neuro.raft import NodeId
 from neuro.util.listener import Listener, bind_listener
-from neuro.util.units import Address
+from neuro.util.units import Address, unmap_ipv4
 
 LISTEN_BACKLOG = 128
 _UNKNOWN_ISSUER_CODES = (7, 19, 20)
@@ -162,7 +162,7 @@ class TcpChannelFactory:
         """
         loop = asyncio.get_running_loop()
         try:
-            _, channel = await loop.create_connection(
+            transport, channel = await loop.create_connection(
                 lambda: self._make_channel(lambda _: owner),
                 address.host,
                 address.port,
@@ -179,6 +179,9 @@ class TcpChannelFactory:
             raise PeerRejected(
                 f"`{address}` is not node {peer}: {text}", reason="certificate", peer=peer
             )
+        peer_address = transport.get_extra_info("peername")
+        if self._listener is not None and peer_address:
+            self._listener.queue.add_known(unmap_ipv4(peer_address[0]))
         return channel
 
     def reload(self) -> None:

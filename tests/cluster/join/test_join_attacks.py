@@ -11,6 +11,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography.hazmat.primitives import hashes
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.join import join_protocol as join_requests
+from neuro.cluster.join import join_service
 from neuro.cluster.join.cert_renewer import is_due, renew_at
 from neuro.cluster.join.join_protocol import NoResponse, encode_request, send_request
 from neuro.cluster.join.join_server import POLL_S, TOKENS_ENTRY
@@ -40,6 +42,7 @@ from neuro.kvstore.transport.frames import (
     encode_welcome,
 )
 from neuro.raft import Change, ChangeKind
+from neuro.util import handshake_queue
 from neuro.util.units import Address
 from tests.cluster.join.in_process_members import InProcessMembers, group
 from tests.support.lifecycle import exit_service
@@ -74,6 +77,22 @@ async def test_only_one_of_many_concurrent_joins_succeeds(group: InProcessMember
     others = [await group.create_token() for _ in range(4)]
     ids = await asyncio.gather(*(group.make_machine().redeem(each) for each in others))
     assert sorted(ids) == [4, 5, 6, 7]
+
+
+async def test_request_is_not_decoded_before_its_turn(
+    group: InProcessMembers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first request takes an hour of a fake clock."""
+    token = await group.create_token()
+    decoded: list[bytes] = []
+    monkeypatch.setattr(join_service, "decode_request", decoded.append)
+    monkeypatch.setattr(handshake_queue, "thread_time", lambda: 3_600 * len(decoded))
+    await say(token.endpoint, b"K1\n")
+    monkeypatch.setattr(join_service, "read_request", reading := AsyncMock(return_value=b"K2\n"))
+    waiting = asyncio.create_task(say(token.endpoint, b"K2\n"))
+    await wait_for(lambda: reading.await_count)
+    waiting.cancel()
+    assert decoded == [b"K1\n"]
 
 
 async def test_a_machine_chooses_neither_its_id_nor_its_role(group: InProcessMembers) -> None:

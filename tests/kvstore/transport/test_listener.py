@@ -10,8 +10,10 @@ from aioquic.quic.connection import QuicConnection
 from neuro.config.value_types import has_ipv6
 from neuro.kvstore.transport import quic
 from neuro.raft.messages import Heartbeat
+from neuro.util import handshake_queue
 from tests.kvstore.transport.transport_contract import keep_sending
 from tests.support.ipv6_only import run_with_bindv6only
+from tests.support.waiting import wait_for
 
 from .conftest import Net
 
@@ -34,38 +36,70 @@ def test_quic_accepts_ipv4_if_the_host_defaults_to_ipv6_only_sockets(tmp_path: P
     run_with_bindv6only(f"{__file__}::{test_wildcard_accepts_ipv4.__name__}[quic]", tmp_path)
 
 
-@pytest.mark.parametrize("tls_net", ["quic"], indirect=True)
-@pytest.mark.parametrize("connection_count", [1, 50])
-async def test_unauthenticated_datagrams_get_limited_cpu_time(
-    tls_net: Net, monkeypatch: pytest.MonkeyPatch, connection_count: int
-) -> None:
-    """Each datagram takes 10 ms of a fake clock. Time passes only for the single connection."""
-    parsed: list[bytes] = []
-    servers: list[Any] = []
+def make_initial(connection: int, size_bytes: int = 1_200) -> bytes:
+    name = connection.to_bytes(8)
+    return (b"\xc1\0\0\0\1\x08%b\x08%b\0\x44\x00" % (name, name)).ljust(size_bytes, b"\0")
+
+
+@pytest.fixture
+def servers(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """The QUIC servers in the order of their start."""
+    found: list[Any] = []
     connection_made = quic._Server.connection_made
 
     def remember(server: Any, transport: Any) -> None:
-        servers.append(server)
+        found.append(server)
         connection_made(server, transport)
 
     monkeypatch.setattr(quic._Server, "connection_made", remember)
-    await tls_net.member(1)
-    monkeypatch.setattr(quic, "thread_time", lambda: 0.01 * len(parsed))
-    monkeypatch.setattr(quic, "monotonic", lambda: len(parsed) * (connection_count == 1))
+    return found
+
+
+@pytest.fixture
+def parsed(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """The datagrams from port 9 that aioquic has parsed."""
+    found: list[bytes] = []
     receive_datagram = QuicConnection.receive_datagram
 
     def count(connection: Any, data: bytes, address: Any, now: float) -> None:
-        parsed.append(data)
+        if address[1] == 9:
+            found.append(data)
         receive_datagram(connection, data, address, now)
 
     monkeypatch.setattr(QuicConnection, "receive_datagram", count)
-    for number in range(100):
-        name = (number % connection_count).to_bytes(8)
-        header = b"\xc1\0\0\0\1\x08%b\x08%b\0\x44\x00" % (name, name)
-        for size_bytes in (1_200, 60_000):
-            servers[0].datagram_received(header.ljust(size_bytes, b"\0"), ("127.0.0.1", 9))
+    return found
+
+
+@pytest.mark.parametrize("tls_net", ["quic"], indirect=True)
+async def test_unauthenticated_connection_gets_limited_cpu_time(
+    tls_net: Net, monkeypatch: pytest.MonkeyPatch, servers: list[Any], parsed: list[bytes]
+) -> None:
+    """Each datagram takes 10 ms of a fake clock."""
+    await tls_net.member(1)
+    monkeypatch.setattr(quic, "thread_time", lambda: 0.01 * len(parsed))
+    for size_bytes in (1_200, 60_000) * quic.WAITING_DATAGRAMS_MAX:
+        servers[0].datagram_received(make_initial(1, size_bytes), ("127.0.0.1", 9))
+    await wait_for(lambda: not servers[0]._waiting)
     assert set(map(len, parsed)) == {1_200}
     assert len(parsed) <= 11
+
+
+@pytest.mark.parametrize("tls_net", ["quic"], indirect=True)
+async def test_known_member_connects_while_many_hosts_have_used_up_their_share(
+    tls_net: Net, monkeypatch: pytest.MonkeyPatch, servers: list[Any], parsed: list[bytes]
+) -> None:
+    """Each datagram of the flood takes an hour of a fake clock."""
+    one, driver, two, _ = await tls_net.pair()
+    await keep_sending(two, Heartbeat(2, 1, 3, 4, 5), lambda: driver.messages)
+    monkeypatch.setattr(handshake_queue, "thread_time", lambda: 3_600 * len(parsed))
+    for number in range(2 * quic.WAITING_HOSTS_MAX):
+        servers[0].datagram_received(make_initial(number), (f"127.0.9.{number}", 9))
+    assert len(servers[0]._waiting) <= quic.WAITING_HOSTS_MAX + 1
+    three, _ = await tls_net.member(3)
+    three.set_peers({1: str(one.address)})
+    driver.messages.clear()
+    await keep_sending(three, Heartbeat(3, 1, 3, 4, 5), lambda: driver.messages)
+    assert len(parsed) == 1
 
 
 async def test_no_other_socket_can_bind_the_port(tls_net: Net) -> None:

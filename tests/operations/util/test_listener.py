@@ -1,21 +1,27 @@
-"""The listener's handling of idle connections, and the file descriptor budgets."""
+"""The listener's handling of idle and expensive handshakes, and the file descriptor budgets."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 import resource
 import socket
 import ssl
 import subprocess
 import sys
+import threading
 from typing import TYPE_CHECKING
 
 import pytest
 
 import neuro.util.listener
+from neuro.util import handshake_queue
+from neuro.util.handshake_queue import BURST_S, LOOP_SHARE, HandshakeQueue
 from neuro.util.listener import Listener, bind_listener
+from neuro.util.tls_server import HANDSHAKE_BYTES_MAX
 from tests.support.certificates import make_certificate
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -58,24 +64,141 @@ async def test_listener_accepts_clients_until_closed() -> None:
     listener.close()
 
 
-async def test_stalled_handshakes_are_evicted_for_new_clients(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(neuro.util.listener, "HANDSHAKES_MAX", 4)
-    monkeypatch.setattr(neuro.util.listener, "HANDSHAKE_GRACE_S", 0.05)
+@pytest.fixture
+def server(tmp_path: Path) -> ssl.SSLContext:
     file = tmp_path / "own.pem"
     own = make_certificate("own.test")
     file.write_bytes(own.chain_pem + own.key_pem)
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    server.load_cert_chain(file)
-    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(file)
+    return context
+
+
+@pytest.fixture
+def client() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+def connect_from(host: str, listener: Listener) -> socket.socket:
+    return socket.create_connection(listener.address, 60, (host, 0))
+
+
+async def test_stalled_handshakes_are_evicted_for_new_clients(
+    server: ssl.SSLContext, client: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(neuro.util.listener, "HANDSHAKES_MAX", 4)
+    monkeypatch.setattr(neuro.util.listener, "HANDSHAKE_GRACE_S", 0)
     async with opened(server) as listener:
-        silent = [socket.create_connection(listener.address) for _ in range(20)]
-        async with asyncio.timeout(neuro.util.listener.HANDSHAKE_TIMEOUT_S / 2):
+        with contextlib.ExitStack() as silent:
+            for _ in range(20):
+                silent.enter_context(connect_from("127.0.0.1", listener))
             assert await echo(listener.address, client) == b"hello"
-        for one in silent:
-            one.close()
+
+
+@pytest.mark.parametrize("host_count", [1, 20])
+async def test_flood_does_not_take_the_slot_of_another_host(
+    server: ssl.SSLContext, client: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, host_count: int
+) -> None:
+    """Against many hosts, only one that has authenticated before is protected."""
+    monkeypatch.setattr(neuro.util.listener, "HANDSHAKES_MAX", 4)
+    async with opened(server) as listener:
+        if host_count > 1:
+            await echo(listener.address, client)
+            await wait_for(lambda: listener.queue.is_known("127.0.0.1"))
+        reader, writer = await asyncio.open_connection(*listener.address)
+        with contextlib.ExitStack() as silent:
+            for number in range(40):
+                silent.enter_context(connect_from(f"127.0.9.{1 + number % host_count}", listener))
+            await writer.start_tls(client)
+            writer.write(b"hello")
+            assert await reader.readexactly(5) == b"hello"
+            assert listener._handshake_count <= 4
+        writer.close()
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_endless_handshake_stops_neither_the_loop_nor_a_known_host(
+    server: ssl.SSLContext, client: ssl.SSLContext, version: ssl.TLSVersion
+) -> None:
+    is_computing, may_end = threading.Event(), threading.Event()
+
+    def compute(_tls: object, name: str | None, _context: object) -> None:
+        if name == "slow.test":
+            is_computing.set()
+            assert may_end.wait(60)
+
+    server.sni_callback = compute
+    client.maximum_version = version
+    async with opened(server) as listener:
+        await echo(listener.address, client)
+        slow = asyncio.create_task(
+            asyncio.open_connection(
+                sock=connect_from("127.0.9.9", listener), ssl=client, server_hostname="slow.test"
+            )
+        )
+        await wait_for(is_computing.is_set)
+        assert await echo(listener.address, client) == b"hello"
+        assert not slow.done()
+        may_end.set()
+        (await slow)[1].close()
+
+
+async def test_long_handshake_is_rejected(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+    client.set_alpn_protocols([f"{number:200}" for number in range(HANDSHAKE_BYTES_MAX // 200)])
+    async with opened(server) as listener:
+        with pytest.raises(ConnectionError):
+            await echo(listener.address, client)
+
+
+async def test_tls_connection_has_flow_control_and_ends_cleanly(
+    server: ssl.SSLContext, client: ssl.SSLContext
+) -> None:
+    data = random.Random(1).randbytes(8 << 20)
+
+    async def send(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(data)
+        await writer.drain()
+        assert writer.transport.get_write_buffer_size() < 1 << 20
+        writer.close()
+
+    def make_protocol() -> asyncio.Protocol:
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), send)
+
+    listener = Listener(bind_listener("127.0.0.1", 0), make_protocol, backlog=8, tls=server)
+    with contextlib.closing(listener):
+        listener.open()
+        reader, writer = await asyncio.open_connection(*listener.address, ssl=client)
+        assert await reader.read() == data
+        writer.close()
+
+
+async def test_hosts_take_turns_and_start_with_their_newest_step() -> None:
+    queue, order = HandshakeQueue(), []
+
+    async def run(name: str) -> None:
+        await queue.wait_for_turn(name[0])
+        order.append(name)
+
+    await asyncio.gather(*map(run, ("a1", "a2", "a3", "b1", "c1")))
+    assert order == ["a3", "b1", "c1", "a2", "a1"]
+
+
+async def test_steps_on_the_loop_are_limited_by_their_cpu_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each step takes 10 ms of a fake clock."""
+    queue, loop = HandshakeQueue(), asyncio.get_running_loop()
+    times_s: list[float] = []
+    monkeypatch.setattr(handshake_queue, "thread_time", lambda: 0.01 * len(times_s))
+
+    async def run(host: str) -> None:
+        await queue.wait_for_turn(host)
+        times_s.append(loop.time())
+
+    await asyncio.gather(*map(run, "abcdefgh"))
+    assert (times_s[-1] - times_s[0] + 0.002) * LOOP_SHARE + BURST_S >= 0.07
 
 
 # -- File descriptor budget of each connection type.
@@ -98,7 +221,7 @@ async def test_connection_accepted_just_before_close_is_closed() -> None:
     listener = Listener(bind_listener("127.0.0.1", 0), asyncio.Protocol, backlog=8, tls=None)
     listener.open()
     with socket.create_connection(listener.address, 60) as client:
-        while not (handshakes := list(listener._handshakes)):
+        while not (handshakes := list(listener._handshakes.get("127.0.0.1", ()))):
             listener._accept()
         listener.close()
         await asyncio.wait(handshakes)

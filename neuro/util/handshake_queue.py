@@ -1,0 +1,138 @@
+"""Scheduler for the work that a port does for clients before they are authenticated.
+
+A client chooses the cost of that work, so it is limited by CPU time and not by a count. The work is
+divided into steps, and hosts take turns. Hosts that have authenticated before have a lane of their
+own, with its own share of the event loop and its own thread, so other hosts cannot delay them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from time import thread_time
+from typing import TYPE_CHECKING, Final, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_T = TypeVar("_T")
+
+LOOP_SHARE: Final = 0.2
+BURST_S: Final = 0.025
+"""The share of the event loop, and the CPU time without a pause, that each lane may use."""
+KNOWN_HOSTS_MAX: Final = 4_096
+"""As many as the KV port has connections."""
+
+
+class HandshakeQueue:
+    """The waiting steps of one port's unauthenticated clients."""
+
+    def __init__(self) -> None:
+        self._known_hosts: dict[str, None] = {}
+        self._known_lane = _Lane()
+        self._other_lane = _Lane()
+
+    def is_known(self, host: str) -> bool:
+        """Whether a client at this IP address has authenticated before."""
+        return host in self._known_hosts
+
+    def add_known(self, host: str) -> None:
+        """Record that a client at this IP address has authenticated."""
+        self._known_hosts.pop(host, None)
+        self._known_hosts[host] = None
+        if len(self._known_hosts) > KNOWN_HOSTS_MAX:
+            del self._known_hosts[next(iter(self._known_hosts))]
+
+    async def wait_for_turn(self, host: str) -> None:
+        """Wait until a host may run a step, which is the caller's code until it is suspended."""
+        await self._get_lane(host).wait_for_turn(host)
+
+    async def run_in_thread(self, host: str, step: Callable[[], _T]) -> _T:
+        """Run a step whose cost has no bound in a thread, when it is the host's turn.
+
+        The step must release the GIL. It continues if the caller is canceled.
+        """
+        lane = self._get_lane(host)
+        await lane.wait_for_turn(host)
+        return await asyncio.shield(lane.start_in_thread(step))
+
+    def close(self) -> None:
+        """Let the threads exit. The caller must have canceled the tasks that use the queue."""
+        self._known_lane.close()
+        self._other_lane.close()
+
+    def _get_lane(self, host: str) -> _Lane:
+        return self._known_lane if self.is_known(host) else self._other_lane
+
+
+class _Lane:
+    """Runs one step at a time, round-robin among hosts.
+
+    A host's newest step runs first. In a flood, the oldest would have timed out before its turn.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, dict[asyncio.Future[None], None]] = {}
+        self._executor = ThreadPoolExecutor(1, "nc-handshake")
+        self._is_busy = False
+        self._thread_step: asyncio.Future[object] | None = None
+        self._started_cpu_s = 0.0
+        self._repaid_s = 0.0  # When the share will have paid for all steps so far.
+
+    async def wait_for_turn(self, host: str) -> None:
+        loop = asyncio.get_running_loop()
+        turn: asyncio.Future[None] = loop.create_future()
+        self._waiting.setdefault(host, {})[turn] = None
+        if not self._is_busy:
+            self._is_busy = True
+            loop.call_soon(self._start_turn)
+        try:
+            await turn
+        finally:
+            if turns := self._waiting.get(host):
+                turns.pop(turn, None)
+                if not turns:
+                    del self._waiting[host]
+
+    def start_in_thread(self, step: Callable[[], _T]) -> asyncio.Future[_T]:
+        """Start a step in the lane's thread, and extend the current turn until it ends."""
+        running = asyncio.get_running_loop().run_in_executor(self._executor, step)
+        self._thread_step = running  # type: ignore[assignment]
+        return running
+
+    def close(self) -> None:
+        self._executor.shutdown(wait=False)
+
+    def _start_turn(self) -> None:
+        if not self._waiting:
+            self._is_busy = False
+            return
+        host = next(iter(self._waiting))
+        turns = self._waiting.pop(host)
+        turn, _ = turns.popitem()
+        if turns:
+            self._waiting[host] = turns
+        # Callbacks run in order, so only the waiting task runs between these two.
+        loop = asyncio.get_running_loop()
+        loop.call_soon(self._start_clock)
+        if not turn.cancelled():
+            turn.set_result(None)
+        loop.call_soon(self._end_turn)
+
+    def _start_clock(self) -> None:
+        self._started_cpu_s = thread_time()
+
+    def _end_turn(self) -> None:
+        loop = asyncio.get_running_loop()
+        cpu_s = thread_time() - self._started_cpu_s
+        self._repaid_s = max(self._repaid_s, loop.time()) + cpu_s / LOOP_SHARE
+        running, self._thread_step = self._thread_step, None
+        if running is None:
+            self._schedule_turn()
+        else:
+            running.add_done_callback(lambda _: self._schedule_turn())
+
+    def _schedule_turn(self) -> None:
+        loop = asyncio.get_running_loop()
+        pause_s = self._repaid_s - loop.time() - BURST_S / LOOP_SHARE
+        loop.call_later(max(0.0, pause_s), self._start_turn)
