@@ -1,8 +1,8 @@
 """Starts and confines the processes that handle untrusted input: workers and file servers.
 
-The sandbox is a seccomp allow list with resource limits, plus Landlock for a process that reads
-files. It needs no privileges and no namespaces, so it also works in a container and in a hardened
-systemd unit. Source: seccomp(2), landlock(7).
+The sandbox is a seccomp allow list with resource limits and without capabilities, plus Landlock for
+a process that reads files. It needs no privileges and no namespaces, so it also works in a
+container and in a hardened systemd unit. Source: seccomp(2), landlock(7).
 """
 
 from __future__ import annotations
@@ -136,7 +136,6 @@ def enter_file_sandbox(directory: int) -> None:
     Raises:
         OSError: The sandbox is not available on this host.
     """
-    set_capabilities(0)
     _limit_process(MEMORY_BYTES_MAX)
     try:
         rights = struct.pack("Q", _LANDLOCK_RIGHTS)
@@ -161,6 +160,7 @@ def _limit_process(memory_bytes_max: int) -> None:
         Path("/proc/self/oom_score_adj").write_text("1000")
     resource.setrlimit(resource.RLIMIT_DATA, (memory_bytes_max, memory_bytes_max))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    set_capabilities(0)
     prctl(Prctl.SET_PDEATHSIG, signal.SIGKILL)
     prctl(Prctl.SET_NO_NEW_PRIVS, 1)
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+from pathlib import Path
+
+import pytest
 
 PROBE = """
 import os, resource, socket, threading
@@ -33,6 +37,17 @@ for name, act in dict(
 
 def test_sandbox_allows_only_threads() -> None:
     assert subprocess.check_output([sys.executable, "-c", PROBE], text=True).split() == ["thread"]
+
+
+@pytest.mark.parametrize("call", ["enter_sandbox()", "enter_file_sandbox(os.open('.', os.O_PATH))"])
+def test_sandbox_has_no_capabilities(call: str) -> None:
+    """Only a run as root starts with any."""
+    code = f"import os; from neuro.util.sandbox import *; {call}; os.write(1, b'.'); os.read(0, 1)"
+    command, pipe = [sys.executable, "-c", code], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe) as worker:
+        assert worker.stdout is not None and worker.stdout.read(1) == b"."
+        status = Path(f"/proc/{worker.pid}/status").read_text()
+    assert re.findall(r"Cap(?:Inh|Prm|Eff|Amb):\s+(\w+)", status) == ["0" * 16] * 4
 
 
 def test_worker_takes_no_job_without_the_sandbox() -> None:
