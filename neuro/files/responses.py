@@ -12,7 +12,7 @@ import errno
 import os
 import re
 import stat
-from email.utils import formatdate
+from email.utils import formatdate, parsedate
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
@@ -81,12 +81,16 @@ class DirectoryApp:
                 try:
                     wanted = request.get("if-range", "").strip('"').removeprefix(_TAG_PREFIX)
                     found = await self._versions.resume(found, wanted)
+                    # The date must have been reliable before the file is read.
+                    has_date = found.has_reliable_date()
                     version = await self._versions.get(found)
                 except PermissionError:
                     found = PlainTextResponse("The file is not readable\n", 403, headers)
                 else:
                     send = VersionSender(found, version, send)
                     headers["etag"] = _format_etag(version, is_fallback=is_fallback)
+                    if has_date:
+                        headers["last-modified"] = formatdate(found.status.st_mtime, usegmt=True)
                     found = _make_response(found, version, request, headers)
             await found(scope, receive, send)
 
@@ -144,11 +148,12 @@ def _format_etag(version: Version, *, is_fallback: bool) -> str:
 
 
 def _make_response(
-    file: File, version: Version, request: Headers, headers: dict[str, str]
+    file: File, version: Version, request: MutableHeaders, headers: dict[str, str]
 ) -> Response:
     if request.get("if-match", "*") != "*" and headers["etag"] not in request["if-match"]:
         return Response(status_code=412)
-    headers["last-modified"] = formatdate(file.status.st_mtime, usegmt=True)
+    if _may_be_modified(request, headers.get("last-modified")):
+        return Response(status_code=412)
     # The cache evaluates If-Modified-Since, and always revalidates with the tag.
     if (known := request.get("if-none-match", "")) == "*" or headers["etag"] in known:
         return Response(status_code=304, headers=headers)
@@ -157,4 +162,17 @@ def _make_response(
     headers["content-type"] = f"{media_type}; charset=utf-8" if has_charset else media_type
     response = FileResponse(file.link, 200, headers, media_type, stat_result=file.status)
     response.chunk_size = _CHUNK_BYTES
+    if "last-modified" not in headers:
+        del response.headers["last-modified"]  # Starlette has added it.
+    if request.get("if-range") not in (None, headers["etag"], headers.get("last-modified")):
+        del request["range"]
+    del request["if-range"]
     return response
+
+
+def _may_be_modified(request: Headers, date: str | None) -> bool:
+    """Whether If-Unmodified-Since fails. The dates must be equal, because of rollbacks."""
+    since = parsedate(request.get("if-unmodified-since"))
+    if since is None or "if-match" in request:  # RFC 9110 section 13.1.4.
+        return False
+    return since != parsedate(date)

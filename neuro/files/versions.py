@@ -56,6 +56,14 @@ class File(NamedTuple):
         """Whether the next write is certain to change `identity`."""
         return abs(time.time() - self.status.st_ctime) > _TIMESTAMP_RESOLUTION_S
 
+    def has_reliable_date(self) -> bool:
+        """Whether the modification time is that of the last write, and the next write changes it.
+
+        A reproducible build gives all versions one date. No program can set the change time.
+        """
+        is_from_write = abs(self.status.st_ctime - self.status.st_mtime) <= _TIMESTAMP_RESOLUTION_S
+        return is_from_write and self.is_settled()
+
 
 class Version(NamedTuple):
     """What reading a file has revealed."""

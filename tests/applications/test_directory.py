@@ -6,13 +6,14 @@ import http.client
 import itertools
 import os
 import socket
+from email.utils import formatdate
 from typing import TYPE_CHECKING
 from urllib.parse import unquote, urljoin
 
 import pytest
 
 from tests.applications.harness import Site, read
-from tests.support.node_process import DEADLINE_S, served
+from tests.support.node_process import DEADLINE_S, served, wait_until
 from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
@@ -53,7 +54,6 @@ HEADERS = (
     *(f"Range: bytes={each}" for each in ("0-0", "2-", "-2", "1-999", "999-")),
     *('Range: bytes=0-1\r\nIf-Range: "other"', "Range: lines=1-2", "If-None-Match: *"),
     *('If-None-Match: "other"', 'If-Match: "other"'),
-    *(f"If-Modified-Since: Sun, 09 Sep 2001 01:46:{s} GMT" for s in (39, 40)),
 )
 
 
@@ -82,7 +82,7 @@ def test_responses_equal_those_of_nginx_except_for_listed_differences(
     site: Site, tmp_path: Path
 ) -> None:
     for name in FILES:
-        os.utime(site.write(f"www/{name}", ascii(name)), (10**9, 10**9))
+        site.write(f"www/{name}", ascii(name))
     for name, target in LINKS.items():
         (site.www / name).symlink_to(target)
     site.write("www/empty", "")
@@ -93,12 +93,16 @@ def test_responses_equal_those_of_nginx_except_for_listed_differences(
     listed = {path: statuses for paths, *statuses in DIFFERENCES.values() for path in paths.split()}
     paths = (*PATHS.split(), "/" + "a" * 300, *listed)
     requests = [*itertools.product(("HEAD", "GET"), paths, [""])]
-    requests += [("GET", f"/a.txt?{index}", header) for index, header in enumerate(HEADERS)]
+    modified_s = int((site.www / "a.txt").stat().st_mtime)
+    dates = [f"If-Modified-Since: {formatdate(modified_s - n, usegmt=True)}" for n in (1, 0)]
+    requests += [("GET", f"/a.txt?{n}", header) for n, header in enumerate((*HEADERS, *dates))]
     requests += [
         (name, "/a.txt", "Content-Length: 0") for name in ("POST", "PUT", "DELETE", "OPTIONS")
     ]
     unexpected = []
     with served(tmp_path, "--origin", f"file://{site.www}") as node:
+        newest = (f"/empty?{number}" for number in itertools.count())
+        wait_until(lambda: "last-modified" in node.get(next(newest))[1], "dates", poll_s=0.2)
         for each in requests * 2:  # Misses, and then hits.
             theirs, ours = observe(site.port, *each), observe(node.edge.port, *each)
             if (None if ours == theirs else [theirs[0], ours[0]]) != listed.get(each[1]):

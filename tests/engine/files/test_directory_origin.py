@@ -128,11 +128,33 @@ def test_no_rule_extends_the_ttl_of_the_fallback(node: ServedNode, www: Path) ->
 
 
 def test_only_the_date_of_a_file_itself_gets_a_304(node: ServedNode, www: Path) -> None:
-    os.utime(write(www / "dated.txt", "text\n" * 500), (10**9, 10**9))
+    modified_s = int(write(www / "dated.txt", "text\n" * 500).stat().st_mtime)
+    paths = (f"/dated.txt?{number}" for number in itertools.count())
+    wait_until(lambda: "last-modified" in get(node, next(paths))[1], "a date", poll_s=0.2)
+    path = next(paths)
     for coding, offset_s in itertools.product(("identity", "gzip"), (1, -1, 0)):
-        date = formatdate(10**9 + offset_s, usegmt=True)
-        status = get(node, "/dated.txt", if_modified_since=date, accept_encoding=coding)[0]
+        date = formatdate(modified_s + offset_s, usegmt=True)
+        status = get(node, path, if_modified_since=date, accept_encoding=coding)[0]
         assert status == (200 if offset_s else 304)
+    for offset_s in (1, -1, 0):
+        date = formatdate(modified_s + offset_s, usegmt=True)
+        status = get(node, next(paths), if_unmodified_since=date)[0]
+        assert status == (412 if offset_s else 200)
+        assert get(node, path, if_range=date, range="bytes=1-")[0] == (200 if offset_s else 206)
+
+
+@pytest.mark.parametrize("time_s", [0, 1, 315_532_800, 1_700_000_000, 4_000_000_000])
+@pytest.mark.parametrize("name", ["cached", "uncached"])
+def test_date_that_a_build_has_set_confirms_nothing(
+    node: ServedNode, www: Path, name: str, time_s: int
+) -> None:
+    path, date = f"/{name}-{time_s}.txt", formatdate(time_s, usegmt=True)
+    os.utime(write(www / path[1:], "new"), (time_s, time_s))
+    for _ in ("miss", "hit"):
+        assert get(node, path, if_range=date, range="bytes=1-")[::2] == (200, b"new")
+        assert get(node, path, if_modified_since=date)[::2] == (200, b"new")
+        assert get(node, path, if_unmodified_since=date, range="bytes=1-")[0] == 412
+        assert "last-modified" not in get(node, path)[1]
 
 
 def test_only_utf8_is_declared_as_such(node: ServedNode, www: Path) -> None:

@@ -7,6 +7,8 @@ import contextlib
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from starlette.types import Message
@@ -83,6 +85,17 @@ async def test_download_of_an_overwritten_file_is_incomplete(
     app: DirectoryApp, file: Path, name: str
 ) -> None:
     assert len((await download(app, file, OVERWRITES[name]))[1]) < len(CONTENT)
+
+
+@pytest.mark.parametrize(
+    ("modified_s", "now_s", "expected"), [(100, 103, True), (100, 101, False), (1, 103, False)]
+)
+def test_date_is_reliable_only_if_it_is_from_the_last_write_and_has_passed(
+    monkeypatch: pytest.MonkeyPatch, modified_s: int, now_s: int, expected: bool
+) -> None:
+    monkeypatch.setattr(versions, "time", SimpleNamespace(time=lambda: now_s))
+    status: Any = SimpleNamespace(st_mtime=modified_s, st_ctime=100)
+    assert versions.File("", Path(), status).has_reliable_date() == expected
 
 
 async def test_similar_replacement_has_another_tag(app: DirectoryApp, file: Path) -> None:
