@@ -20,6 +20,8 @@ import zlib
 from collections import OrderedDict
 from operator import itemgetter
 
+from neuro.util.key_parts import split_key
+
 
 cdef extern from "neurocache.h" nogil:
     enum:

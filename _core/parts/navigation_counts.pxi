@@ -582,7 +582,7 @@ cdef class UrlTable:
         cdef const uint8_t *text = url.text()
         cdef int length = url.length(), path_end, name_at, name_end, section_end
         key = url.key
-        url.path_at = max(0, key.find(b"/", key.find(b"://") + 3))
+        url.path_at = len(split_key(key).base)
         url.host = zlib.crc32(key[:url.path_at]) + (<uint64_t>url.path_at << 32)
         url.pattern = hash_pattern(url.host, text + url.path_at, length - url.path_at)
         if not url.is_page:

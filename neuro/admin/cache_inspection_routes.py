@@ -16,6 +16,7 @@ from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.schemas.cache import ObjectList, SlabPages
 from neuro.telemetry.schemas.stats import Analytics, Settings, Site, SiteList, Top
+from neuro.util.key_parts import split_key
 
 TOP_COUNT: Final = 20
 TOP_CACHE_TTL_S: Final = 1.0
@@ -143,9 +144,8 @@ def _make_site_filter(services: NodeServices, site: str) -> Callable[[str], bool
     """Return a filter for the URLs of `site` (never object API keys); None for all sites."""
 
     def is_wanted(url: str) -> bool:
-        scheme, _, rest = url.partition("://")
-        authority = rest.partition("/")[0]
-        is_page = scheme in ("http", "https") and authority != OBJECTS_HOST
+        _, scheme, authority, _ = split_key(url)
+        is_page = bool(scheme) and authority != OBJECTS_HOST
         return is_page and services.edge.sites.is_host_of(site, authority)
 
     return is_wanted if site else None

@@ -23,6 +23,7 @@ from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import primary_of
 from neuro.engine.http.headers import Headers
 from neuro.native import call_caching_rule
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
@@ -228,7 +229,7 @@ class AdviceCollector:
                 continue
             key, lines = pinned.key, pinned.headers
             pinned.release()
-            authority = primary_of(key).partition(b"://")[2].partition(b"/")[0]
+            authority = split_key(primary_of(key)).authority
             window = self._windows.get(self._get_sites().find_title(authority))
             if window is not None and window.entries:
                 hits = {classify_type(Headers.from_bytes(lines)): (count + index) // len(picked)}

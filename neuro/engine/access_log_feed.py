@@ -3,11 +3,15 @@
 `AccessFeed` is the only reader of the engine's ring buffer. It polls the ring on a timer and copies
 the records, unparsed, into a bounded queue per subscriber. It never waits: a slow subscriber loses
 its oldest records and can see how many. Without traffic, it sleeps until the engine wakes it.
+
+Clients choose what the records refer to. `isolate_failure` confines an exception to one subscriber,
+and subscribers use it to confine one to a single record.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -38,6 +42,23 @@ QUEUE_RECORDS_MAX: Final = 262_144
 """Maximum unread records per subscriber: 16 MiB."""
 
 RECORD: Final = struct.Struct("=Q16sQQQIHBBQ")  # nc_access of zig/include/neurocache.h
+_log = logging.getLogger("neuro.edge")
+
+
+class _FailureIsolation:
+    """A context that logs and suppresses any exception. It is cheap enough for each record."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        if not isinstance(error, Exception):
+            return False
+        _log.error("access record processing failed", exc_info=error)
+        return True
+
+
+isolate_failure: Final = _FailureIsolation()
 
 
 class AccessSubscription:
@@ -145,8 +166,9 @@ class AccessFeed(Service):
         block = self._poll(DRAIN_RECORDS_MAX)
         if block:
             self.wake()
-            for subscription in self._subscriptions:
-                subscription.push(block)
+            for subscription in tuple(self._subscriptions):
+                with isolate_failure:
+                    subscription.push(block)
         if (
             self._timer is not None
             and 0 < len(block) <= SAMPLING_RECORDS_MAX * RECORD_BYTES

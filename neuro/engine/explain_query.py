@@ -9,11 +9,11 @@ import ipaddress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.cache.key import SITE_PREFIX, target_of_key
 from neuro.engine.cache.purge_rule import PurgeInvalid, parse_selector
 from neuro.engine.http.caching import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers, is_token
 from neuro.errors import InvalidHeaderError, NeuroCacheError
+from neuro.util.key_parts import split_key
 from neuro.util.url_encoding import encode_typed_url
 
 if TYPE_CHECKING:
@@ -66,11 +66,10 @@ def parse_explain_query(
         key = parse_selector("url", encode_typed_url(url)).text
     except PurgeInvalid as error:
         raise ExplainInvalid(error.message) from error
-    rest = key[len(SITE_PREFIX) :]
-    authority = rest[: rest.index(b"/")]
+    parts = split_key(key)
     return ExplainQuery(
-        authority,
-        target_of_key(key, authority),
+        parts.authority,
+        parts.target,
         method.encode("ascii"),
         _parse_headers(headers),
         client_address,

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.engine.cache.key import url_of
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from neuro.native import RequestEvent
@@ -52,11 +53,10 @@ class RequestInfo:
 
 def make_anonymous_request(key: bytes) -> RequestInfo:
     """Build an anonymous GET for a site's primary cache key."""
-    scheme, _, rest = url_of(key).partition(b"://")
-    authority, _, path = rest.partition(b"/")
+    _, scheme, authority, target = split_key(url_of(key))
     return RequestInfo(
         method=b"GET",
-        target=b"/" + path,
+        target=target or b"/",
         authority=authority,
         key=key,
         client_address=ANONYMOUS_ADDRESS,

@@ -10,6 +10,8 @@ import heapq
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final
 
+from neuro.util.key_parts import split_key
+
 if TYPE_CHECKING:
     from neuro.learning.status.report import NavigationLink, RecentPrediction
     from neuro.native import Navigation, Url, UrlTable
@@ -71,7 +73,7 @@ def _list_confirmed(urls: UrlTable, page: Url) -> list[tuple[Url, int, float]]:
 
 
 def _is_front_page(page: Url) -> bool:
-    return page.key.find(b"/", len(b"https://")) == len(page.key) - 1
+    return split_key(page.key).target == b"/"
 
 
 def _format(url: Url | None) -> str:

@@ -18,15 +18,16 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from sys import byteorder
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import primary_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.learning.sessions.object_reader import is_html
 from neuro.learning.stale.fetch_report import Finding
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG, SYNTHETIC_FLAG
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -126,21 +127,24 @@ class PageViewCounter:
         """Count a sample of a block of access records. Returns no records, for `AccessFeed`."""
         sample = self._work.sample(len(block) // RECORD_BYTES, SAMPLED_MAX)
         for index in sample:
-            record = RECORD.unpack_from(block, index * RECORD_BYTES)
-            ended_us, key_hash, _, _, handle, duration_us, status, outcome, flags, _ = record
-            if flags & (OPEN_FLAG | SYNTHETIC_FLAG) != OPEN_FLAG or status not in _SERVED:
-                continue
-            if flags & COOKIE_FLAG and not handle:  # A personal version of the page.
-                continue
-            page, born_s = self._find_page(handle, int.from_bytes(key_hash[:8], byteorder))
-            if page is None:
-                continue
-            at_s = (ended_us - duration_us) / _US_PER_S
-            page.site.views += sample.step
-            if outcome in _HITS or (0 < born_s <= at_s - PEER_AGE_S_MIN and self._has_peers()):
-                page.site.without_wait += sample.step
-                page.record_view(at_s, born_s, sample.step, is_stale=outcome == Outcome.STALE)
+            with isolate_failure:
+                self._record_access(RECORD.unpack_from(block, index * RECORD_BYTES), sample.step)
         return b""
+
+    def _record_access(self, record: tuple[Any, ...], weight: int) -> None:
+        ended_us, key_hash, _, _, handle, duration_us, status, outcome, flags, _ = record
+        if flags & (OPEN_FLAG | SYNTHETIC_FLAG) != OPEN_FLAG or status not in _SERVED:
+            return
+        if flags & COOKIE_FLAG and not handle:  # A personal version of the page.
+            return
+        page, born_s = self._find_page(handle, int.from_bytes(key_hash[:8], byteorder))
+        if page is None:
+            return
+        at_s = (ended_us - duration_us) / _US_PER_S
+        page.site.views += weight
+        if outcome in _HITS or (0 < born_s <= at_s - PEER_AGE_S_MIN and self._has_peers()):
+            page.site.without_wait += weight
+            page.record_view(at_s, born_s, weight, is_stale=outcome == Outcome.STALE)
 
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Count the outdated views of the copy that a fetch has replaced."""
@@ -179,7 +183,7 @@ class PageViewCounter:
             pinned.release()
         if not is_page:
             return self._pages.get(key_hash), born_s
-        if (site := self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])) is None:
+        if (site := self._get_sites().find(split_key(key).authority)) is None:
             return None, 0
         counts = self._sites.setdefault(site.rules.title, _SiteCounts())
         counts.is_compared = site.has_staleness_budget or site.has_checks

@@ -7,6 +7,7 @@ import ipaddress
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.cache_sizing import fit_table_bytes
+from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
@@ -286,9 +287,12 @@ class Pipeline(Service):
 
     def _count_block(self, block: bytes) -> bytes:
         with self._cpu:
-            self.scheduler.record_accesses(block)
-            self.checks.record_accesses(block)
-            self.speculation.record_prefetches(block)
+            with isolate_failure:
+                self.scheduler.record_accesses(block)
+            with isolate_failure:
+                self.checks.record_accesses(block)
+            with isolate_failure:
+                self.speculation.record_prefetches(block)
         return block if self.predictor.is_enabled else b""
 
     # The generators below yield after each step, so that the work can be divided by time.
@@ -314,7 +318,9 @@ class Pipeline(Service):
     def _read_batch(self, records: AccessSubscription) -> Iterator[None]:
         count = min(records.count, BATCH_RECORDS)
         for _ in range(0, count, STEP_RECORDS):
-            self.predictor.read_records(records.poll(STEP_RECORDS), is_busy=count >= BUSY_RECORDS)
+            block = records.poll(STEP_RECORDS)
+            with isolate_failure:
+                self.predictor.read_records(block, is_busy=count >= BUSY_RECORDS)
             yield
 
     def _finish_tick(self) -> Iterator[None]:

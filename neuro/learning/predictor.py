@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cpu_budget import find_fair_share
 from neuro.learning.candidates.page_reader import PageReader
 from neuro.learning.counts.table_file import TableFile
@@ -62,7 +63,7 @@ class Predictor:
             navigation.is_busy = is_busy
             navigation.may_skip_miss = self.objects.is_image if cpu.is_reduced else None
             navigation.set_allowances(cpu.get_allowance(), cpu.get_allowance(is_protected=True))
-            navigation.read_records(records, self.objects.read, self._parse_served)
+            navigation.read_records(records, self._read_object, self._parse_served)
             self.file.is_unsaved = True
 
     def is_skipped(self, key: bytes) -> bool:
@@ -112,9 +113,15 @@ class Predictor:
             "model": self.model.describe(),
         }
 
+    def _read_object(self, handle: int) -> native.Url | None:
+        with isolate_failure:
+            return self.objects.read(handle)
+        return None
+
     def _parse_served(self, url: native.Url, handle: int, client: int) -> None:
         if url.is_document and url.visits < REDUCED_VISITS and self._cpu.is_reduced:
             return
         predict = partial(self.navigation.use_references, client, url, url.link_count > 0)
-        self.documents.parse(url, handle, was_served=True)
-        self.documents.call_when_parsed(handle, predict)
+        with isolate_failure:
+            self.documents.parse(url, handle, was_served=True)
+            self.documents.call_when_parsed(handle, predict)

@@ -16,6 +16,7 @@ from pydantic import Field, TypeAdapter, ValidationError
 from neuro.api.parameters import ExplainRequest, Node, Site
 from neuro.api.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S, AccessPattern
+from neuro.engine.cache.key import with_scheme
 from neuro.engine.explain_query import ExplainInvalid, ExplainQuery, parse_explain_query
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.learning.actions.warming import Explainer, warm_url
@@ -184,7 +185,7 @@ async def list_pages_to_warm(body: WarmRequest, services: Services) -> Json[Site
     reader = SitemapReader(feature.make_fetcher(()), feature.parser)
     sitemap = await reader.read(site, base, lambda: nullcontext(Permit()))
     # Both schemes may share a cache key.
-    urls = (query.scheme + key[key.index(b":") :] for key in islice(sitemap.pages, _WARM_PAGES_MAX))
+    urls = (with_scheme(key, query.scheme) for key in islice(sitemap.pages, _WARM_PAGES_MAX))
     detail = sitemap.detail
     if len(sitemap.pages) > _WARM_PAGES_MAX:
         detail += f" To warm more than {_WARM_PAGES_MAX:,}, use `neurocache ctl warm --sitemap`."

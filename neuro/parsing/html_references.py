@@ -17,6 +17,7 @@ from urllib.parse import quote, urljoin, urlsplit
 from selectolax.lexbor import LexborHTMLParser
 
 from neuro.parsing.references import LINKS_MAX, SUBRESOURCES_MAX, URL_LENGTH_MAX, References
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -98,8 +99,7 @@ def _find_anchors(url: str, markup: Markup) -> Iterator[tuple[str, str]]:
 
     Both schemes usually share a cache key.
     """
-    scheme, _, rest = url.partition("://")
-    host = rest.partition("/")[0]
+    _, scheme, host, _ = split_key(url)
 
     def adopt_scheme(target: str) -> str:
         is_own = f"{target}/".startswith((f"http://{host}/", f"https://{host}/"))

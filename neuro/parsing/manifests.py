@@ -12,6 +12,7 @@ from urllib.parse import urljoin
 from xml.etree import ElementTree
 
 from neuro.parsing.references import MEDIA_URL, SEGMENTS_MAX
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,7 +39,7 @@ def read_manifest(url: str, text: bytes) -> list[list[str]]:
             chains = list(_read_dash(url, text.decode())) if _is_safe_xml(text) else []
     except (ValueError, LookupError, ElementTree.ParseError):
         return []
-    site = url[: url.index("/", len("https://")) + 1]
+    site = split_key(url).base + "/"
     return [[one for one in chain if one == url or _may_follow(one, site)] for chain in chains]
 
 

@@ -26,6 +26,7 @@ from neuro.parsing.references import (
     Document,
     References,
 )
+from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks
 from neuro.util.tasks import keep_running
 from neuro.util.worker_process import WorkerProcess, WorkerUnavailable
@@ -229,7 +230,7 @@ def decode_result(url: str, data: bytes) -> tuple[float, References]:
     Raises:
         ValueError: The data is not a result, or exceeds the limits of one.
     """
-    origin = url[: url.index("/", url.index("://") + 3)]
+    origin = split_key(url).base
 
     def is_own(each: Any) -> bool:
         is_local = len(each) <= URL_LENGTH_MAX and each.startswith(origin)

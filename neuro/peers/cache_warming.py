@@ -14,7 +14,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
-from neuro.engine.access_log_feed import RECORD_BYTES
+from neuro.engine.access_log_feed import RECORD_BYTES, isolate_failure
 from neuro.engine.background_fetches import FetchOutcome
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
@@ -75,17 +75,21 @@ class RecentHits:
         records = (_RECORD.unpack_from(block, index * RECORD_BYTES) for index in sample)
         handles = Counter(handle for handle, outcome in records if outcome != Outcome.MISS)
         for handle, times in handles.items():
-            key = self._find_key(handle) if handle else None
-            if key is None or len(key) > KEY_BYTES_MAX or not _is_site_key(key):
-                continue
-            key_hash = hash_key(key)
-            self._metadata.count_access(key_hash, times * sample.step)
-            self._record_hits(key_hash, handle, times * sample.step)
-            self._keys.pop(key, None)
-            self._keys[key] = None
-            if len(self._keys) > KEYS_MAX:
-                del self._keys[next(iter(self._keys))]
+            with isolate_failure:
+                self._count_hits(handle, times * sample.step)
         return b""
+
+    def _count_hits(self, handle: int, count: int) -> None:
+        key = self._find_key(handle) if handle else None
+        if key is None or len(key) > KEY_BYTES_MAX or not _is_site_key(key):
+            return
+        key_hash = hash_key(key)
+        self._metadata.count_access(key_hash, count)
+        self._record_hits(key_hash, handle, count)
+        self._keys.pop(key, None)
+        self._keys[key] = None
+        if len(self._keys) > KEYS_MAX:
+            del self._keys[next(iter(self._keys))]
 
     def to_bytes(self) -> bytes:
         """Serialize the tracked cache keys, one per line, most recent first."""

@@ -29,6 +29,7 @@ from neuro.peers.node_requests import (
 from neuro.peers.settings import Handling, SharingRules
 from neuro.peers.topology import Topology
 from neuro.telemetry.miss_causes import list_causes
+from neuro.util.key_parts import split_key
 from neuro.util.service import Service
 from neuro.util.tasks import keep_running, sleep_until_tick
 
@@ -218,7 +219,7 @@ class PeerService(Service):
 
     def find_site_owner(self, key: bytes) -> int | None:
         """Return the peer that owns a primary cache key of a site, or None if this node does."""
-        if (site := self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])) is None:
+        if (site := self._get_sites().find(split_key(key).authority)) is None:
             return None
         origins, scope = [site.origins.own.settings], site.rules.config.peer_scope
         return self.find_owner(key, origins, is_cluster_wide=scope == "cluster")

@@ -15,6 +15,7 @@ from neuro.engine.cache.purge_rule import (
 )
 from neuro.engine.http.caching import parse_tags
 from neuro.sites.application_tags import make_all_tag, make_overflow_tag
+from neuro.util.key_parts import split_key
 from neuro.util.url_encoding import encode_typed_url, list_url_spellings
 
 if TYPE_CHECKING:
@@ -130,8 +131,7 @@ def parse_method(
                 "no tags to purge: list them in a `Surrogate-Key` or `Cache-Tag` header"
             )
     elif what == SelectorKind.HOST:
-        authority = url.partition("://")[2].partition("/")[0]
-        selectors = (_parse_pattern(what, authority),)
+        selectors = (_parse_pattern(what, split_key(url).authority),)
     elif what == SelectorKind.URL:  # The way to name a URL that contains a literal `*`.
         selectors = (parse_selector(what, url),)
     else:
@@ -180,7 +180,8 @@ def _read_plugin(url: str, headers: Headers) -> Selector:
         return parse_selector(SelectorKind.URL, url)
     if method == "default" and not url.endswith("*"):
         return _parse_pattern(SelectorKind.URL, url)
-    authority, slash, rest = url.partition("://")[2].partition("/")
+    _, _, authority, target = split_key(url)
+    _, slash, rest = target.partition("/")
     if method == "default" and not rest.endswith(".*") and rest.count("*") == 1:
         return parse_selector(SelectorKind.PREFIX, url.removesuffix("*"))
     found = _PREFIX_PATTERN.fullmatch(rest)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.rule_sources import RuleLocator
 from neuro.engine.cache import Outcome
-from neuro.engine.cache.key import SITE_PREFIXES, primary_of, url_of
+from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import parse_cookies
 from neuro.engine.http.semantics import CACHEABLE_METHODS
@@ -27,6 +27,7 @@ from neuro.engine.internal_request_info import RequestInfo
 from neuro.sites.host_routing import HostTable
 from neuro.sites.site_policy_builder import make_rules
 from neuro.telemetry.access_records import ABORTED_FLAG, COOKIE_FLAG, SYNTHETIC_FLAG
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -143,13 +144,11 @@ class RecentRequests:
             if outcome not in _HITS:
                 other_count += outcome != Outcome.OBJECT_API
             elif handle and (key := self._find_key(handle)):
-                url = url_of(primary_of(key))
-                if url.startswith(SITE_PREFIXES):
-                    scheme, _, rest = url.partition(b"://")
-                    authority, _, path = rest.partition(b"/")
+                _, scheme, authority, target = split_key(url_of(primary_of(key)))
+                if scheme:
                     cookies = (b"hidden",) if flags & COOKIE_FLAG else ()
                     hits.append(
-                        RequestSummary("hits", b"GET", scheme, authority, b"/" + path, (), cookies)
+                        RequestSummary("hits", b"GET", scheme, authority, target, (), cookies)
                     )
         return [*hits, *islice(reversed(self._others), other_count)]
 

@@ -15,13 +15,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.file_snapshot import config_files
 from neuro.config.sites.schema import SITE_FILE_KEYS, SiteConfig
-from neuro.engine.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, target_of_key
+from neuro.engine.cache.key import (
+    OBJECT_PATH,
+    SITE_PREFIX,
+    normalize_prefix,
+    target_of,
+)
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.settings import EdgeSettings
 from neuro.sites.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
 from neuro.sites.site_identity import SiteIdentity, assign_ids
 from neuro.sites.site_policy_builder import make_rules
 from neuro.telemetry.schemas import SCHEMA_VERSION
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -167,11 +173,11 @@ class SiteTable:
             return Selector(SelectorKind.PREFIX, normalize_prefix(selector.text))
         if selector.kind is not SelectorKind.URL or not selector.text.startswith(SITE_PREFIX):
             return selector
-        authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
+        authority = split_key(selector.text).authority
         site = self.find(authority)
         if site is None:
             return selector
-        target = target_of_key(selector.text, authority)
+        target = target_of(selector.text)
         return Selector(SelectorKind.URL, site.rules.table.make_key(b"http", authority, target))
 
     def find_title(self, authority: bytes) -> str:

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from neuro.config.sites.rules import BypassRule, CorsConfig, RewriteRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.engine.cache.key import site_key, target_of_key
+from neuro.engine.cache.key import site_key, target_of
 from neuro.engine.dry_run import dry_run
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying import IMPLICIT_VARY_GROUPS
@@ -109,7 +109,7 @@ def test_site_and_key_match_the_python_reference() -> None:
                 site = hosts.find(host.encode())
                 wanted = normalize_query(site.config.key if site else KeyConfig(), target).encode()
                 key = site_key(host.encode(), wanted)
-                assert target_of_key(key, host.encode()) == wanted
+                assert target_of(key) == wanted
                 driver.put(key=key, body=key)
                 client.send(f"GET {target} HTTP/1.1\r\nHost: {host}:80\r\n\r\n".encode())
                 response = client.read_response()
@@ -159,7 +159,7 @@ def test_implicit_vary_selects_a_separate_key_unless_its_header_is_ignored(ignor
             key = dry_run(driver.engine, request, headers).request.key
             varies = group is not None and not fnmatchcase(group, ignored) and method != b"OPTIONS"
             assert key == site_key(b"a", b"/a", has_implicit_vary=varies), (name, value)
-            assert target_of_key(key, b"a") == b"/a"
+            assert target_of(key) == b"/a"
 
 
 def test_too_many_parameters_stay_as_they_came() -> None:

@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Final
 
 from neuro import native
+from neuro.util.key_parts import split_key
 
 SITE_PREFIX: Final = b"http://"
 SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
@@ -50,8 +51,7 @@ def with_implicit_vary(url: bytes) -> bytes:
 
 def normalize_prefix(prefix: bytes) -> bytes:
     """Remove dot segments from the start of a site key; its last segment may be incomplete."""
-    authority = prefix.partition(b"://")[2].partition(b"/")[0]
-    target = target_of_key(prefix, authority)
+    target = target_of(prefix)
     directory = target[: target.partition(b"?")[0].rfind(b"/") + 1]
     rest = target[len(directory) :]
     return prefix.removesuffix(target) + native.remove_dot_segments(directory) + rest
@@ -67,9 +67,14 @@ def url_of(key: bytes) -> bytes:
     return key.removesuffix(_IMPLICIT_VARY_SUFFIX)
 
 
-def target_of_key(key: bytes, authority: bytes) -> bytes:
+def target_of(key: bytes) -> bytes:
     """Extract the normalized path and query from a site's primary cache key."""
-    return url_of(key)[key.index(b"://") + 3 + len(authority) :]
+    return split_key(url_of(key)).target
+
+
+def with_scheme(key: bytes, scheme: bytes) -> bytes:
+    """Return a site's primary cache key, or a prefix of one, with another scheme."""
+    return scheme + key.removeprefix(split_key(key).scheme)
 
 
 def to_reference(url: str) -> str:
@@ -78,16 +83,15 @@ def to_reference(url: str) -> str:
     A reference that starts with two slashes would name another host, and any client can request
     such a path. Browsers treat a backslash as a slash. Source: RFC 3986 section 4.2.
     """
-    target = url[url.index("/", url.index("://") + 3) :]
+    target = split_key(url).target
     return f"/.{target}" if target.startswith(("//", "/\\")) else target
 
 
 def both_schemes(start: bytes) -> tuple[bytes, ...]:
     """Expand a cache key prefix to its HTTP and HTTPS forms, so that a purge covers both."""
-    scheme, separator, rest = start.partition(b"://")
-    if scheme + separator not in SITE_PREFIXES:
+    if not start.startswith(SITE_PREFIXES):
         return (start,)
-    return tuple(prefix + rest for prefix in SITE_PREFIXES)
+    return with_scheme(start, b"http"), with_scheme(start, b"https")
 
 
 def all_keys(url: bytes) -> tuple[bytes, ...]:

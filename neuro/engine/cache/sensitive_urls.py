@@ -12,6 +12,7 @@ from typing import Final
 
 from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary
 from neuro.native import call_caching_rule
+from neuro.util.key_parts import split_key
 
 REDACTED: Final = b"REDACTED"
 """Replacement for sensitive values, as in OpenTelemetry's conventions for `url.query`."""
@@ -32,7 +33,8 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
         return "implicit_vary"  # Data or a page fragment, not a navigation.
     if finding := call_caching_rule("find_url_secret", url):
         return str(finding)
-    text = url.partition(b"://")[2].decode("latin-1")
+    parts = split_key(url)
+    text = (parts.authority + parts.target).decode("latin-1")
     return "excluded" if any(fnmatch.fnmatchcase(text, pattern) for pattern in excluded) else ""
 
 

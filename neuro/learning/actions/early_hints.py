@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.cache.key import to_reference
+from neuro.engine.cache.key import to_reference, with_scheme
 from neuro.engine.cache.sensitive_urls import find_secret
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import is_background_request
@@ -134,7 +134,7 @@ class EarlyHints:
             self._remove(key)
             return
         # The key has the scheme `http` if both schemes share it.
-        url = (request.scheme + key[key.index(b"://") :]).decode("latin-1")
+        url = with_scheme(key, request.scheme).decode("latin-1")
         is_same_for_all = (
             has_ttl
             and all(name.lower() == b"accept-encoding" for name in headers.list_members(b"vary"))

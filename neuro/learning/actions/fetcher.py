@@ -24,6 +24,7 @@ from neuro.learning.sessions.variants import (
 )
 from neuro.native import remove_dot_segments
 from neuro.sites.compiler import Tag
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from asyncio import Future
@@ -98,7 +99,7 @@ class PrefetchFetcher:
 
     def name_site(self, key: bytes) -> str:
         """Return the first host of the configured site that a primary key belongs to, or ""."""
-        site = self.get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
+        site = self.get_sites().find(split_key(key).authority)
         return name_of(site) if site else ""
 
     def needs_prefetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> bool:

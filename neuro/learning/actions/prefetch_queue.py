@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache.key import primary_of
 from neuro.learning.stale.change_history import url_pattern
+from neuro.util.key_parts import split_key
 from neuro.util.record_table import RecordTable
 
 if TYPE_CHECKING:
@@ -274,7 +275,7 @@ class PrefetchQueue:
         """Record a latency, and return the one to expect from the unloaded origin."""
         url = primary_of(request.key)
         expected_s = latency_s
-        for name in (url_pattern(url.split(b"/", 3)[-1]), url):
+        for name in (url_pattern(split_key(url).target), url):
             slot = hash((request.origin, status, name))
             if (baseline_s := self._baselines_s.get(slot)) is None:
                 baseline_s = latency_s

@@ -29,6 +29,7 @@ from neuro.learning.candidates.sequences import (
 from neuro.learning.sessions.object_reader import is_html
 from neuro.learning.sessions.variants import is_public_variant
 from neuro.parsing.references import DOCUMENT_BYTES_MAX, URL_LENGTH_MAX, Document
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -77,7 +78,7 @@ class Links:
         self.version = version
         self.others = others
         """The page's subresources and chains in MessagePack, so that it is not parsed again."""
-        self._origin = page_key[: page_key.index(b"/", len(b"https://"))]
+        self._origin = split_key(page_key).base
         self._targets = b" %b " % b" ".join(key.removeprefix(self._origin) for key in keys)
 
     def __contains__(self, key: bytes) -> bool:

@@ -14,6 +14,7 @@ from itertools import pairwise
 from typing import Final, TypeVar
 
 from neuro.parsing.references import MEDIA_URL
+from neuro.util.key_parts import split_key
 
 NAMED_MAX: Final = 16_384
 """Entries in each table; about 5 MB for declared successors."""
@@ -72,8 +73,8 @@ class SequencePredictor:
         """
         if hash(url) in self._expected:
             return 0.0
-        host, _, path = url.partition(b"://")[2].partition(b"?")[0].partition(b"/")
-        name = path.rpartition(b"/")[2]
+        _, _, host, target = split_key(url)
+        name = target.partition(b"?")[0].rpartition(b"/")[2]
         group = hash((host, name.rpartition(b".")[2] if b"." in name else b"", is_document))
         _put_lru(self._expected, hash(url), (now_s + HORIZON_S, group))
         requested, seen = self._counts.get(group, (0.0, 0.0))
@@ -108,7 +109,7 @@ def is_manifest(url: bytes, header_lines: bytes) -> bool:
 
 
 def _find_numbers(url: str) -> list[re.Match[str]]:
-    return list(_NUMBER.finditer(url, url.find("/", len("https://"))))
+    return list(_NUMBER.finditer(url, len(split_key(url).base)))
 
 
 def _count_up(url: str, previous: str) -> str:

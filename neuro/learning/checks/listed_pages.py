@@ -5,6 +5,8 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterator, Mapping
 
+from neuro.util.key_parts import split_key
+
 
 class ListedPages(Mapping[bytes, int]):
     """An ordered map from cache keys to 32-bit numbers, with open addressing.
@@ -25,7 +27,7 @@ class ListedPages(Mapping[bytes, int]):
         """Add an entry unless its key is present. The caller must stay within `count_max`."""
         if not self._slots[slot := self._find_slot(key)]:
             self._values.append(value)
-            self._base = self._base or b"/".join(key.split(b"/", 3)[:3])
+            self._base = self._base or split_key(key).base
             rest = key.removeprefix(self._base)
             self._keys += bytes([rest != key]) + rest
             self.key_bytes += len(key)

@@ -11,7 +11,7 @@ from random import Random
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache.key import primary_of
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind
@@ -30,6 +30,7 @@ from neuro.learning.checks.site_plan import SAMPLE_PAGES
 from neuro.learning.checks.sitemap import SitemapReader
 from neuro.learning.stale.fetch_report import Finding
 from neuro.telemetry.access_records import COOKIE_FLAG, OPEN_FLAG
+from neuro.util.key_parts import split_key
 from neuro.util.service import Service, cancel_tasks, run_tasks
 from neuro.util.tasks import finish_in_thread, run_in_slices
 
@@ -179,7 +180,7 @@ class CheckService(Service):
     def _find(self, key: bytes) -> _Site | None:
         if not self._sites:
             return None
-        authority = primary_of(key).partition(b"://")[2].partition(b"/")[0]
+        authority = split_key(primary_of(key)).authority
         return self._sites.get(self._edge.sites.find_title(authority))
 
     # --------------------------------------------------------------- events
@@ -204,14 +205,15 @@ class CheckService(Service):
                 if is_person and handle and len(self._unknown) < 4 * SAMPLED_MAX:
                     self._unknown[key_hash] = handle
                 continue
-            (checker, edits), page = self._sites[found[0]], found[1]
-            checker.plan.record_view(page, step, is_bot=not is_person)
-            if is_person:
-                checker.record_base(page.key)
-                self._links.record_view(checker, key_hash, handle, now_s)
-            elif flags & COOKIE_FLAG:
-                edits.record_opened(page, now_s)
-                self._record_event(checker.title)
+            with isolate_failure:
+                (checker, edits), page = self._sites[found[0]], found[1]
+                checker.plan.record_view(page, step, is_bot=not is_person)
+                if is_person:
+                    checker.record_base(page.key)
+                    self._links.record_view(checker, key_hash, handle, now_s)
+                elif flags & COOKIE_FLAG:
+                    edits.record_opened(page, now_s)
+                    self._record_event(checker.title)
 
     def record_fetch(self, fetched: FetchedObject) -> None:
         """Learn from any fetch of a site, whether a client or a check has caused it."""

@@ -21,6 +21,7 @@ from neuro.learning.checks.saved_plans import SavedPlan
 from neuro.learning.checks.site_plan import INTERVAL_S_MAX, INTERVAL_S_MIN, SitePlan
 from neuro.learning.checks.sitemap import Permit
 from neuro.learning.checks.write_history import WriteHistory
+from neuro.util.key_parts import split_key
 from neuro.util.tasks import keep_running, run_in_slices, wait_until
 
 if TYPE_CHECKING:
@@ -126,7 +127,10 @@ class SiteChecker:
 
     def record_base(self, key: bytes) -> None:
         """Count a page view, to find the scheme and authority that most visitors use."""
-        base, views = key[: key.index(b"/", len(b"https://"))], self._base_views
+        base, _, authority, _ = split_key(key)
+        if not authority:
+            return
+        views = self._base_views
         views[base] += 1
         if views[base] > 2 * views[self._base] and monotonic() >= self._keeps_base_until_s:
             self._base, self._sitemap_s = base, 0.0

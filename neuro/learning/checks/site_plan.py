@@ -24,6 +24,7 @@ from neuro.learning.checks.change_risk import ChangeCounts, ChangeRisk
 from neuro.learning.checks.origin_budget import OriginBudget
 from neuro.learning.checks.queue import Check, CheckQueue, Reason
 from neuro.learning.stale.change_history import PAGE_AGE_S_MAX, url_pattern
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -154,7 +155,7 @@ class SitePlan:
         is_listed: bool = False,
     ) -> Page:
         """Add a page that may be requested in the background. `counts` are saved ones."""
-        name = url_pattern(b"/" + key.split(b"/", 3)[-1])
+        name = url_pattern(split_key(key).target)
         is_allowed = name in self._patterns or len(self._patterns) < _PATTERNS_MAX
         pattern = self._patterns[name if is_allowed else b""]
         page = self.pages[key] = Page(key, pattern, counts or ChangeCounts(), demand=demand)

@@ -34,6 +34,7 @@ from neuro.parsing.sitemap_listing import (
     Url,
     split_url,
 )
+from neuro.util.key_parts import split_key
 from neuro.util.url_encoding import encode_url
 from neuro.util.worker_process import WorkerUnavailable
 
@@ -369,7 +370,7 @@ class _Read:
         """Return the part of a cache key before the path, or b"" for another site's host."""
         if (url := split_url(base)) is None or url.host not in self._hosts:
             return b""
-        scheme, _, authority = _move(url, self._root).base.partition(b"://")
+        _, scheme, authority, _ = split_key(_move(url, self._root).base)
         return self._rules.table.make_key(scheme, authority, b"/").removesuffix(b"/")
 
 

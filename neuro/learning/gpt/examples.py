@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from neuro import native
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -55,7 +56,7 @@ def replay(
     navigation.predicts_requests = False
     for at_s, client, key in views:
         if (url := navigation.urls.find(key_hash := hash_url(key))) is None:
-            host = key.split(b"/", 3)[2]
+            host = split_key(key).authority
             url = navigation.urls.add(key_hash, key, host, is_document=True)
             navigation.urls.set_links(url, [*map(hash_url, links.get(key, ()))])
         navigation.record(client, url, at_s)

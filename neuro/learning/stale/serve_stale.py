@@ -20,10 +20,10 @@ from weakref import WeakKeyDictionary
 
 from neuro import native
 from neuro.config.sites.rules import StaleRule
-from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, isolate_failure
 from neuro.engine.cache import Outcome
 from neuro.engine.cache.http_messages import SOFT_PURGED
-from neuro.engine.cache.key import SITE_PREFIXES, primary_of, url_of
+from neuro.engine.cache.key import SITE_PREFIXES, primary_of, target_of
 from neuro.engine.cache.purge_rule import EDIT_ACTOR, INVALIDATION_ACTOR, SelectorKind
 from neuro.engine.internal_request_info import (
     make_anonymous_request,
@@ -45,6 +45,7 @@ from neuro.learning.stale.page_comparer import Fetch, PageComparer
 from neuro.learning.stale.variants import remove_other_variants
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -200,7 +201,7 @@ class StaleRegistry:
         key = primary_of(key)
         if not key.startswith(SITE_PREFIXES):
             return None
-        site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
+        site = self._get_sites().find(split_key(key).authority)
         return None if site is None else self.sites[site.rules]
 
     def covers(self, key: bytes, at_s: float) -> bool:
@@ -347,13 +348,14 @@ class StaleRegistry:
             if pinned is not None:
                 key = pinned.key
                 pinned.release()
-                site_staleness = self.find_site(key)
-                if (
-                    site_staleness is not None
-                    and (budget := site_staleness.find_budget(key)) is not None
-                ):
-                    budget.record_requests(count / len(sample), now_s)
+                with isolate_failure:
+                    self._refill(key, count / len(sample), now_s)
         return b""
+
+    def _refill(self, key: bytes, request_count: float, now_s: float) -> None:
+        site_staleness = self.find_site(key)
+        if site_staleness is not None and (budget := site_staleness.find_budget(key)) is not None:
+            budget.record_requests(request_count, now_s)
 
 
 class SiteStaleness:
@@ -545,5 +547,5 @@ def _make_cached_copy(
     key: bytes, content_type: bytes, born_s: int, expires_s: int, size_bytes: int
 ) -> CachedCopy:
     key, kind = primary_of(key), _classify(content_type)
-    pattern = url_pattern(b"/" + url_of(key).partition(b"://")[2].partition(b"/")[2])
+    pattern = url_pattern(target_of(key))
     return CachedCopy(hash(key), kind, born_s, expires_s, pattern, size_bytes)

@@ -13,6 +13,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from neuro.parsing.page_regions import DIFFERENCES_MAX, TOKENS_MAX
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -89,7 +90,7 @@ class VolatileRegions:
 
     def admit_sample(self, key: bytes) -> bool:
         """Decide whether a page gets a second rendering as one of the first of its section."""
-        segments = key.rstrip(b"/").split(b"/")[3:]
+        segments = split_key(key).target.rstrip(b"/").split(b"/")[1:]
         section = hash((len(segments), _DIGITS.sub(b"0", b"".join(segments[:-1][:1]))))
         if self._samples[section] >= SAMPLES_PER_SECTION or self._samples.total() >= SAMPLES_MAX:
             return False

@@ -16,6 +16,7 @@ from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.schemas.stats import SavingsTotal
 from neuro.telemetry.stat_declarations import copy_stats
 from neuro.telemetry.top_k import is_reliable
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -199,7 +200,7 @@ def _describe_misses(tables: Tables, explainer: MissExplainer) -> Iterator[MissG
     for why, estimate in ranked[:_REASONS_SHOWN]:
         _, url, status = max(row[2:] for row in tables["misses"] if row[0] == why)
         reason, *causes = why.split()
-        path = "/" + url.removesuffix("?").partition("://")[2].partition("/")[2]
+        path = split_key(url.removesuffix("?")).target or "/"
         explanation, suggestion = explainer.explain_miss(path, reason, causes, status)
         yield {
             "reason": reason,

@@ -12,6 +12,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import primary_of, url_of
 from neuro.engine.work_budget import WorkBudget
 from neuro.server.reports.origin_health import OriginHealth
@@ -27,6 +28,7 @@ from neuro.telemetry.top_k import (
     select_top,
     sum_windows,
 )
+from neuro.util.key_parts import split_key
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import sleep_until_tick
 
@@ -166,7 +168,9 @@ class TopTraffic:
         for index in sample:
             row = _RECORD.unpack_from(block, index * _RECORD.size)
             _, high, low, _, size, handle, _, _, outcome, _, _ = row
-            window.count(self._find_name((high, low), handle), outcome in _HITS, size, sample.step)
+            with isolate_failure:
+                name = self._find_name((high, low), handle)
+                window.count(name, outcome in _HITS, size, sample.step)
         if len(window.urls) > NAMES_MAX:
             window.trim(NAMES_MAX // 2)
         return b""
@@ -200,7 +204,7 @@ class TopTraffic:
         if key is None:
             return None
         url = url_of(primary_of(key))[:URL_LENGTH_MAX].decode("latin-1")
-        host = url.partition("://")[2].partition("/")[0] or OBJECTS_HOST
+        host = split_key(url).authority or OBJECTS_HOST
         if len(self._names) > NAMES_MAX:
             self._names.clear()
         self._names[key_hash] = name = (url, host)

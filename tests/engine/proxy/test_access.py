@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import re
 
 import pytest
 
 from neuro.engine import access_log_feed
-from neuro.engine.access_log_feed import RECORD_BYTES, AccessFeed
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, AccessFeed
+from neuro.engine.cache import Outcome
 from neuro.native import ACCESS_RECORD_BYTES
+from neuro.server.reports.stats_sampler import TopTraffic
 from tests.support.edge import run_edge
 from tests.support.node_process import running_origin
 from tests.support.waiting import wait_for
@@ -33,6 +36,37 @@ async def test_every_subscriber_sees_every_record_in_order() -> None:
         assert one.poll(100) == records(2, 6)
         assert two.poll(100) == records(0, 8)
         assert (one.poll(1), one.dropped) == (b"", 0)
+
+
+async def test_failing_subscriber_affects_neither_the_others_nor_its_next_block(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    def pick(block: bytes) -> bytes:
+        if block == records(0, 1):
+            feed.unsubscribe(leaving)
+            raise ValueError
+        return block
+
+    blocks = [records(0, 1), records(1, 1)]
+    feed = AccessFeed(lambda _count: blocks.pop(0))
+    async with feed:
+        leaving, failing, other = feed.subscribe(), feed.subscribe(pick=pick), feed.subscribe()
+        feed.drain()
+        feed.drain()
+        assert (failing.poll(9), other.poll(9)) == (records(1, 1), records(0, 2))
+    assert [each.exc_info[0] for each in caplog.records if each.exc_info] == [ValueError]
+
+
+def test_failing_record_does_not_end_its_block() -> None:
+    def find_key(handle: int) -> bytes:
+        if handle == 2:
+            raise ValueError
+        return b"http://site.test/%d" % handle
+
+    traffic = TopTraffic(find_key)
+    hits = (RECORD.pack(0, b"%d" % n, 0, 1, n, 0, 200, Outcome.HIT, 0, 0) for n in (1, 2, 3))
+    traffic.pick(b"".join(hits))
+    assert re.findall(r"site.test/(\d)", str(traffic.describe(9)))[:2] == ["1", "3"]
 
 
 async def test_slow_subscriber_loses_the_oldest_records_and_is_notified() -> None:

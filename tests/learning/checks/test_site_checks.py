@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import socket
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -14,7 +15,14 @@ from typing import Any
 import pytest
 
 from neuro.purge.cluster_purge import APPLIED_WAIT_S
-from tests.support.node_process import ServedNode, request, served, start_ctl, wait_until
+from tests.support.node_process import (
+    DEADLINE_S,
+    ServedNode,
+    request,
+    served,
+    start_ctl,
+    wait_until,
+)
 from tests.support.purge_client import TOKEN, purge
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.support.sharing import run_sharing_cluster
@@ -125,6 +133,20 @@ def test_listed_pages_are_cached_before_their_first_view_and_after_a_purge(
         wait_until_checked(blog)
     assert blog.request_counts.keys() == {"/robots.txt", "/sitemap.xml", *PATHS}
     assert not blog.has_had_concurrent_checks
+
+
+def test_page_view_without_a_host_raises_no_exception(tmp_path: Path, blog: Blog) -> None:
+    (config := tmp_path / "site.toml").write_text((CONFIG % blog.url).replace("site.test", "*"))
+    blog.texts["/about"] = "old"
+    with served(tmp_path, f"--config={config}") as node:
+        for path in ("/about", PATHS[0]) * 2:
+            with socket.create_connection(node.edge, DEADLINE_S) as client:
+                client.sendall(f"GET {path} HTTP/1.0\r\nUser-Agent: Mozilla/5.0\r\n\r\n".encode())
+                with client.makefile("rb") as response:
+                    assert response.read()[9:12] == b"200"
+        view(node, PATHS[0])
+        wait_until_checked(blog)
+        assert not [line for line in node.log() if line["level"] == "error"]
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.extended)])
