@@ -13,7 +13,6 @@ from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, Purge
 from neuro.config.sites.conditions import Conditions
 from neuro.config.sites.recipes import RECIPES
 from neuro.engine.cache import Outcome
-from neuro.engine.cache.key import SITE_PREFIX
 from neuro.engine.cache.purge_rule import PurgeInvalid, Selector, SelectorKind
 from neuro.engine.http.caching import CacheStatus
 from neuro.engine.http.proxying import is_proxy_header
@@ -23,6 +22,8 @@ from neuro.purge.rejections import TOKEN_FIX, RejectedPurges, Sender
 from neuro.purge.request_parser import parse_method
 from neuro.sites.condition_encoding import PathMode
 from neuro.sites.rule_table import ConditionList
+from neuro.util.key_parts import split_key
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -37,6 +38,10 @@ if TYPE_CHECKING:
 
 _RESOLVE_TIMEOUT_S: Final = 2.0
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
+_LOOPBACK_HINT: Final = (
+    "An origin on loopback is not trusted by default, because the clients of a proxy on this host "
+    "have the same address. "
+)
 _ALLOW: Final = "To purge without a token, start the node with `--set admin.purge_from={}`"
 
 
@@ -57,7 +62,8 @@ def _match_networks(networks: Iterable[Network]) -> ConditionList:
 class PurgeMethod:
     """Handler for PURGE requests, which require a token or an allowed client address.
 
-    A content recipe also allows the addresses of the site's origins, for that site's URLs.
+    A content recipe also allows the addresses of the site's origins, for that site's URLs. This
+    excludes loopback, which is also the address of any client behind a proxy on this host.
     """
 
     def __init__(
@@ -104,6 +110,9 @@ class PurgeMethod:
             self._deny(exchange, sender, hint, is_known=False)
         elif site is None or not await _is_origin_of(site, sender.address):
             self._deny(exchange, sender, _ALLOW.format(sender.address), is_known=False)
+        elif Address(sender.address, 0).is_loopback:
+            hint = _LOOPBACK_HINT + _ALLOW.format(sender.address)
+            self._deny(exchange, sender, hint, is_known=True)
         elif (recipe := site.rules.config.recipe) and RECIPES[recipe].purges:
             await self._purge(exchange, sender, is_limited=True)
         else:
@@ -145,7 +154,8 @@ class PurgeMethod:
     def _is_within(self, selector: Selector, sender: Sender) -> bool:
         if selector.kind in (SelectorKind.TAG, SelectorKind.ALL):
             return False
-        authority = selector.text.removeprefix(SITE_PREFIX).partition(b"/")[0]
+        is_host = selector.kind is SelectorKind.HOST
+        authority = selector.text if is_host else split_key(selector.text).authority
         return self._get_sites().find_title(authority) == sender.site
 
     def _deny(self, exchange: ClientExchange, sender: Sender, hint: str, *, is_known: bool) -> None:

@@ -86,7 +86,7 @@ class RecipeRow(TypedDict):
 
     name: str
     description: str
-    purges: Annotated[bool, "Whether the site's origins may purge its URLs without a token"]
+    purges: Annotated[bool, "Whether origins not on loopback may purge the site without a token"]
     starter: Annotated[dict[str, Any], "Sample tables that the site must have itself"]
     text: Annotated[str, "The recipe's TOML file"]
     site: Annotated[dict[str, Any], "The `[[site]]` table of that file"]

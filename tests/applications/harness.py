@@ -316,7 +316,8 @@ def open_site(name: str) -> Iterator[Site]:
             route, node_table = static_files.replace("/srv/www", f"{folder}/www").split("\n\n")
             file = folder / "neurocache.toml"
             file.write_text(file.read_text().replace("[node]\n", node_table) + route)
-        config = ("--config", f"{folder}/neurocache.toml")
+        config = ["--config", f"{folder}/neurocache.toml"]
+        config += [f"--set={each}" for each in re.findall(r"`--set (admin.purge_from=.*?)`", page)]
         node = stack.enter_context(served(folder.parent, *config, *args, program=PROGRAM))
         yield Site(name, folder, node, port, stack)
         assert not [line for line in node.log() if line["level"] == "error"]

@@ -22,7 +22,7 @@ class Recipe:
     text: str
     description: str
     purges: bool = False
-    """Whether the site's origins may purge its URLs without a token."""
+    """Whether the site's origins may purge its URLs without a token, except from loopback."""
     starter: str = ""
     """Sample tables that a site must have itself, because they depend on the installation."""
 

@@ -16,26 +16,57 @@ from tests.support.node_process import request, served, wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-SITES = """site = [
-    { hosts = ["own.test"], origins = ["http://127.0.0.2:1"], recipe = "website" },
-    { hosts = ["named.test"], origins = ["http://localhost:1"], recipe = "ghost" },
-    { hosts = ["plain.test"], origins = ["http://127.0.0.2:1"] },
-]"""
-ORIGIN, OUTSIDER = "127.0.0.2", "127.0.0.3"
+SITES = """
+edge.trusted_proxies = ["127.0.0.4"]
+[[site]]
+hosts = ["own.test"]
+origins = ["http://192.0.2.2:1"]
+recipe = "website"
+checks.origin_percent = 0
+[[site]]
+hosts = ["plain.test"]
+origins = ["http://192.0.2.2:1"]
+[[site]]
+hosts = ["named.test"]
+origins = ["http://localhost:1"]
+recipe = "ghost"
+[[site]]
+hosts = ["local.test"]
+origins = ["http://127.0.0.2:1"]
+recipe = "website"
+"""
+ORIGIN, PROXY, OUTSIDER = "192.0.2.2", "127.0.0.4", "127.0.0.3"
+FROM_ORIGIN = {"X-Forwarded-For": ORIGIN}
+"""Tests use only loopback, so a trusted proxy reports the origin's address."""
 CASES: tuple[tuple[str, str, dict[str, str], int], ...] = (
-    (ORIGIN, "own.test", {}, 200),
-    (ORIGIN, "own.test", {"NeuroCache-Purge": "prefix"}, 200),
-    (ORIGIN, "own.test:8080", {"NeuroCache-Purge": "host"}, 200),
-    ("127.0.0.1", "named.test", {}, 200),
-    (ORIGIN, "own.test", {"NeuroCache-Purge": "all"}, 403),
-    (ORIGIN, "own.test", {"NeuroCache-Purge": "tag", "Surrogate-Key": "a"}, 403),
-    (ORIGIN, "own.test", {"X-Purge-Regex": "a"}, 400),
-    (ORIGIN, "plain.test", {}, 403),
-    (ORIGIN, "named.test", {}, 403),
-    (ORIGIN, "own.test", {"X-Real-IP": "192.0.2.1"}, 403),
-    (ORIGIN, "own.test", {"Origin": "http://evil.example"}, 403),
-    (OUTSIDER, "own.test", {"X-Forwarded-For": ORIGIN}, 403),
+    (PROXY, "own.test", FROM_ORIGIN, 200),
+    (PROXY, "own.test", FROM_ORIGIN | {"NeuroCache-Purge": "prefix"}, 200),
+    (PROXY, "own.test:8080", FROM_ORIGIN | {"NeuroCache-Purge": "host"}, 200),
+    (PROXY, "own.test", FROM_ORIGIN | {"NeuroCache-Purge": "all"}, 403),
+    (PROXY, "own.test", FROM_ORIGIN | {"NeuroCache-Purge": "tag", "Surrogate-Key": "a"}, 403),
+    (PROXY, "own.test", FROM_ORIGIN | {"X-Purge-Regex": "a"}, 400),
+    (PROXY, "plain.test", FROM_ORIGIN, 403),
+    (PROXY, "named.test", FROM_ORIGIN, 403),
+    (PROXY, "own.test", FROM_ORIGIN | {"Forwarded": "for=192.0.2.1"}, 403),
+    (PROXY, "own.test", FROM_ORIGIN | {"Origin": "http://evil.example"}, 403),
+    ("127.0.0.2", "local.test", {}, 403),
+    (OUTSIDER, "own.test", FROM_ORIGIN, 403),
 )
+LOOPBACK_ORIGINS = (("127.0.0.1", "named.test"), ("127.0.0.2", "local.test"))
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+def test_origin_on_loopback_purges_only_if_it_is_listed(tmp_path: Path, is_allowed: bool) -> None:
+    (tmp_path / "neurocache.toml").write_text(SITES)
+    options = ["--set=admin.purge_from=127.0.0.0/30"] if is_allowed else []
+    with served(tmp_path, "--no-cluster", *options) as node:
+        for client, host in LOOPBACK_ORIGINS:
+            status, _, body = request(
+                node.edge, "PURGE", "/", headers={"Host": host}, client=client
+            )
+            assert status == (200 if is_allowed else 403)
+            if not is_allowed:
+                assert b"on loopback" in body and f"purge_from={client}".encode() in body
 
 
 def test_origin_purges_only_its_own_site_and_rejections_raise_alerts(tmp_path: Path) -> None:
@@ -53,6 +84,7 @@ def test_origin_purges_only_its_own_site_and_rejections_raise_alerts(tmp_path: P
         warnings = read_alerts("warning")
         for text in ("`plain.test`", f"purge_from={ORIGIN}", "not tags", "x-purge-regex"):
             assert text in warnings
+        assert "on loopback" in warnings
         assert OUTSIDER not in warnings and "`named.test`" not in warnings
 
 

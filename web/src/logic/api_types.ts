@@ -1321,7 +1321,7 @@ export interface RecentPurge {
 export interface RecipeRow {
   name: string;
   description: string;
-  /** Whether the site's origins may purge its URLs without a token */
+  /** Whether origins not on loopback may purge the site without a token */
   purges: boolean;
   /** Sample tables that the site must have itself */
   starter: Record<string, unknown>;

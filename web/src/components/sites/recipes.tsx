@@ -24,7 +24,7 @@ export function RecipeRules({ recipe }: { recipe: RecipeRow | undefined }) {
     <section className="card form recipe-rules" aria-label="Rules of the recipe">
       <h2>Rules of the recipe {recipe.name}</h2>
       <p className="muted">Upgrades keep these rules current. Your settings take precedence, but the recipe's bypasses always apply.</p>
-      {recipe.purges && <p className="muted">The origin's address may purge this site's URLs without a token.</p>}
+      {recipe.purges && <p className="muted">An origin that is not on loopback may purge this site's URLs without a token.</p>}
       <pre className="lines" tabIndex={0}>
         {lines.map((line, index) => <span key={index} className={{ "#": "muted", "[": "table-name" }[line.charAt(0)]}>{line}{"\n"}</span>)}
       </pre>
